@@ -79,9 +79,7 @@ impl Machine {
 
     /// The default size of a store.
     pub(super) fn store_bytes(&self) -> u64 {
-        let beside = |all: u64| all - (all / 2).min(REST_BYTES);
-        let memory =
-            self.memory.map_or(STORE_BYTES_USUAL, |all| beside(all.bytes) / 100 * STORE_PERCENT);
+        let memory = self.memory.map_or(STORE_BYTES_USUAL, |all| store_share(all.bytes));
         let addresses = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_PART);
         // A multiple of a MiB is easier to read.
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
@@ -116,16 +114,23 @@ impl Machine {
         self.addresses.map_or(PART_BYTES.min(store_bytes / 8), |_| u64::MAX)
     }
 
+    /// The most memory of a store of this size together with the copy of a part that is divided.
+    /// That is half as much again, as far as nine tenths of the memory allow it.
+    pub(super) fn division_bytes(&self, store_bytes: u64) -> u64 {
+        let most = self.memory.map_or(u64::MAX, |all| all.bytes / 10 * 9);
+        most.clamp(store_bytes + store_bytes / 8, store_bytes + store_bytes / 2)
+    }
+
     /// Warnings about a store and a log of these sizes on this machine.
     pub(super) fn warnings(&self, store_bytes: u64, segment_bytes: u64) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(memory) = self.memory.filter(|all| store_bytes > all.bytes / 4 * 3) {
+        if let Some(memory) = self.memory.filter(|all| store_bytes > all.bytes / 5 * 4) {
             warnings.push(format!(
                 "store_max is {}, and a store takes an eighth more while it is compacted, but \
                  there is memory for {memory}: \
                  the system may end the node. Set store_max to \"auto\" or to {} at most",
                 show_size(store_bytes),
-                show_about(memory.bytes / 4 * 3)
+                show_about(memory.bytes / 5 * 4)
             ));
         }
         if let Some(memory) = self.memory.filter(|all| segment_bytes > all.bytes / 8) {
@@ -151,6 +156,13 @@ impl Machine {
             show_about(all.bytes / 4)
         ))
     }
+}
+
+/// The default size of a store in so much memory. A compaction takes an eighth more.
+fn store_share(all: u64) -> u64 {
+    let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
+    let beside_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
+    beside_clients.clamp(small, all / 100 * STORE_PERCENT)
 }
 
 /// The least memory limit of a control group and of all groups above it. Above `memory.high` the
@@ -183,9 +195,12 @@ fn show_about(bytes: u64) -> String {
     unit.map_or_else(|| bytes.to_string(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
-/// A compaction needs an eighth of the store's size. The rest of the memory is for the log,
-/// connections and the system's cache.
-const STORE_PERCENT: u64 = 60;
+/// The store's share of the memory ...
+const STORE_PERCENT: u64 = 80;
+/// ... if that leaves this much for the log, and for clients that go to their limits ...
+const CLIENTS_BYTES: u64 = 1 << 30;
+/// ... and its least share.
+const STORE_PERCENT_SMALL: u64 = 60;
 /// Up to this size a part of the keys stays whole, unless `store_max` is small.
 const PART_BYTES: u64 = 128 << 20;
 /// The memory that connections and the log need in any case.
@@ -255,6 +270,18 @@ mod tests {
         assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8 << 30, 64 << 20));
         let of_disk = |bytes| unknown.segment_bytes(Some(bytes));
         assert_eq!([400 << 20, 1 << 40].map(of_disk), [4 << 20, 64 << 20]);
+    }
+
+    #[test]
+    fn a_store_takes_four_fifths_of_a_machine_that_has_enough_beside_it() {
+        for (gib, percent) in [(1_u64, 56), (2, 58), (4, 67), (8, 78), (10, 80), (64, 80)] {
+            let info = format!("MemTotal: {} kB\n", gib << 20);
+            let machine = machine(&[("/proc/meminfo", &info)], &[]);
+            let (bytes, all) = (machine.store_bytes(), gib << 30);
+            assert_eq!((bytes * 100 + all / 2) / all, percent, "{gib} GiB");
+            assert!(machine.warnings(bytes, 1 << 20).is_empty(), "{gib} GiB");
+            assert!((bytes + bytes / 8..=all / 10 * 9).contains(&machine.division_bytes(bytes)));
+        }
     }
 
     #[test]

@@ -161,6 +161,7 @@ impl Config {
                 snapshot_store_bytes_max: 0,
                 store_address_bytes: 0,
                 store_part_bytes: 0,
+                store_division_bytes_max: 0,
                 log_io: LogIo::Write,
                 lease_reads: false,
                 slow_request: Duration::from_millis(100),
@@ -216,6 +217,7 @@ impl Config {
         settings.store_bytes_max = self.store_max.unwrap_or_else(|| machine.store_bytes());
         settings.store_address_bytes = machine.arena_bytes(settings.store_bytes_max);
         settings.store_part_bytes = machine.part_bytes(settings.store_bytes_max);
+        settings.store_division_bytes_max = machine.division_bytes(settings.store_bytes_max);
         // Another node may have more memory, and therefore a greater store.
         settings.snapshot_store_bytes_max =
             self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES));

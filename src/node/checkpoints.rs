@@ -21,6 +21,8 @@ pub(super) struct Snapshots {
     pub(super) round: Option<Round>,
     /// A part is being compacted or brought up to date.
     pub(super) compacting: bool,
+    /// Ticks for which the next compaction still waits for the memory of the last one.
+    pub(super) freeing_ticks: u32,
     /// A checkpoint's file is not written yet.
     pub(super) writing: bool,
     /// The newest one was found damaged. It is written again from the store, which is sound.
@@ -78,6 +80,7 @@ impl Snapshots {
         self.quiet_ticks = if was_read { 0 } else { self.quiet_ticks.saturating_add(ticks) };
         self.age_ticks = self.age_ticks.saturating_add(ticks);
         self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
+        self.freeing_ticks = self.freeing_ticks.saturating_sub(ticks);
         let sent = self.sent.map(|(index, age)| (index, age.saturating_add(ticks)));
         self.sent = sent.filter(|(_, age)| *age < STARTING_TICKS);
     }
@@ -98,7 +101,8 @@ impl Node {
                 self.snapshots.oldest = self.store.oldest();
             }
         }
-        if self.snapshots.compacting || self.snapshots.writing {
+        let is_freeing = self.snapshots.freeing_ticks > 0 && self.store.has_retired();
+        if self.snapshots.compacting || self.snapshots.writing || is_freeing {
             return;
         }
         output.compaction = self.next_compaction();
@@ -266,6 +270,7 @@ impl Node {
             self.snapshots.round.iter_mut().for_each(|round| round.left = 0);
             return;
         };
+        self.snapshots.freeing_ticks = FREEING_TICKS;
         compacted.is_wanted |= self.is_store_full();
         let freed = compacted.freed_bytes();
         match self.store.adopt(compacted) {
@@ -374,6 +379,9 @@ impl Node {
 const COMPACT_BYTES_MIN: u64 = 64 << 20;
 /// Ticks without a new entry and without a read after which it is quiet: 3 seconds.
 const QUIET_TICKS: u32 = 300;
+/// Readers soon leave the arena that a compaction has replaced. The next one waits so long for that,
+/// since it would take the memory of a second part.
+const FREEING_TICKS: u32 = 10;
 /// Ticks until a failed compaction is tried again: 30 seconds.
 const AGAIN_TICKS: u32 = 3000;
 /// A follower that starts with a snapshot needs the log after it for so long at most: 5 minutes.

@@ -52,7 +52,7 @@ pub use io::{
 };
 pub use members::{MembersVersion, Peer};
 pub use open::create::{admission_of, check, init, init_learner, is_unseated, restore};
-pub use open::repair::{Outcome, Repair};
+pub use open::repair::{Outcome, Repair, Wanted};
 pub use open::salvage::{Salvaged, salvage};
 pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open, snapshots_dir};
 pub use promise::Promise;

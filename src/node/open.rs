@@ -130,8 +130,10 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
             }
             let (reached, log_base) = (self::covered(&found).0, opened.recovered.base.0);
             match covers(&options.dir, reached, &found.damaged, log_base) {
-                Err(gap) if options.has_others => Repair::of_lost(options, gap.to_string()),
-                Err(gap) => Err(gap),
+                Err(gap) => {
+                    drop(found);
+                    repair::begin_snapshot(options, log_base, gap)
+                }
                 Ok(()) => {
                     ready(options, *opened, found).map(|opened| Opening::Ready(Box::new(opened)))
                 }
@@ -319,7 +321,7 @@ pub fn data_id(options: &OpenOptions) -> Result<DataId, Error> {
 
 /// The snapshots of a data directory.
 pub fn snapshots_dir(disk: &Arc<dyn Disk>, data: &Path) -> snapshot::Dir {
-    snapshot::Dir::new(Arc::clone(disk), data.join("snapshots")).sharing_values()
+    snapshot::Dir::new(Arc::clone(disk), data.join("snapshots")).sharing_files()
 }
 
 /// The first number for reads, different at each start. Otherwise a leader's late answer to the

@@ -1,7 +1,10 @@
 //! A snapshot that arrives from a leader in pieces, over any transport.
 //!
-//! **Always:** pieces come in order and without gaps, and the whole is verified before it is
+//! **Always:** pieces come in order, and the whole is verified before it is
 //! loaded. An interrupted transfer continues where it stopped, if the same file is announced again.
+//! Shared files that the directory has already may be left out.
+
+use std::ops::Range;
 
 use super::{ReceivedSnapshot, SnapshotAt, check_membership};
 use crate::disk::{self, Full};
@@ -11,7 +14,7 @@ use crate::raft::{DataId, Index, NodeId};
 use crate::store::{self, Incoming, Store, snapshot};
 
 /// A snapshot that is being received; see the module. If it is dropped before
-/// [`Transfer::install`], no file is left.
+/// [`Transfer::install`], no snapshot is left.
 pub struct Transfer {
     header: SnapshotHeader,
     incoming: Incoming,
@@ -35,7 +38,9 @@ impl Transfer {
             Some(begun) => begun.incoming,
             None => Incoming::create(dir)?,
         };
-        if header.bytes - incoming.bytes() > dir.room_bytes() {
+        let has_room = || header.bytes - incoming.bytes() <= dir.room_bytes();
+        // The files of an interrupted transfer may help, but not if they are in the way.
+        if !has_room() && !dir.remove_unused().map(|()| has_room())? {
             let (op, path, full) = ("receive a snapshot in", dir.path().to_owned(), Full::Disk);
             return Err(disk::Error::NoSpace { op, path, full }.into());
         }
@@ -52,6 +57,16 @@ impl Transfer {
         self.incoming.bytes()
     }
 
+    /// The offset of the next byte that is needed. The next piece may begin there, too.
+    pub fn wanted(&self) -> u64 {
+        self.incoming.wanted()
+    }
+
+    /// The bytes that need not be sent. They are returned once, when they are known.
+    pub fn take_needless(&mut self) -> Vec<Range<u64>> {
+        self.incoming.take_needless()
+    }
+
     /// Whether all pieces have arrived.
     pub fn is_whole(&self) -> bool {
         self.offset() == self.header.bytes
@@ -59,17 +74,23 @@ impl Transfer {
 
     /// Whether a piece of so many bytes from `offset` on is the next one.
     pub fn is_next(&self, offset: u64, bytes: usize) -> bool {
-        let left = self.header.bytes - self.offset();
-        offset == self.offset() && bytes > 0 && bytes as u64 <= left
+        let left = self.header.bytes.saturating_sub(offset);
+        let has_place =
+            offset == self.offset() || (self.offset()..=self.wanted()).contains(&offset);
+        has_place && bytes > 0 && bytes as u64 <= left
     }
 
     /// Adds a piece, for which [`Transfer::is_next`] was true.
     ///
     /// # Errors
-    /// [`store::Error::Disk`]. The transfer cannot go on then.
-    pub fn add(&mut self, piece: &[u8]) -> Result<(), store::Error> {
-        assert!(self.is_next(self.offset(), piece.len()), "a piece of {} bytes", piece.len());
-        self.incoming.write(piece)
+    /// [`store::Error::Disk`], or [`store::Error::Corrupt`] for a shared file. The transfer cannot
+    /// go on then.
+    pub fn add(&mut self, offset: u64, piece: &[u8]) -> Result<(), NotInstalled> {
+        assert!(self.is_next(offset, piece.len()), "{} bytes at {offset}", piece.len());
+        if offset > self.offset() {
+            self.incoming.skip_to(offset)?;
+        }
+        Ok(self.incoming.write(piece)?)
     }
 
     /// Verifies the whole file, and leaves it to the next start. Returns its index.
@@ -104,7 +125,7 @@ impl Transfer {
     }
 }
 
-/// Why a complete snapshot cannot be used.
+/// Why a snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInstalled {
     /// The file.

@@ -94,6 +94,12 @@ pub enum FrameKind {
     Report = 31,
     /// [`super::peer::SyncTime`].
     SyncTime = 32,
+    /// [`super::peer::SnapshotNeedless`].
+    SnapshotNeedless = 33,
+    /// [`super::peer::WantKeys`], alone on its stream; answered by many [`FrameKind::FetchedKeys`].
+    FetchKeys = 34,
+    /// [`super::peer::FetchedKeys`].
+    FetchedKeys = 35,
 }
 
 impl FrameKind {
@@ -229,7 +235,7 @@ mod tests {
     fn each_kind_is_read_by_the_number_that_it_is_written_with() {
         let kinds: Vec<u8> =
             (0..=u8::MAX).filter_map(FrameKind::from_u8).map(|it| it as u8).collect();
-        let last = FrameKind::SyncTime as u8;
+        let last = FrameKind::FetchedKeys as u8;
         assert_eq!(kinds, (1..=last).collect::<Vec<_>>());
     }
 

@@ -20,6 +20,9 @@ pub const EXTENTS: Level = Level(4);
 pub const VALUE_FILES: Level = Level(5);
 /// From this level on the keys may be divided into parts, and a snapshot has a section for them.
 pub const PARTS: Level = Level(6);
+/// From this level on snapshots share the files of keys, too. Nodes leave files out of a transfer,
+/// and ask each other for damaged parts.
+pub const PIECES: Level = Level(7);
 
 /// The feature levels as one version of the program knows them.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +36,7 @@ pub struct Levels {
 impl Levels {
     /// Those of this version. A release that adds a command, or a section that a snapshot needs,
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: PARTS, needed };
+    pub const OWN: Levels = Levels { highest: PIECES, needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {

@@ -6,7 +6,8 @@
 //! - A snapshot has a bidirectional stream of its own. One `Snapshot` frame with a
 //!   [`SnapshotHeader`] is answered by a `SnapshotWanted` frame with a [`SnapshotWanted`]. Then
 //!   `SnapshotChunk` frames carry the file's bytes in order. One `SnapshotDone` frame with a
-//!   [`SnapshotDone`] ends the transfer, and may also be the first answer.
+//!   [`SnapshotDone`] ends the transfer, and may also be the first answer. From feature level 7 on
+//!   a `SnapshotNeedless` frame with a [`SnapshotNeedless`] may come before it.
 //! - A `StateHash` frame with a [`StateHash`] goes to every other node now and then.
 //! - A `SyncTime` frame with a [`SyncTime`] precedes the `Appended` of a follower whose disk took
 //!   long.
@@ -19,6 +20,8 @@
 //!   frame with a committed [`crate::raft::MembershipAt`].
 //! - A node whose log is damaged asks for missing entries on a bidirectional stream of its own. One
 //!   `Fetch` frame with a [`Want`] is answered by one `Fetched` frame with a [`Fetched`].
+//! - A node whose snapshot has a damaged part asks for its keys in the same way, from feature level
+//!   7 on. One `FetchKeys` frame with a [`WantKeys`] is answered by `FetchedKeys` frames.
 //! - For its status page a node asks the others for their figures: see [`super::report`].
 
 use serde::{Deserialize, Serialize};
@@ -96,6 +99,18 @@ pub struct SnapshotWanted {
     pub offset: u64,
 }
 
+/// Bytes of a snapshot that the receiver has already. The sender leaves out those that it has not
+/// sent yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotNeedless {
+    /// The offsets of the first byte and after the last one, ascending; at most
+    /// [`NEEDLESS_RANGES_MAX`].
+    pub ranges: Vec<(u64, u64)>,
+}
+
+/// As many as a frame without values has room for. Further ranges are sent in vain.
+pub const NEEDLESS_RANGES_MAX: usize = 3000;
+
 /// A receiver without room for a snapshot stops the stream with this code, beside its
 /// [`SnapshotDone`].
 pub const NO_ROOM: u32 = 1;
@@ -155,10 +170,78 @@ pub enum Fetched<'a> {
     Lack,
 }
 
+/// The keys of a part that a damaged snapshot lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantKeys {
+    /// The least key of the part.
+    #[serde(with = "serde_bytes")]
+    pub from: Vec<u8>,
+    /// The least key of the next part, if there is one.
+    #[serde(with = "serde_bytes")]
+    pub before: Option<Vec<u8>>,
+    /// The oldest revision that the snapshot shows.
+    pub oldest: u64,
+    /// The snapshot's revision.
+    pub newest: u64,
+}
+
+impl WantKeys {
+    /// Whether the key belongs to the part.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.from <= *key && self.before.as_deref().is_none_or(|before| key < before)
+    }
+}
+
+/// A message of the answer to a [`WantKeys`]. A node that is behind the snapshot gives no answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FetchedKeys<'a> {
+    /// The only one: this node's history does not reach back to the snapshot.
+    Lack,
+    /// The first one.
+    Begin {
+        /// The oldest revision that is sent: the wanted one, or a later one if that is gone.
+        oldest: u64,
+    },
+    /// First the versions from before that revision which it shows, in the order of their keys.
+    /// Then all changes from that revision on, in the order in which they were made.
+    Versions(#[serde(borrow)] Vec<KeyVersion<'a>>),
+    /// The last one.
+    End,
+}
+
+/// A version of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyVersion<'a> {
+    /// The key.
+    #[serde(borrow, with = "serde_bytes")]
+    pub key: &'a [u8],
+    /// `None` if the key was removed.
+    #[serde(borrow, with = "serde_bytes")]
+    pub value: Option<&'a [u8]>,
+    /// The revision that made it.
+    pub revision: u64,
+    /// The number of that revision's changes before this one, of all keys.
+    pub count: u32,
+    /// The revision that created the key.
+    pub create_revision: u64,
+    /// The number of writes since then.
+    pub version: u64,
+    /// The key's lease; 0 for none.
+    pub lease: u64,
+}
+
+impl KeyVersion<'_> {
+    /// The most bytes of its encoding.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.map_or(0, <[u8]>::len) + 64
+    }
+}
+
 /// Bytes of a `Members` frame, far more than the largest cluster needs.
 pub const MEMBERS_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of entries in a [`Fetched`]. One longer entry may exceed it.
+/// Bytes of entries in a [`Fetched`], and of versions in a [`FetchedKeys`]. One longer entry or
+/// version may exceed it.
 pub const FETCH_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of a snapshot file in one frame.

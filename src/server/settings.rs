@@ -120,6 +120,8 @@ pub struct Settings {
     pub store_address_bytes: u64,
     /// A part of the store's keys that has grown beyond this may be divided.
     pub store_part_bytes: u64,
+    /// The most memory of the store together with the copy of a part that is divided.
+    pub store_division_bytes_max: u64,
     /// How the log is written.
     pub log_io: LogIo,
     /// Whether a leader may read by its lease.

@@ -102,8 +102,8 @@ pub(super) fn open_options(
             arena_bytes: settings.store_address_bytes,
             hash_seed: u64::from_le_bytes(*secret.first_chunk().expect("32 bytes hold 8")),
             part_bytes: settings.store_part_bytes,
-            // By default this is nine tenths of the memory.
-            division_bytes_max: settings.store_bytes_max.saturating_mul(3) / 2,
+            division_bytes_max: settings.store_division_bytes_max,
+            piece_bytes: store::PIECE_BYTES,
         },
         raft: Config {
             id,

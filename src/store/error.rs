@@ -43,6 +43,12 @@ pub enum Error {
         /// The contradiction.
         reason: &'static str,
     },
+    /// A transfer has left out a file, and that is damaged here. It was removed.
+    #[error("{} was damaged here, and is received with the next try: check the disk", path.display())]
+    Lacking {
+        /// The file.
+        path: PathBuf,
+    },
     /// The file is of another format version. This build reads only its own.
     #[error("{} {}", path.display(), version_text(*version))]
     Version {
@@ -96,6 +102,7 @@ impl Error {
             Error::Disk(error) => error.is_lost() || error.is_not_found(),
             Error::Reserve { .. }
             | Error::ArenaTooSmall { .. }
+            | Error::Lacking { .. }
             | Error::Version { .. }
             | Error::Section { .. }
             | Error::Cancelled => false,

@@ -4,7 +4,7 @@ use crate::raft::{Index, Term};
 
 /// The version of the format that is written and read.
 pub(super) const FORMAT_VERSION: u32 = 5;
-/// The version of snapshots with value files, from feature level 5 on. This build reads both.
+/// The version of snapshots with shared files, from feature level 5 on. This build reads both.
 pub(super) const FILES_VERSION: u32 = 6;
 /// The oldest version that a restore takes.
 pub(super) const RESTORED_MIN: u32 = 3;

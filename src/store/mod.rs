@@ -33,6 +33,7 @@ pub use self::image::checkpoint::Checkpoint;
 pub use self::image::compaction::{Adoption, CatchUp, Compacted, Compaction};
 pub use self::image::files::Pace;
 pub use self::image::incoming::Incoming;
+pub use self::image::mending::Mending;
 pub use self::image::older::Older;
 pub use self::image::outgoing::Outgoing;
 pub use self::image::retired::Unread;
@@ -72,13 +73,15 @@ pub struct Options {
     pub part_bytes: u64,
     /// A part is not divided if it and the store have more bytes together: all of it is copied.
     pub division_bytes_max: u64,
+    /// Snapshots cut the keys into files of this length, which is a multiple of 64.
+    pub piece_bytes: u32,
 }
 
 impl Options {
     /// With parts of the usual size.
     pub const fn new(arena_bytes: u64, hash_seed: u64) -> Options {
-        let (part_bytes, division_bytes_max) = (PART_BYTES, u64::MAX);
-        Options { arena_bytes, hash_seed, part_bytes, division_bytes_max }
+        let (part_bytes, division_bytes_max, piece_bytes) = (PART_BYTES, u64::MAX, PIECE_BYTES);
+        Options { arena_bytes, hash_seed, part_bytes, division_bytes_max, piece_bytes }
     }
 }
 
@@ -389,3 +392,5 @@ impl Store {
 
 /// Up to this size a part of the keys stays whole, unless the options say otherwise.
 const PART_BYTES: u64 = 128 << 20;
+/// The usual length of a file with keys: as long as an extent.
+pub const PIECE_BYTES: u32 = 8 << 20;

@@ -283,3 +283,59 @@ async fn a_file_that_is_cut_off_under_a_map_ends_the_node_with_a_word() {
     assert_eq!(last["level"], "ERROR", "{log}");
     assert!(last["message"].as_str().unwrap().contains("SIGBUS"), "{log}");
 }
+
+/// Three nodes with snapshots and a log that begins after their first entries. The third one is
+/// killed, and all files with its keys and values are damaged.
+async fn without_keys(extra: &str) -> (Cluster, Client) {
+    let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
+    let mut cluster = Cluster::start_with(3, &extra).await;
+    let client = cluster.client().await;
+    let first = files(&cluster, 2, "wal").remove(0);
+    until("the beginning of the log is gone", async || {
+        fill(&client, 1).await;
+        (!first.exists()).then_some(())
+    })
+    .await;
+    cluster.converge().await;
+    cluster.kill9(2);
+    let all = fs::read_dir(cluster.path("data/n3/snapshots")).unwrap();
+    let all = all.map(|entry| entry.unwrap().path());
+    all.filter(|path| path.extension().is_some_and(|it| it == "values"))
+        .for_each(|path| spoil(&path, 0, 8));
+    (cluster, client)
+}
+
+#[tokio::test]
+async fn a_part_that_is_damaged_in_all_snapshots_comes_from_another_node() {
+    let (mut cluster, client) = without_keys("").await;
+    fill(&client, 2).await;
+    cluster.spawn(2);
+    until("it is mended", async || cluster.log(2).contains("snapshot is mended").then_some(()))
+        .await;
+    cluster.converge().await;
+    assert!(!cluster.path("data/n3/lost-1").exists(), "it is the same member");
+    for key in 0..KEYS {
+        let found = client.get_local(format!("k{key:03}"), Some(3)).await.unwrap().unwrap();
+        assert_eq!(String::from_utf8_lossy(&found.bytes), value(2, key));
+    }
+    cluster.kill9(0);
+    fill(&client, 3).await;
+    check(&client, 3).await;
+}
+
+#[tokio::test]
+async fn a_node_becomes_a_new_member_if_the_history_of_its_damaged_part_is_gone() {
+    let (mut cluster, client) = without_keys("history_revisions = 1\n").await;
+    let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
+    until("the others have compacted their stores", async || {
+        fill(&client, 2).await;
+        let statuses = cluster.statuses().await;
+        let is_past = |index| index > killed_at + 20 * KEYS as u64;
+        statuses.iter().all(|status| is_past(status.snapshot_index)).then_some(())
+    })
+    .await;
+    cluster.spawn(2);
+    until("a new n3", async || cluster.log(2).contains("as the new member 4").then_some(())).await;
+    assert!(cluster.log(2).contains("does not reach back"), "{}", cluster.log(2));
+    check(&client, 2).await;
+}

@@ -39,7 +39,7 @@ async fn in_transfer() -> (Cluster, Client, usize) {
 }
 
 async fn some_arrived(cluster: &Cluster, behind: usize) {
-    let path = cluster.path(&format!("data/n{}/snapshots/incoming.tmp", behind + 1));
+    let path = cluster.path(&format!("data/n{}/snapshots/incoming.values.tmp", behind + 1));
     until("a part of the snapshot", async || {
         let bytes = fs::metadata(&path).map_or(0, |file| file.len());
         (bytes > 200_000).then_some(())
@@ -81,6 +81,9 @@ async fn a_kill_of_either_side_during_a_transfer_loses_nothing() {
     let (mut cluster, client, behind) = in_transfer().await;
     cluster.kill9(behind);
     cluster.spawn(behind);
+    // The keys came before the values, and are not sent again.
+    until("it goes on", async || cluster.log(behind).contains("bytes are here").then_some(()))
+        .await;
     some_arrived(&cluster, behind).await;
     let leader = cluster.leader().await;
     cluster.kill9(leader);

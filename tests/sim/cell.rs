@@ -26,6 +26,7 @@ pub(crate) const CLUSTER: [u8; 16] = *b"simulated world.";
 pub(crate) const STORE: store::Options = store::Options {
     // Small, so that the keys are divided.
     part_bytes: 8 << 10,
+    piece_bytes: 4 << 10,
     ..store::Options::new(32 << 20, 7)
 };
 

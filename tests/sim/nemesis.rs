@@ -225,13 +225,23 @@ impl World {
         let mut logs: Vec<_> =
             files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal")).collect();
         logs.pop();
-        let snapshots = files.iter().filter(|path| path.extension().is_some_and(|e| e == "snap"));
-        let choices: Vec<_> = logs.into_iter().chain(snapshots).collect();
+        let of = |kind: &'static str| {
+            files.iter().filter(move |path| path.extension().is_some_and(|e| e == kind))
+        };
+        // Shared files are many, and count as one.
+        let shared: Vec<_> = of("values").collect();
+        let shared = (!shared.is_empty()).then(|| *self.rng.pick(&shared));
+        let choices: Vec<_> = logs.into_iter().chain(of("snap")).chain(shared).collect();
         if choices.is_empty() {
             return;
         }
         let path = (*self.rng.pick(&choices)).clone();
-        let is_snapshot = path.extension().is_some_and(|e| e == "snap");
+        let is_snapshot = path.extension().is_some_and(|e| e != "wal");
+        // Its twin is lost, too. Otherwise it would hardly be missed.
+        let hash = path.with_extension("").with_extension("");
+        let twin = of("values")
+            .find(|it| **it != path && it.with_extension("").with_extension("") == hash);
+        twin.into_iter().for_each(|twin| cell.disk.tamper(twin, Vec::clear));
         let rng = &mut self.rng;
         let is_rot = matches!(deed, Deed::Rot);
         cell.disk.tamper(&path, |bytes| {

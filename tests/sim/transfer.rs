@@ -46,7 +46,7 @@ impl World {
             self.coverage.count("snapshot: written");
             let names = dir.names().unwrap_or_default();
             if names.iter().any(|name| name.ends_with(".values")) {
-                self.coverage.count("snapshot: with value files");
+                self.coverage.count("snapshot: with shared files");
             }
             let parts = dir.list().ok().and_then(|all| {
                 let (_, path) = all.into_iter().find(|(index, _)| *index == at.index)?;
@@ -94,7 +94,9 @@ impl World {
         match file.filter(|_| !is_refused) {
             Some(file) => {
                 let piece_bytes = (file.bytes() / pieces + 1) as usize;
-                let shipment = Shipment { number, from, to, life, term, data, file, piece_bytes };
+                let skips = !number.is_multiple_of(4);
+                let shipment =
+                    Shipment { number, from, to, life, term, data, file, piece_bytes, skips };
                 self.schedule(wait, Event::Piece(Box::new(shipment)));
             }
             None => self.report(wait, (from, life), to, Sent::Lost),
@@ -168,12 +170,17 @@ impl Cell {
         };
         let Ok(mut transfer) = begun else { return Some(Sent::Lost) };
         if !transfer.is_whole() {
-            let piece = shipment.file.read(transfer.offset(), shipment.piece_bytes);
+            if !transfer.take_needless().is_empty() {
+                coverage.count("snapshot: files were there already");
+            }
+            // The sender may learn late what it can leave out.
+            let at = if shipment.skips { transfer.wanted() } else { transfer.offset() };
+            let piece = shipment.file.read(at, shipment.piece_bytes);
             let Ok(mut piece) = piece else { return Some(Sent::Lost) };
             // The sender's disk returned other bytes than it holds.
             piece[0] ^= u8::from(is_changed);
-            if transfer.add(&piece).is_err() {
-                return Some(Sent::Lost);
+            if let Err(why) = transfer.add(at, &piece) {
+                return Some(if why.is_damage() { Sent::Damaged } else { Sent::Lost });
             }
         }
         if !transfer.is_whole() {
@@ -204,4 +211,5 @@ pub(crate) struct Shipment {
     data: DataId,
     file: Outgoing,
     piece_bytes: usize,
+    skips: bool,
 }

@@ -1,8 +1,8 @@
-//! A node whose log is damaged, until the log is whole again.
+//! A node whose log or snapshot is damaged, until that is whole again.
 //!
-//! **In and out:** [`Repair::ask`] names the missing entries and the nodes to ask for them.
-//! [`Repair::answered`] takes the answers. In the end there is an [`Outcome`]: [`Repair::mend`] can
-//! mend the log, or no node has the missing entries.
+//! **In and out:** [`Repair::ask`] names the missing entries or keys, and the nodes to ask for
+//! them. [`Repair::answered`] and [`Repair::answered_keys`] take the answers. In the end there is
+//! an [`Outcome`]: [`Repair::mend`] can mend the damage, or no node has what is missing.
 //!
 //! **Always:** the node does not vote, confirms nothing and serves no reads. So a vote or a
 //! confirmation that it has forgotten does no harm. It only answers other nodes that repair their
@@ -11,37 +11,52 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Error, OpenOptions, Opening, covered, load_newest, open, snapshot_membership};
+use super::{
+    Error, OpenOptions, Opening, covered, load_newest, open, snapshot_membership, snapshots_dir,
+};
 use crate::node::{Admission, Peer, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
-use crate::proto::peer::{FETCH_BYTES_MAX, Want};
-use crate::raft::{Contact, Founding, Membership, NodeId};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchedKeys, Want, WantKeys};
+use crate::raft::{Contact, Founding, Index, Membership, NodeId};
+use crate::store::Mending;
 use crate::wal::{Batch, Damaged};
 
 /// A node in repair; nothing on its disk was changed.
 pub struct Repair {
     options: OpenOptions,
-    /// `None` if the log is sound, but the state before it is lost.
+    /// `None` if the log is sound, but the state before it is not.
     log: Option<Damaged>,
+    /// That state, if only some parts of its keys are damaged.
+    snapshot: Option<Mending>,
     /// Why the log cannot be repaired, if that is known already.
     lost: Option<String>,
     /// The members, from the newest snapshot or else from the configuration.
     membership: Membership,
     /// The members' addresses.
     contacts: BTreeMap<NodeId, Contact>,
-    /// Nodes that do not have the entries wanted now.
+    /// Nodes that do not have what is wanted now.
     lacking: BTreeSet<NodeId>,
     /// Nodes that were asked for them, with or without an answer.
     tried: BTreeSet<NodeId>,
     /// The last node that was asked.
     asked: NodeId,
+    /// The entries or parts that have arrived.
     fetched: u64,
+}
+
+/// What a node in repair asks another one for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Wanted {
+    /// Entries of the log.
+    Entries(Want),
+    /// A part of a snapshot.
+    Keys(WantKeys),
 }
 
 /// The progress of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Some entries are still missing.
+    /// Some entries or keys are still missing.
     Wanting,
     /// Everything is there.
     Mendable,
@@ -82,9 +97,45 @@ pub(super) fn begin(
     Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
 }
 
+/// Decides how a node is repaired whose log is sound. It begins after `log_base`, and no sound
+/// snapshot reaches that far.
+///
+/// # Errors
+/// The `gap`, if no other node can help; errors of the disk.
+pub(super) fn begin_snapshot(
+    options: OpenOptions,
+    log_base: Index,
+    gap: Error,
+) -> Result<Opening, Error> {
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    // A directory that cannot be listed was refused before, unless it is missing.
+    let all = dir.list().unwrap_or_default();
+    for (_, path) in all.iter().filter(|(index, _)| *index >= log_base) {
+        let snapshot = match Mending::open(&dir, path, options.store) {
+            Err(error) if error.is_lost() => continue,
+            snapshot => snapshot?,
+        };
+        let membership = snapshot_membership(&options, snapshot.meta())?;
+        if membership.members().len() > 1 && snapshot.wanted().is_some() {
+            let repair = Repair::new(options, None, None, &membership);
+            return Ok(Opening::Repair(Box::new(Repair { snapshot: Some(snapshot), ..repair })));
+        }
+    }
+    if !options.has_others {
+        return Err(gap);
+    }
+    let repair = Repair::new(options, None, Some(gap.to_string()), &Membership::default());
+    Ok(Opening::Repair(Box::new(repair)))
+}
+
 /// Writes the log anew, and opens the node.
 fn mend(log: Damaged, options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
     log.mend()?;
+    open_with(options, notes)
+}
+
+/// Opens the node, and tells it these notes before its own.
+fn open_with(options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
     let mut opening = open(options)?;
     if let Opening::Ready(opened) = &mut opening {
         opened.notes.splice(0..0, notes);
@@ -113,6 +164,7 @@ impl Repair {
         Repair {
             options,
             log,
+            snapshot: None,
             lost,
             membership,
             contacts,
@@ -121,12 +173,6 @@ impl Repair {
             asked,
             fetched: 0,
         }
-    }
-
-    /// For a node whose log is sound, but begins after the entries that its snapshots cover.
-    pub(super) fn of_lost(options: OpenOptions, why: String) -> Result<Opening, Error> {
-        let repair = Repair::new(options, None, Some(why), &Membership::default());
-        Ok(Opening::Repair(Box::new(repair)))
     }
 
     pub fn id(&self) -> NodeId {
@@ -157,7 +203,12 @@ impl Repair {
     /// The damages, in words.
     pub fn damages(&self) -> Vec<String> {
         let damages = self.log.iter().flat_map(Damaged::damages);
-        self.lost.clone().into_iter().chain(damages.map(ToString::to_string)).collect()
+        let parts = self.snapshot.iter().map(|snapshot| {
+            let ((damaged, all), index) = (snapshot.parts(), snapshot.meta().index);
+            format!("{damaged} of {all} parts of the snapshot at index {index} are damaged")
+        });
+        let all = self.lost.clone().into_iter().chain(parts);
+        all.chain(damages.map(ToString::to_string)).collect()
     }
 
     /// The other nodes do not recognise this one: a new member must take its place.
@@ -171,13 +222,23 @@ impl Repair {
         gaps.map(|gap| gap.last.0 - gap.first.0 + 1).sum()
     }
 
+    /// Whether parts of a snapshot are repaired, and not the log.
+    pub fn is_of_snapshot(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    /// How many parts of a snapshot are still wanted.
+    pub fn wanted_parts(&self) -> usize {
+        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.parts().0)
+    }
+
     /// Whether a majority does not have the missing entries, and no other node is left to ask.
     /// Nodes without an answer may be gone for ever. A majority that goes on without this node has
-    /// every committed entry.
+    /// every committed entry. History ends on all nodes alike, so for keys one answer is enough.
     fn is_given_up(&self) -> bool {
         let (others, members) = (self.others().count(), self.others().count() + 1);
-        let majority = members / 2 + 1;
-        self.lacking.len() >= majority.min(others)
+        let enough = if self.snapshot.is_some() { 1 } else { members / 2 + 1 };
+        self.lacking.len() >= enough.min(others)
             && self.others().all(|(id, _)| self.tried.contains(&id))
     }
 
@@ -185,6 +246,14 @@ impl Repair {
     pub fn outcome(&self) -> Outcome {
         if let Some(why) = &self.lost {
             return Outcome::Lost(why.clone());
+        }
+        if self.wanted_parts() > 0 {
+            let why = "the history of other nodes does not reach back to the damaged snapshot";
+            return if self.is_given_up() {
+                Outcome::Lost(why.to_owned())
+            } else {
+                Outcome::Wanting
+            };
         }
         match self.log.as_ref().and_then(|log| log.wanted().first()) {
             None => Outcome::Mendable,
@@ -201,19 +270,25 @@ impl Repair {
         }
     }
 
-    /// The next node to ask, and the entries to ask for.
-    pub fn ask(&mut self) -> Option<(NodeId, Want)> {
+    /// The next node to ask, and what to ask for.
+    pub fn ask(&mut self) -> Option<(NodeId, Wanted)> {
         if self.outcome() != Outcome::Wanting {
             return None;
         }
-        let gap = *self.log.as_ref()?.wanted().first()?;
+        let wanted = match &self.snapshot {
+            Some(snapshot) => Wanted::Keys(snapshot.wanted()?),
+            None => {
+                let gap = self.log.as_ref()?.wanted().first()?;
+                Wanted::Entries(Want { first: gap.first, last: gap.last, anchor: gap.anchor })
+            }
+        };
         if self.asked != self.id() {
             self.tried.insert(self.asked);
         }
         let others = || self.others().map(|(id, _)| id).filter(|id| !self.lacking.contains(id));
         let next = others().find(|id| *id > self.asked).or_else(|| others().next())?;
         self.asked = next;
-        Some((next, Want { first: gap.first, last: gap.last, anchor: gap.anchor }))
+        Some((next, wanted))
     }
 
     /// Takes a node's answer: entries, or that it does not have them.
@@ -234,21 +309,47 @@ impl Repair {
         }
     }
 
+    /// Takes the next message of the last asked node's answer about keys. False if the rest of that
+    /// answer is of no use.
+    pub fn answered_keys(&mut self, from: NodeId, fetched: &FetchedKeys<'_>) -> bool {
+        let Some(snapshot) = &mut self.snapshot else { return false };
+        let is_taken = snapshot.supply(fetched).is_ok();
+        if !is_taken {
+            self.lacking.insert(from);
+            self.tried.insert(from);
+        } else if *fetched == FetchedKeys::End {
+            self.fetched += 1;
+            self.lacking.clear();
+            self.tried.clear();
+        }
+        is_taken
+    }
+
     /// The entries that are certain in this node's log and missing in another one.
     pub fn fetch(&self, want: &Want) -> Option<Batch> {
         self.log.as_ref()?.read(want.anchor, (want.first, want.last), FETCH_BYTES_MAX)
     }
 
-    /// Writes the log anew, and opens the node; to be called when the outcome is
+    /// Writes the log or the snapshot anew, and opens the node; to be called when the outcome is
     /// [`Outcome::Mendable`].
     ///
     /// # Errors
-    /// [`crate::wal::Error::NoSpace`] and other errors of the disk. The damaged log is then
-    /// unchanged.
+    /// [`crate::wal::Error::NoSpace`] and other errors of the disk. The damaged files are
+    /// then unchanged.
     ///
     /// # Panics
     /// If entries are still missing.
     pub fn mend(self) -> Result<Opening, Error> {
+        if let Some(snapshot) = self.snapshot {
+            let (index, all) = (snapshot.meta().index, snapshot.parts().1);
+            snapshot.write(&snapshots_dir(&self.options.disk, &self.options.dir))?;
+            let note = format!(
+                "the snapshot at index {index} was mended: {} of its {all} parts came from other \
+                 nodes",
+                self.fetched
+            );
+            return open_with(self.options, vec![note]);
+        }
         let log = self.log.expect("what is mendable has a log");
         let mut notes: Vec<String> = log.damages().iter().map(ToString::to_string).collect();
         notes.push(format!(

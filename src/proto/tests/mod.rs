@@ -16,7 +16,8 @@ use super::greeting::{Hello, TailWith, VERSIONS, Versions};
 use super::inspect::Inspect;
 use super::lease::{LeaseId, LeaseRequest};
 use super::peer::{
-    Fetched, PeerHello, SnapshotDone, SnapshotHeader, SnapshotWanted, StateHash, SyncTime, Want,
+    Fetched, FetchedKeys, PeerHello, SnapshotDone, SnapshotHeader, SnapshotNeedless,
+    SnapshotWanted, StateHash, SyncTime, Want, WantKeys,
 };
 use super::{Malformed, decode, encode};
 use crate::raft::{MembershipAt, Message};
@@ -99,6 +100,9 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::SnapshotWanted => frames::<SnapshotWanted>(kind),
         FrameKind::StateHash => frames::<StateHash>(kind),
         FrameKind::SyncTime => frames::<SyncTime>(kind),
+        FrameKind::SnapshotNeedless => frames::<SnapshotNeedless>(kind),
+        FrameKind::FetchKeys => frames::<WantKeys>(kind),
+        FrameKind::FetchedKeys => frames::<FetchedKeys<'_>>(kind),
         FrameKind::Members => frames::<MembershipAt>(kind),
         // JSON, whose readers skip fields that they do not know.
         FrameKind::AskReport | FrameKind::Report => {

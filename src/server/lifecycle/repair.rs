@@ -1,17 +1,20 @@
-//! A node whose log is damaged, as other nodes see it. It tells its status, answers nodes that
-//! repair their own logs, and asks for the entries that it lacks. It does nothing else.
+//! A node whose log or snapshot is damaged, as other nodes see it. It tells its status, answers
+//! nodes that repair their own logs, and asks for the entries or keys that it lacks. It does
+//! nothing else.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quinn::Connection;
-use tokio::sync::mpsc::{self, Sender};
+use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, interval};
 
 use crate::disk::OsDisk;
-use crate::node::{Answer, Input, Outcome, Repair, Request, RequestBody};
+use crate::node::{Answer, Input, Outcome, Repair, Request, RequestBody, Wanted};
+use crate::proto;
 use crate::proto::client::Refusal;
-use crate::proto::peer::Want;
+use crate::proto::peer::{FetchedKeys, Want};
 use crate::raft::NodeId;
 use crate::server::activity::clock_ms;
 use crate::server::joined::Joined;
@@ -23,8 +26,13 @@ use crate::server::{Ask, Ended, Error, Inbox, Phase, Service, Settings};
 use crate::task;
 use crate::wal::Batch;
 
-/// A node's answer.
-type Found = (NodeId, Want, Option<Option<Batch>>);
+/// What comes from the node that was asked.
+enum Found {
+    /// The entries, or that it lacks them.
+    Entries(Want, Option<Batch>),
+    /// An encoded message with keys.
+    Keys(Bytes),
+}
 
 /// Repairs until there is a result.
 ///
@@ -42,20 +50,22 @@ pub(crate) async fn run(
         tracing::warn!("{damage}");
     }
     links.follow(repair.peers());
-    let (answers, mut answered) = mpsc::channel::<Found>(1);
     let mut ticker = interval(TICK);
-    let mut is_asking = false;
+    let mut asked: Option<(NodeId, Receiver<Found>)> = None;
     let mut successor: Option<Successor> = None;
     let (mut next_word, mut told) = (Instant::now(), BTreeSet::new());
     loop {
         tokio::select! {
             () = service.inbox.bell.notified() => {}
             _ = ticker.tick() => {}
-            Some((from, want, answer)) = answered.recv() => {
-                is_asking = false;
-                // A node without an answer is asked again, because it may come back.
-                if let Some(answer) = answer {
-                    repair.answered(from, want, answer);
+            Some((from, found)) = next_found(&mut asked) => {
+                let is_silent = found.is_none();
+                if !found.is_some_and(|found| take(&mut repair, from, found)) {
+                    asked = None;
+                }
+                // A node without an answer is asked again after a pause, because it may come back.
+                if is_silent {
+                    continue;
                 }
             }
             Some(given) = async { Some(successor.as_mut()?.await) } => {
@@ -91,12 +101,13 @@ pub(crate) async fn run(
                     successor = Some(joining::succeed(settings, others, ask)?);
                 }
             }
-            Outcome::Wanting if !is_asking => {
+            Outcome::Wanting if asked.is_none() => {
                 if let Some((to, want)) = repair.ask()
                     && let Some(connection) = links.connection(to)
                 {
-                    is_asking = true;
-                    task::spawn(fetch_from(connection, to, want, answers.clone()));
+                    let (answers, answered) = mpsc::channel(1);
+                    asked = Some((to, answered));
+                    task::spawn(fetch_from(connection, want, answers));
                 }
             }
             Outcome::Wanting => {}
@@ -104,10 +115,26 @@ pub(crate) async fn run(
     }
 }
 
-/// The log has all its entries again. The next run opens it and reports the damages.
+/// Takes what a node has sent. Returns whether more of its answer is wanted.
+fn take(repair: &mut Repair, from: NodeId, found: Found) -> bool {
+    match found {
+        Found::Entries(want, answer) => {
+            repair.answered(from, want, answer);
+            false
+        }
+        Found::Keys(body) => {
+            let keys = proto::decode(&body, "part of the keys");
+            let keys = keys.inspect_err(|error| tracing::warn!("a node answers with a {error}"));
+            keys.is_ok_and(|keys| repair.answered_keys(from, &keys) && keys != FetchedKeys::End)
+        }
+    }
+}
+
+/// All that was missing is here. The next run opens it and reports the damages.
 fn mend(repair: Box<Repair>) -> Result<Ended, Error> {
+    let what = if repair.is_of_snapshot() { "snapshot" } else { "log" };
     repair.mend()?;
-    tracing::warn!("the log is mended, the node starts again");
+    tracing::warn!("the {what} is mended, the node starts again");
     Ok(Ended::Again)
 }
 
@@ -119,14 +146,37 @@ fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<Ended,
     Ok(Ended::Again)
 }
 
-async fn fetch_from(connection: Connection, from: NodeId, want: Want, answers: Sender<Found>) {
-    let answer = fetch::ask(&connection, want).await;
-    // The repair may be over.
-    let _ = answers.send((from, want, answer)).await;
+/// Asks a node, and passes its answer on for as long as that is wanted.
+async fn fetch_from(connection: Connection, wanted: Wanted, answers: Sender<Found>) -> Option<()> {
+    match wanted {
+        Wanted::Entries(want) => {
+            answers.send(Found::Entries(want, fetch::ask(&connection, want).await?)).await.ok()
+        }
+        Wanted::Keys(want) => {
+            let mut answer = fetch::ask_keys(&connection, &want).await?;
+            loop {
+                answers.send(Found::Keys(answer.next().await?)).await.ok()?;
+            }
+        }
+    }
+}
+
+/// The node that was asked, and the next thing from it, unless its answer has ended.
+async fn next_found(
+    asked: &mut Option<(NodeId, Receiver<Found>)>,
+) -> Option<(NodeId, Option<Found>)> {
+    let (from, answers) = asked.as_mut()?;
+    Some((*from, answers.recv().await))
 }
 
 fn report(repair: &Repair, outcome: &Outcome) {
-    if *outcome == Outcome::Wanting {
+    if *outcome == Outcome::Wanting && repair.is_of_snapshot() {
+        tracing::warn!(
+            "in repair: {} parts of its snapshot are still wanted from other nodes; until then this \
+             node takes no part",
+            repair.wanted_parts()
+        );
+    } else if *outcome == Outcome::Wanting {
         tracing::warn!(
             "in repair: {} entries are still wanted from other nodes; until then this node takes \
              no part. If the others are gone for good, `quicraft log salvage` decides to go on \

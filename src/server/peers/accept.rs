@@ -188,7 +188,7 @@ impl Door {
             FrameKind::Forward | FrameKind::ForwardLease | FrameKind::ForwardManage => {
                 PeerMessage::Forward
             }
-            FrameKind::Fetch => PeerMessage::Fetch,
+            FrameKind::Fetch | FrameKind::FetchKeys => PeerMessage::Fetch,
             FrameKind::AskMembers => PeerMessage::AskMembers,
             FrameKind::AskReport => PeerMessage::AskReport,
             _ => PeerMessage::Snapshot,
@@ -201,6 +201,9 @@ impl Door {
             (PeerMessage::Forward, _) => {
                 let may = || self.is_allowed(kind, speaker);
                 forwarded::receive((first, frames), send, from, &self.service, may).await;
+            }
+            (PeerMessage::Fetch, _) if first.kind == FrameKind::FetchKeys => {
+                fetch::receive_keys(&first, send, from, &self.service).await;
             }
             (PeerMessage::Fetch, _) => fetch::receive(&first, send, from, &self.service).await,
             (PeerMessage::AskReport, _) => reports::receive(&first, send, &self.service).await,

@@ -3,8 +3,8 @@
 //!
 //! **Always:** a snapshot comes from the leader of the present term, fits into memory and on the
 //! disk, and arrives at a minimum rate. If there is no memory for it beside the present store, the
-//! node starts again with it. The part that an interrupted transfer leaves behind is kept for a
-//! minute, for the next try.
+//! node starts again with it. What an interrupted transfer leaves behind is kept for a minute,
+//! for the next try. Its complete shared files also outlast a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,9 +15,12 @@ use tokio::time::{Instant, timeout_at};
 use super::snapshots::{Error, RATE_MIN};
 use super::streams::{self, Frames, framed};
 use crate::disk;
-use crate::node::{ReceivedSnapshot, Transfer};
+use crate::node::{NotInstalled, ReceivedSnapshot, Transfer};
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::peer::{NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotWanted, chunk_parts};
+use crate::proto::peer::{
+    NEEDLESS_RANGES_MAX, NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotNeedless, SnapshotWanted,
+    chunk_parts,
+};
 use crate::proto::{self, Malformed};
 use crate::raft::Index;
 use crate::server::clients::snapshot_source::blocking;
@@ -54,7 +57,9 @@ impl Receiver {
         cluster_id: [u8; 16],
         (store, bytes_max): (store::Options, u64),
     ) -> Receiver {
-        Receiver { dir, cluster_id, store, bytes_max, unfinished: Arc::default() }
+        let receiver = Receiver { dir, cluster_id, store, bytes_max, unfinished: Arc::default() };
+        receiver.forget_later();
+        receiver
     }
 
     /// Receives the snapshot that `first` announces, and answers whether it arrived complete and
@@ -97,6 +102,7 @@ impl Receiver {
             Err(error) => {
                 if let Error::NoRoom { .. } = error {
                     frames.stop(NO_ROOM);
+                    remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_without_room.add(1);
                 }
                 service.undelivered.lost((id, Way::From), from, &error);
@@ -124,28 +130,29 @@ impl Receiver {
         let (dir, broke_off) = (self.dir.clone(), unfinished.take().map(|(transfer, _)| transfer));
         let bytes = header.bytes;
         let begun = blocking(move || Transfer::begin(header, broke_off, &dir)).await?;
-        let mut transfer = begun.map_err(|error| of_disk(error, bytes))?;
+        let mut transfer = begun.map_err(|error| of_disk(error.into(), bytes))?;
         let offset = transfer.offset();
         if offset > 0 {
             tracing::info!("goes on with the snapshot of {} at byte {offset}", speaker.name);
         }
         send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset })).await?;
-        let begin = Instant::now();
+        let (begin, mut came) = (Instant::now(), 0);
         while !transfer.is_whole() {
-            let came = transfer.offset() - offset;
+            tell_needless(&mut transfer, send, &speaker.name).await;
             let at_least = begin + STALL_PATIENCE + Duration::from_millis(came * 1000 / RATE_MIN);
             let next = next_piece(frames, &transfer, at_least).await;
             // Another node may lead by now.
             let checked = next
                 .and_then(|piece| self.check(transfer.header(), speaker, service).map(|()| piece));
-            let piece = match checked {
+            let (at, piece) = match checked {
                 Ok(piece) => piece,
                 Err(error) => {
                     *unfinished = Some((transfer, Instant::now()));
                     return Err(error);
                 }
             };
-            let added = blocking(move || transfer.add(&piece).map(|()| transfer)).await?;
+            came += piece.len() as u64;
+            let added = blocking(move || transfer.add(at, &piece).map(|()| transfer)).await?;
             transfer = added.map_err(|error| of_disk(error, bytes))?;
         }
         let (dir, cluster, options) = (self.dir.clone(), self.cluster_id, self.store);
@@ -169,14 +176,39 @@ impl Receiver {
 
     /// Drops the rest of an interrupted transfer if nobody continues it.
     fn forget_later(&self) {
-        let unfinished = Arc::clone(&self.unfinished);
+        let (unfinished, dir) = (Arc::downgrade(&self.unfinished), self.dir.clone());
         task::spawn(async move {
             tokio::time::sleep(UNFINISHED_KEPT).await;
-            let mut unfinished = unfinished.lock().await;
-            if unfinished.as_ref().is_some_and(|(_, since)| since.elapsed() >= UNFINISHED_KEPT) {
+            // After a restart within the process the directory belongs to another receiver.
+            let Some(unfinished) = unfinished.upgrade() else { return };
+            let Ok(mut unfinished) = unfinished.try_lock() else { return };
+            if unfinished.as_ref().is_none_or(|(_, since)| since.elapsed() >= UNFINISHED_KEPT) {
                 *unfinished = None;
+                remove_unused(dir).await;
             }
         });
+    }
+}
+
+/// Tells the sender which bytes are here already, once that is known.
+async fn tell_needless(transfer: &mut Transfer, send: &mut SendStream, from: &str) {
+    let needless = transfer.take_needless().into_iter().take(NEEDLESS_RANGES_MAX);
+    let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
+    if !ranges.is_empty() {
+        let here: u64 = ranges.iter().map(|(from, end)| end - from).sum();
+        let all = transfer.header().bytes;
+        tracing::info!("goes on with the snapshot of {from}: {here} of {all} bytes are here");
+        // The missing next piece shows a broken stream as well.
+        let _ = send
+            .write_all(&framed(FrameKind::SnapshotNeedless, &SnapshotNeedless { ranges }))
+            .await;
+    }
+}
+
+/// Removes the files of interrupted transfers.
+async fn remove_unused(dir: snapshot::Dir) {
+    if let Ok(Err(error)) = blocking(move || dir.remove_unused()).await {
+        tracing::debug!(%error, "the files of an interrupted transfer stay until the next snapshot");
     }
 }
 
@@ -189,25 +221,27 @@ fn has_memory(bytes: u64, service: &Service) -> bool {
 }
 
 /// The error of a disk to which a snapshot of so many bytes is written.
-fn of_disk(error: store::Error, bytes: u64) -> Error {
+fn of_disk(error: NotInstalled, bytes: u64) -> Error {
     match error {
-        store::Error::Disk(disk::Error::NoSpace { .. }) => Error::NoRoom { bytes },
+        NotInstalled::Store(store::Error::Disk(disk::Error::NoSpace { .. })) => {
+            Error::NoRoom { bytes }
+        }
         other => other.into(),
     }
 }
 
 /// The longest snapshot file that fits into a store with this limit. The sender's limit may differ
-/// somewhat, and the file holds sessions and history beside the image.
+/// somewhat, and the file holds sessions, history and patches beside the image.
 pub(crate) fn file_bytes_max(store_bytes_max: u64) -> u64 {
-    store_bytes_max.saturating_add(store_bytes_max / 8).saturating_add(256 << 20)
+    store_bytes_max.saturating_add(store_bytes_max / 4).saturating_add(256 << 20)
 }
 
-/// The next piece, if it comes in time.
+/// The next piece with its offset, if it comes in time.
 async fn next_piece(
     frames: &mut Frames,
     transfer: &Transfer,
     deadline: Instant,
-) -> Result<bytes::Bytes, Error> {
+) -> Result<(u64, bytes::Bytes), Error> {
     let frame = timeout_at(deadline, frames.next()).await.map_err(|_| Error::Stalled)??;
     if frame.kind != FrameKind::SnapshotChunk {
         return Err(Malformed("piece of a snapshot").into());
@@ -215,7 +249,11 @@ async fn next_piece(
     let (got, piece) = chunk_parts(&frame.body)?;
     let (expected, bytes) = (transfer.offset(), transfer.header().bytes);
     let fits = transfer.is_next(got, piece.len());
-    if fits { Ok(frame.body.slice_ref(piece)) } else { Err(Error::Place { got, expected, bytes }) }
+    if fits {
+        Ok((got, frame.body.slice_ref(piece)))
+    } else {
+        Err(Error::Place { got, expected, bytes })
+    }
 }
 
 /// A sender that is silent for this long gives way to others.

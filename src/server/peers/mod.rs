@@ -3,7 +3,7 @@
 //! `links` and its `dialler` keep one to each member, and `liveness` finds those that are dead.
 //! `accept` takes the connections of others. On them travel the messages of Raft, `snapshots`
 //! (received by `intake`), writes of clients that reach only a follower (`forward`, and `forwarded`
-//! at the leader), entries for a damaged log (`fetch`), the members (`discovery`) and `reports`.
+//! at the leader), what a repair needs (`fetch`), the members (`discovery`) and `reports`.
 //! `streams` has what the questions and transfers share.
 
 pub(super) mod accept;

@@ -2,7 +2,8 @@
 //!
 //! The file's bytes travel on a stream of their own, at the lowest priority and a limited rate, so
 //! nothing waits behind them. The sender names the file by its digest. The receiver has kept the
-//! part that arrived before a connection broke, and asks for the rest.
+//! part that arrived before a connection broke, and asks for the rest. It also names the shared
+//! files that it has, and the sender leaves them out.
 //!
 //! **Always:** the receiver looks at its room before any bytes flow, and verifies the whole file
 //! before it confirms it.
@@ -14,11 +15,12 @@ use std::time::Duration;
 use quinn::{Connection, SendStream};
 use tokio::time::timeout;
 
-use super::streams::{Frames, framed};
+use super::streams::{self, Frames, framed};
+use crate::lock::Mutex;
 use crate::node::{self, Sent};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
-use crate::proto::peer::{NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotWanted};
+use crate::proto::peer::{NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotNeedless, SnapshotWanted};
 use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::{Index, NodeId, Term};
@@ -132,8 +134,7 @@ async fn send_to(
     let bytes = file.bytes();
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut stream, answer) = connection.open_bi().await.map_err(lost)?;
-    // Fails only for a closed stream, which the first write reports.
-    let _ = stream.set_priority(SNAPSHOT_PRIORITY);
+    streams::give_way(&stream);
     let answers = Frames::of(answer, FRAME_OVERHEAD_BYTES_MAX);
     let sent = send_file(&mut file, (&mut stream, answers), order.term, source.throttle()).await;
     match sent {
@@ -154,12 +155,11 @@ async fn send_file(
     file: &mut Sending,
     (stream, mut answers): (&mut SendStream, Frames),
     term: Term,
-    mut throttle: Throttle,
+    throttle: Throttle,
 ) -> Result<Index, Error> {
     let index = file.index();
     let header = SnapshotHeader { term, index, bytes: file.bytes(), digest: file.digest() };
-    let mut buffer = framed(FrameKind::Snapshot, &header);
-    stream.write_all(&buffer).await?;
+    stream.write_all(&framed(FrameKind::Snapshot, &header)).await?;
     let first = answers.next().await?;
     if first.kind == FrameKind::SnapshotDone {
         return done(&first, index);
@@ -169,7 +169,40 @@ async fn send_file(
         return Err(Malformed("snapshot answer").into());
     }
     file.offset = offset;
+    let needless = Mutex::new(Vec::new());
+    let answer = async {
+        let mut frame = answers.next().await?;
+        if frame.kind == FrameKind::SnapshotNeedless {
+            let SnapshotNeedless { ranges } = proto::decode(&frame.body, "snapshot answer")?;
+            *needless.lock() = ranges;
+            frame = answers.next().await?;
+        }
+        done(&frame, index)
+    };
+    let mut answer = std::pin::pin!(answer);
+    tokio::select! {
+        answer = &mut answer => answer,
+        sent = send_chunks(file, stream, &needless, throttle) => match sent {
+            Ok(()) => answer.await,
+            // The receiver has stopped the stream, and its answer says why.
+            Err(Error::Write(quinn::WriteError::Stopped(_))) => answer.await,
+            Err(error) => Err(error),
+        },
+    }
+}
+
+/// Sends the file from its offset on, without the ranges that are `needless` by then.
+async fn send_chunks(
+    file: &mut Sending,
+    stream: &mut SendStream,
+    needless: &Mutex<Vec<(u64, u64)>>,
+    mut throttle: Throttle,
+) -> Result<(), Error> {
+    let mut buffer = Vec::new();
     loop {
+        let is_next = |&(from, end): &(u64, u64)| (from..end).contains(&file.offset);
+        let skipped = needless.lock().iter().copied().find(is_next);
+        file.offset = skipped.map_or(file.offset, |(_, end)| end.min(file.bytes()));
         let at = file.offset;
         let chunk = file.chunk().await?;
         if chunk.is_empty() {
@@ -185,7 +218,7 @@ async fn send_file(
     }
     // Fails only if the receiver gave up, which the missing answer shows as well.
     let _ = stream.finish();
-    done(&answers.next().await?, index)
+    Ok(())
 }
 
 /// The receiver's last answer.
@@ -202,5 +235,3 @@ fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
 pub(crate) const RATE_MIN: u64 = 16 << 10;
 /// The reason comes with the refusal.
 const REASON_PATIENCE: Duration = Duration::from_secs(1);
-/// Nothing ever waits behind a snapshot.
-const SNAPSHOT_PRIORITY: i32 = -10;

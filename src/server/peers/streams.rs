@@ -25,13 +25,31 @@ pub(super) async fn ask(
     question: &[u8],
     answer_bytes_max: usize,
 ) -> Result<Frame, quic::Error> {
+    begin(connection, question, answer_bytes_max).await?.next().await
+}
+
+/// Asks as [`ask`] does, for an answer of many frames.
+///
+/// # Errors
+/// If the connection is lost.
+pub(super) async fn begin(
+    connection: &Connection,
+    question: &[u8],
+    answer_bytes_max: usize,
+) -> Result<Frames, quic::Error> {
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     // A broken stream has no answer either.
     if send.write_all(question).await.is_ok() {
         let _ = send.finish();
     }
-    Frames::of(receive, answer_bytes_max).next().await
+    Ok(Frames::of(receive, answer_bytes_max))
+}
+
+/// Gives the stream of a transfer the lowest priority, so that nothing waits behind it.
+pub(super) fn give_way(stream: &SendStream) {
+    // Fails only for a closed stream, which the first write reports.
+    let _ = stream.set_priority(-10);
 }
 
 /// Answers on the stream of a question. If the answer is lost, the other node asks again.

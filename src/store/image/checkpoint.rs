@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::content::{self, Image};
 use super::files::Pace;
 use super::header::Header;
+use super::sections::Tag;
 use super::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
@@ -37,6 +38,9 @@ pub struct Checkpoint {
     revision: Revision,
     state_hash: u64,
     counts: Counts,
+    /// The oldest revision of which all is in the store.
+    held_from: Revision,
+    piece_bytes: u32,
     /// A snapshot was found damaged, so all files that the new one uses again are read.
     pub reads_all: bool,
 }
@@ -59,6 +63,8 @@ impl Store {
             revision: self.revision,
             state_hash: self.state_hash,
             counts: self.space.counts(),
+            held_from: Revision(self.space.parts().held_from()),
+            piece_bytes: self.options.piece_bytes,
             reads_all: false,
         }
     }
@@ -93,7 +99,10 @@ impl Checkpoint {
     ) -> Result<SnapshotInfo, Error> {
         assert_eq!(meta.index, self.applied, "a snapshot is named by what it holds");
         let Checkpoint { sessions, once, leases, users, history, level, .. } = &self;
-        let small = content::state(*level, sessions, once, leases, users, history);
+        let mut small = content::state(*level, sessions, once, leases, users, history);
+        if self.held_from > history.oldest() {
+            small.push((Tag::HELD, content::encode(&self.held_from.0)));
+        }
         let header = Header {
             meta: meta.clone(),
             state_hash: self.state_hash,
@@ -103,7 +112,7 @@ impl Checkpoint {
             sections: Vec::new(),
             has_files: false,
         };
-        let Checkpoint { frozen, level, reads_all, .. } = self;
-        Image { header, small, frozen, level, reads_all }.write(dir, pace, meanwhile)
+        let Checkpoint { frozen, level, piece_bytes, reads_all, .. } = self;
+        Image { header, small, frozen, level, piece_bytes, reads_all }.write(dir, pace, meanwhile)
     }
 }

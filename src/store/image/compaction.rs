@@ -165,7 +165,7 @@ impl Store {
         let (bytes, is_whole) = (sum(Tree::bytes), run.len() == self.parts());
         Compaction {
             parts: Arc::clone(self.space.parts()),
-            oldest: self.history.oldest(),
+            oldest: Revision(self.space.parts().oldest()),
             newest: self.revision,
             changes: sum(Tree::changes),
             counts: counts(trees),

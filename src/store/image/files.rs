@@ -57,7 +57,7 @@ pub struct Dir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     reserve: Option<Arc<Reserve>>,
-    /// The value files in use; `None` if new snapshots have their long values inside.
+    /// The shared files in use; `None` if each new snapshot is one file.
     pub(crate) in_use: Option<InUse>,
 }
 
@@ -73,10 +73,10 @@ impl Dir {
         Dir { reserve: Some(Arc::clone(reserve)), ..self }
     }
 
-    /// The same directory, whose new snapshots have their long values in files of their own. All
+    /// The same directory, whose new snapshots share files. All
     /// clones of it know which files are in use, and other users of the place do not.
     #[must_use]
-    pub fn sharing_values(self) -> Dir {
+    pub fn sharing_files(self) -> Dir {
         Dir { in_use: Some(InUse::default()), ..self }
     }
 
@@ -114,12 +114,12 @@ impl Dir {
         Ok(is_sound)
     }
 
-    /// Removes the files that were not completed, and those that no snapshot needs.
+    /// Removes the files that were not completed. Complete ones that no snapshot names stay, since
+    /// an interrupted transfer may go on with them.
     pub(crate) fn remove_unfinished(&self) -> Result<(), Error> {
         let names = self.names()?;
         let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
-        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))?;
-        self.remove_unused()
+        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))
     }
 
     /// Removes all but the `count` newest snapshots. Returns the indexes of the others, newest
@@ -159,79 +159,47 @@ impl Dir {
 
 /// A file under a temporary name. It is removed if it is dropped before it is published.
 pub(crate) struct NewFile {
-    pub(crate) dir: Dir,
+    pub(crate) group: FileGroup,
     file: Arc<dyn File>,
     temporary: PathBuf,
-    pub(crate) pace: Pace,
     offset: u64,
     /// The bytes before this are on the device, though not yet durable.
     written_back: u64,
     published: bool,
-    shared: Arc<Mutex<Shared>>,
 }
 
-/// What the files of one snapshot share.
+/// The files of one snapshot. They have one speed, and share the reserve. Clones are the same.
+#[derive(Clone)]
+pub(crate) struct FileGroup {
+    pub(crate) dir: Dir,
+    pub(crate) pace: Pace,
+    spent: Arc<Mutex<Spent>>,
+}
+
 #[derive(Default)]
-struct Shared {
+struct Spent {
     /// The time at which the bytes so far are paid off.
     next: Option<Instant>,
     /// The reserve, once it was needed.
     lent: Option<Lent>,
 }
 
-impl NewFile {
+impl FileGroup {
     /// Creates `name` with [`TEMPORARY`] added.
-    pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
-        NewFile::sharing(dir, name, pace, Arc::default())
-    }
-
-    /// Creates another file of the same snapshot.
-    pub(crate) fn beside(&self, name: &str) -> Result<NewFile, Error> {
-        NewFile::sharing(&self.dir, name, self.pace.clone(), Arc::clone(&self.shared))
-    }
-
-    fn sharing(
-        dir: &Dir,
-        name: &str,
-        pace: Pace,
-        shared: Arc<Mutex<Shared>>,
-    ) -> Result<NewFile, Error> {
-        let temporary = dir.path.join(format!("{name}{TEMPORARY}"));
-        let file = dir.disk.create(&temporary)?;
-        let dir = dir.clone();
-        let (offset, written_back, published) = (0, 0, false);
-        Ok(NewFile { dir, file, temporary, pace, offset, written_back, published, shared })
-    }
-
-    /// Adds to the end.
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.spend(bytes.len())?;
-        loop {
-            match self.file.write_at(self.offset, bytes) {
-                Err(disk::Error::NoSpace { .. }) if self.make_room()? => {}
-                written => break written?,
-            }
-        }
-        self.offset += bytes.len() as u64;
-        let pending = self.offset - self.written_back;
-        if pending >= STEP_BYTES {
-            self.file.write_back(self.written_back, pending)?;
-            self.written_back = self.offset;
-            if self.pace.is_short_lived {
-                self.file.forget_cache()?;
-            }
-        }
-        Ok(())
+    pub(crate) fn create(&self, name: &str) -> Result<NewFile, Error> {
+        let temporary = self.dir.path.join(format!("{name}{TEMPORARY}"));
+        let (group, file) = (self.clone(), self.dir.disk.create(&temporary)?);
+        Ok(NewFile { group, file, temporary, offset: 0, written_back: 0, published: false })
     }
 
     /// Waits until so many bytes more may be read or written.
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), Error> {
-        self.pace.spend(bytes, &mut self.shared.lock().next)
+        self.pace.spend(bytes, &mut self.spent.lock().next)
     }
 
     /// Frees room for this snapshot. False if there is none to free any more.
-    fn make_room(&mut self) -> Result<bool, Error> {
-        let lent = &mut self.shared.lock().lent;
+    fn make_room(&self) -> Result<bool, Error> {
+        let lent = &mut self.spent.lock().lent;
         if lent.is_none() {
             *lent = self.dir.reserve.as_ref().and_then(Reserve::lend);
             if lent.is_some() {
@@ -240,19 +208,52 @@ impl NewFile {
         }
         self.dir.remove_older()
     }
+}
+
+impl NewFile {
+    /// Creates the first file of a snapshot, as [`FileGroup::create`] does.
+    pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
+        FileGroup { dir: dir.clone(), pace, spent: Arc::default() }.create(name)
+    }
+
+    /// Adds to the end.
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.group.spend(bytes.len())?;
+        loop {
+            match self.file.write_at(self.offset, bytes) {
+                Err(disk::Error::NoSpace { .. }) if self.group.make_room()? => {}
+                written => break written?,
+            }
+        }
+        self.offset += bytes.len() as u64;
+        let pending = self.offset - self.written_back;
+        if pending >= STEP_BYTES {
+            self.file.write_back(self.written_back, pending)?;
+            self.written_back = self.offset;
+            if self.group.pace.is_short_lived {
+                self.file.forget_cache()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What was written so far, as the beginning of a file of this length.
+    pub(crate) fn beginning(&self, len: u64) -> Result<Source, Error> {
+        Ok(Source { len, ..Source::open(&self.group.dir, &self.temporary)? })
+    }
 
     /// Syncs the file, and returns it from the disk for reading back.
     pub(crate) fn sync(&mut self) -> Result<Source, Error> {
         self.file.sync()?;
         self.file.forget_cache()?;
-        let mut source = Source::open(&self.dir, &self.temporary)?;
-        source.forgets = self.pace.is_short_lived;
+        let mut source = Source::open(&self.group.dir, &self.temporary)?;
+        source.forgets = self.group.pace.is_short_lived;
         Ok(source)
     }
 
     /// Gives the file its name, durably.
     pub(crate) fn publish_as(self, name: &str) -> Result<PathBuf, Error> {
-        let dir = self.dir.clone();
+        let dir = self.group.dir.clone();
         let path = self.rename_to(name)?;
         dir.disk.sync_dir(&dir.path)?;
         Ok(path)
@@ -260,8 +261,8 @@ impl NewFile {
 
     /// Gives the file its name. That is durable once the directory is synced.
     pub(crate) fn rename_to(mut self, name: &str) -> Result<PathBuf, Error> {
-        let path = self.dir.path.join(name);
-        self.dir.disk.rename(&self.temporary, &path)?;
+        let path = self.group.dir.path.join(name);
+        self.group.dir.disk.rename(&self.temporary, &path)?;
         self.published = true;
         Ok(path)
     }
@@ -271,7 +272,7 @@ impl Drop for NewFile {
     fn drop(&mut self) {
         if !self.published {
             // A file that stays is removed when the directory is opened next.
-            let _ = self.dir.disk.remove(&self.temporary);
+            let _ = self.group.dir.disk.remove(&self.temporary);
         }
     }
 }

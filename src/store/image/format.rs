@@ -11,7 +11,7 @@
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 8 | magic `QUICSNAP` |
-//! | 8 | 4 | format version: 6 with value files, otherwise 5 |
+//! | 8 | 4 | format version: 6 with shared files, otherwise 5 |
 //! | 12 | 4 | membership length m |
 //! | 16 | 16 | cluster id |
 //! | 32 | 8 | index of the last entry included |
@@ -32,13 +32,13 @@
 //!
 //! A section is cut in blocks of 1 MiB, the last one shorter. Each block is followed by a crc over
 //! its number in the file (8 bytes, from 0) and its bytes. In version 6 `VALS` has no blocks.
-//! The digest covers the hashes of its extents, which are in `EXTE`.
+//! The digest covers the hashes of its files, which are in `EXTE`.
 
 use std::path::Path;
 
 use super::digest::{DIGEST_BYTES, Digest};
 use super::files::{Dir, NewFile, Source};
-use super::header::{END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, number};
+use super::header::{END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number};
 use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;
@@ -69,8 +69,8 @@ impl Output {
         self.put(&crc.to_le_bytes())
     }
 
-    /// Adds the bytes of an extent, which the section `EXTE` has the hash of.
-    pub(crate) fn extent(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    /// Adds the bytes of a shared file, which the section `EXTE` has the hash of.
+    pub(crate) fn file_inside(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.bytes += bytes.len() as u64;
         bytes.chunks(BLOCK_BYTES).try_for_each(|block| self.file.write(block))
     }
@@ -94,13 +94,13 @@ pub(crate) struct Input {
     pub(crate) source: Source,
     digest: Digest,
     block: u64,
-    /// Whether the long values are inside of the file; known after the header.
-    pub(crate) has_values: bool,
+    /// Whether its shared files are inside of it; known after the header.
+    pub(crate) has_files_inside: bool,
 }
 
 impl From<Source> for Input {
     fn from(source: Source) -> Input {
-        Input { source, digest: Digest::default(), block: 0, has_values: true }
+        Input { source, digest: Digest::default(), block: 0, has_files_inside: true }
     }
 }
 
@@ -117,10 +117,10 @@ impl Input {
         let (content, table_at) = self.whole_header(begin)?;
         let header = Header::decode(&content, table_at);
         // This check also makes it safe to allocate by the lengths.
-        let (whole, apart) = (header.file_bytes(), header.value_bytes());
-        self.has_values = whole == Some(self.source.len);
+        let (whole, apart) = (header.file_bytes(), header.shared_bytes());
+        self.has_files_inside = whole == Some(self.source.len);
         let rest = whole.map(|whole| whole - apart).filter(|_| apart > 0);
-        if !self.has_values && rest != Some(self.source.len) {
+        if !self.has_files_inside && rest != Some(self.source.len) {
             return Err(self.source.corrupt(self.source.len, "the file has the wrong length"));
         }
         if header.meta.index.0 >= INDEX_MAX || header.revision.0 >= INDEX_MAX {
@@ -344,7 +344,6 @@ fn block_crc(block: u64, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-const SECTIONS_MAX: u64 = 64;
 const OWN_VERSIONS: [u32; 2] = [FORMAT_VERSION, FILES_VERSION];
 /// No later version will have a higher number.
 const VERSION_MAX: u32 = 255;

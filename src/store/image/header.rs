@@ -17,7 +17,7 @@ pub(crate) struct Header {
     /// The oldest revision that can be read.
     pub(crate) oldest: Revision,
     pub(crate) sections: Vec<Section>,
-    /// Whether its extents are value files, inside or beside the snapshot's file.
+    /// Whether it has shared files, inside or beside its own.
     pub(crate) has_files: bool,
 }
 
@@ -53,6 +53,24 @@ impl Header {
         bytes
     }
 
+    /// The length of the header that begins like this, with its crc, as far as these bytes tell.
+    pub(crate) fn bytes_of(begin: &[u8]) -> usize {
+        if begin.len() < HEADER_BYTES {
+            return HEADER_BYTES;
+        }
+        let membership = number(begin, 12, 4).min(MEMBERSHIP_BYTES_MAX as u64);
+        let table = number(begin, SECTIONS_AT, 8).min(SECTIONS_MAX) * SECTION_BYTES as u64;
+        HEADER_BYTES + (membership + table) as usize + 4
+    }
+
+    /// The header that is just these bytes; `None` if it is damaged.
+    pub(crate) fn of(bytes: &[u8]) -> Option<Header> {
+        let (content, crc) = bytes.split_last_chunk()?;
+        let table_at = HEADER_BYTES + number(content.get(..HEADER_BYTES)?, 12, 4) as usize;
+        let is_sound = crc32fast::hash(content).to_le_bytes() == *crc && table_at <= content.len();
+        is_sound.then(|| Header::decode(content, table_at))
+    }
+
     /// Decodes a header with a valid crc. The table of sections begins at `table_at`.
     pub(crate) fn decode(content: &[u8], table_at: usize) -> Header {
         let mut cluster = [0; 16];
@@ -81,12 +99,12 @@ impl Header {
     }
 
     /// The bytes that may lie in files of their own.
-    pub(crate) fn value_bytes(&self) -> u64 {
+    pub(crate) fn shared_bytes(&self) -> u64 {
         let values = self.sections.iter().find(|section| section.tag == Tag::VALUES);
         values.filter(|_| self.has_files).map_or(0, |values| values.bytes)
     }
 
-    /// The length of the file with all values inside; `None` if the lengths cannot be right.
+    /// The length of the file with all shared files inside; `None` if the lengths cannot be right.
     pub(crate) fn file_bytes(&self) -> Option<u64> {
         let table = self.sections.len() * SECTION_BYTES;
         let mut sum = (HEADER_BYTES + self.meta.membership.len() + table + 4) as u64;
@@ -110,5 +128,6 @@ pub(crate) const END_MAGIC: &[u8; 8] = b"QUICSEND";
 pub(crate) const HEADER_BYTES: usize = 104;
 /// Where the number of sections stands.
 pub(crate) const SECTIONS_AT: usize = 96;
+pub(crate) const SECTIONS_MAX: u64 = 64;
 /// The digest stands this far from the end.
 pub(crate) const END_BYTES: u64 = (DIGEST_BYTES + END_MAGIC.len()) as u64;

@@ -9,8 +9,9 @@ use super::files::Dir;
 use super::format::{self, Input};
 use super::header::Header;
 use super::sections::{Section, Tag};
+use super::shared::pieces::{self, PieceSource, Pieces};
+use super::shared::stored::{self, FileSource};
 use super::snapshot::SnapshotMeta;
-use super::stored_extent;
 use crate::proto::command::{Level, Revision};
 use crate::proto::level;
 use crate::store::keys::arena::{Arena, ArenaWriter};
@@ -28,67 +29,225 @@ use crate::store::{Error, Options, Store, Users};
 impl Store {
     /// Loads the store of a snapshot. Every byte of the file is checked on the way.
     pub fn load(dir: &Dir, path: &Path, options: Options) -> Result<(Store, SnapshotMeta), Error> {
-        let mut input = Input::open(dir, path)?;
-        let header = input.header()?;
-        let content = Content::read(&mut input, &header, options)?;
-        let store = content.store(&header, options).ok_or_else(|| senseless(&input))?;
-        Ok((store, header.meta))
+        Content::read(dir, path, options, Damage::Fails)?.store()
     }
 }
 
-/// What the sections hold.
-#[derive(Default)]
-struct Content {
-    arenas: Vec<ArenaWriter>,
-    values: Values,
-    /// All others.
+/// What a snapshot holds.
+pub(super) struct Content {
+    input: Input,
+    pub(super) header: Header,
+    pub(super) options: Options,
+    /// The sections without keys and values.
     small: Vec<Small>,
+    pub(super) parts: Vec<LoadedPart>,
+    /// The oldest revision of which all is in the parts.
+    pub(super) held_from: Revision,
+}
+
+/// A part of the keys.
+pub(super) struct LoadedPart {
+    /// The least key that belongs to it.
+    pub(super) from: Box<[u8]>,
+    pub(super) counts: Counts,
+    /// `None` if one of its files is damaged.
+    pub(super) tree: Option<Tree>,
+}
+
+/// What a damaged file of a part does to a load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Damage {
+    Fails,
+    LeavesOutPart,
+}
+
+/// The long values of a snapshot that has its arenas in its own file.
+#[derive(Default)]
+struct Values {
+    all: Vec<Arc<Extent>>,
+    /// The dead bytes in them that are too spread for a compaction.
+    spread_bytes: u64,
 }
 
 impl Content {
-    fn read(input: &mut Input, header: &Header, options: Options) -> Result<Content, Error> {
-        let (mut content, all) = (Content::default(), options.arena_bytes);
-        let has = |tag| header.sections.iter().any(|section| section.tag == tag);
-        if has(Tag::EXTENTS) != has(Tag::VALUES) {
-            return Err(senseless(input));
+    pub(super) fn read(
+        dir: &Dir,
+        path: &Path,
+        options: Options,
+        damage: Damage,
+    ) -> Result<Content, Error> {
+        let mut input = Input::open(dir, path)?;
+        let header = input.header()?;
+        let (small, parts, held_from) = (Vec::new(), Vec::new(), header.oldest);
+        let mut content = Content { input, header, options, small, parts, held_from };
+        content.read_sections(damage)?;
+        if let Some(held_from) = content.section(Tag::HELD) {
+            let held_from = postcard::from_bytes(held_from).ok().map(Revision);
+            let held_from = held_from.filter(|it| *it <= content.header.revision);
+            content.held_from =
+                content.held_from.max(held_from.ok_or_else(|| content.senseless())?);
         }
-        let images = header.sections.iter().filter(|section| section.tag == Tag::IMAGE).count();
-        for section in &header.sections {
-            let &Section { tag, bytes, .. } = section;
-            match tag {
-                _ if !section.is_known() => input.pass(bytes, |_| Ok(()))?,
-                Tag::IMAGE => {
-                    let is_only = images == 1;
-                    let space = match is_only || options.part_bytes < u64::MAX {
-                        true => part_address_bytes(all, bytes, is_only),
-                        // They soon become one.
-                        false => bytes.saturating_mul(2).saturating_add(SPARE_BYTES),
-                    };
-                    let mut writer = Arena::reserve(space)?;
-                    input.section(writer.restore(bytes)?)?;
-                    content.arenas.push(writer);
-                }
-                Tag::VALUES => {
-                    let keys = content.arenas.iter().map(|writer| writer.arena().used_bytes());
-                    let needed = section.bytes.saturating_add(keys.sum());
-                    if needed > all {
-                        return Err(Error::ArenaTooSmall { bytes: all, needed });
-                    }
-                    content.values = load_values((input, header), section, &content.small)?;
-                }
-                _ => content.small.push((tag, input.whole(bytes)?)),
-            }
-        }
-        input.end()?;
         Ok(content)
     }
 
-    fn section(&self, tag: Tag) -> Option<&[u8]> {
-        find(&self.small, tag)
+    /// The store, once it has all its parts.
+    pub(super) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
+        let parts = std::mem::take(&mut self.parts).into_iter();
+        let parts: Option<Vec<NewPart>> = parts.map(|it| Some((it.from, it.tree?))).collect();
+        let store = parts.filter(|parts| !parts.is_empty()).and_then(|parts| self.with(parts));
+        Ok((store.ok_or_else(|| self.senseless())?, self.header.meta))
     }
 
-    /// The store. `None` if a section is missing or makes no sense.
-    fn store(self, header: &Header, options: Options) -> Option<Store> {
+    fn read_sections(&mut self, damage: Damage) -> Result<(), Error> {
+        let sections = self.header.sections.clone();
+        let count = |tag| sections.iter().filter(|section| section.tag == tag).count();
+        let (images, is_cut) = (count(Tag::IMAGE), count(Tag::PIECES) > 0);
+        let is_misplaced = is_cut && (images > 0 || !self.header.has_files);
+        if count(Tag::EXTENTS) != count(Tag::VALUES) || is_misplaced {
+            return Err(self.senseless());
+        }
+        let (mut arenas, mut values) = (Vec::<ArenaWriter>::new(), Values::default());
+        for section in &sections {
+            let &Section { tag, bytes, .. } = section;
+            match tag {
+                _ if !section.is_known() => self.input.pass(bytes, |_| Ok(()))?,
+                Tag::IMAGE => {
+                    let mut writer = self.reserve(bytes, images)?;
+                    self.input.section(writer.restore(bytes)?)?;
+                    arenas.push(writer);
+                }
+                Tag::VALUES => {
+                    let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
+                    let (all, needed) =
+                        (self.options.arena_bytes, bytes.saturating_add(keys.sum()));
+                    if needed > all {
+                        return Err(Error::ArenaTooSmall { bytes: all, needed });
+                    }
+                    match is_cut {
+                        true => self.parts = self.read_parts(damage)?,
+                        false => values = self.read_values(bytes)?,
+                    }
+                }
+                _ => self.small.push((tag, self.input.whole(bytes)?)),
+            }
+        }
+        self.input.end()?;
+        if !is_cut {
+            self.parts = self.join(arenas, &values).ok_or_else(|| self.senseless())?;
+        }
+        Ok(())
+    }
+
+    fn section(&self, tag: Tag) -> Option<&[u8]> {
+        self.small.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| &bytes[..])
+    }
+
+    /// An arena for an image of so many bytes, which is one of so many.
+    fn reserve(&self, bytes: u64, images: usize) -> Result<ArenaWriter, Error> {
+        let Options { arena_bytes, part_bytes, .. } = self.options;
+        Arena::reserve(match images == 1 || part_bytes < u64::MAX {
+            true => part_address_bytes(arena_bytes, bytes, images == 1),
+            // They soon become one.
+            false => bytes.saturating_mul(2).saturating_add(SPARE_BYTES),
+        })
+    }
+
+    /// Reads the parts from shared files, one after the other.
+    fn read_parts(&mut self, damage: Damage) -> Result<Vec<LoadedPart>, Error> {
+        let list = self.section(Tag::EXTENTS).ok_or_else(|| self.senseless())?.to_vec();
+        let files = self.input.files(&self.header, &list)?;
+        let layout = self.decode::<Pieces>(Tag::PIECES).zip(self.decode::<Vec<_>>(Tag::PARTS));
+        let layout = layout.filter(|(pieces, parts)| pieces.arenas.len() == parts.len());
+        let (Pieces { piece_bytes, arenas }, parts) = layout.ok_or_else(|| self.senseless())?;
+        let mut files = &files[..];
+        let pieces = arenas.iter().map(|arena| arena.take(piece_bytes, &mut files));
+        let pieces: Vec<_> = pieces.collect::<Option<_>>().ok_or_else(|| self.senseless())?;
+        let extents: u64 = parts.iter().map(|part: &StoredPart| u64::from(part.extents)).sum();
+        if extents != files.len() as u64 || !arenas.is_sorted_by(|a, b| a.from < b.from) {
+            return Err(self.senseless());
+        }
+        let mut loaded = Vec::new();
+        for ((arena, pieces), part) in arenas.iter().zip(pieces).zip(&parts) {
+            let extents;
+            (extents, files) = files.split_at(part.extents as usize);
+            let room = (self.reserve(arena.bytes, arenas.len())?, arena.bytes);
+            let tree = match self.read_part(room, part, (piece_bytes, &pieces), extents) {
+                Err(error) if error.is_lost() && damage == Damage::LeavesOutPart => None,
+                tree => Some(tree?),
+            };
+            // To the first part belong all keys before the second one.
+            let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
+            loaded.push(LoadedPart { from, counts: part.counts(), tree });
+        }
+        Ok(loaded)
+    }
+
+    fn read_part(
+        &self,
+        (mut writer, bytes): (ArenaWriter, u64),
+        part: &StoredPart,
+        (piece_bytes, pieces): (u32, &[PieceSource<'_>]),
+        extents: &[FileSource],
+    ) -> Result<Tree, Error> {
+        let saved = pieces::restore(pieces, piece_bytes, writer.restore(bytes)?)?;
+        let mut tree =
+            tree(writer, part, &read_extents(extents)?).ok_or_else(|| self.senseless())?;
+        // Otherwise the next snapshot cuts it anew.
+        if piece_bytes == self.options.piece_bytes {
+            tree.is_saved(saved);
+        }
+        Ok(tree)
+    }
+
+    /// Reads so many bytes of long values.
+    fn read_values(&mut self, bytes: u64) -> Result<Values, Error> {
+        if self.header.has_files {
+            let list = self.section(Tag::EXTENTS).ok_or_else(|| self.senseless())?.to_vec();
+            let spread_bytes = self.input.file_list(&self.header, &list)?.spread_bytes;
+            let all = read_extents(&self.input.files(&self.header, &list)?)?;
+            return Ok(Values { all, spread_bytes });
+        }
+        let extents = self.decode::<(Vec<u32>, u64)>(Tag::EXTENTS).filter(|(lengths, spread)| {
+            lengths.iter().map(|&len| u64::from(len)).sum::<u64>() == bytes && *spread <= bytes
+        });
+        let (lengths, spread_bytes) = extents.ok_or_else(|| self.senseless())?;
+        let all = Extents::restore(&lengths, |memory| self.input.section(memory))?;
+        Ok(Values { all, spread_bytes })
+    }
+
+    /// The parts with these arenas and values, as the file says. `None` if that makes no sense.
+    fn join(&self, arenas: Vec<ArenaWriter>, values: &Values) -> Option<Vec<LoadedPart>> {
+        let stored = match self.section(Tag::PARTS) {
+            Some(_) => self.decode(Tag::PARTS)?,
+            None => vec![self.only_part(values)?],
+        };
+        let (mut parts, mut extents) = (Vec::new(), &values.all[..]);
+        if arenas.len() != stored.len() {
+            return None;
+        }
+        for (writer, part) in arenas.into_iter().zip(&stored) {
+            let tree = tree(writer, part, extents.split_off(..part.extents as usize)?)?;
+            // To the first part belong all keys before the second one.
+            let from = match parts.is_empty() {
+                true => Box::default(),
+                false => skiplist::first(tree.arena())?.key().into(),
+            };
+            parts.push(LoadedPart { from, counts: part.counts(), tree: Some(tree) });
+        }
+        extents.is_empty().then_some(parts)
+    }
+
+    /// What a file without a section for parts says of its only one.
+    fn only_part(&self, values: &Values) -> Option<StoredPart> {
+        let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
+        let Counts { nodes, keys, live_bytes } = self.header.counts;
+        let (extents, spread_bytes) = (values.all.len() as u32, values.spread_bytes);
+        Some(StoredPart { nodes, keys, live_bytes, dead_bytes, extents, spread_bytes })
+    }
+
+    /// The store with these parts. `None` if a section is missing or makes no sense.
+    fn with(&self, parts: Vec<NewPart>) -> Option<Store> {
+        let header = &self.header;
         let index = header.meta.index.0;
         let sessions = Sessions::decode(self.section(Tag::SESSIONS)?, index)?;
         let once = Once::decode(self.section(Tag::ONCE)?, index)?;
@@ -100,8 +259,7 @@ impl Content {
         let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
         let history = self.section(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;
-        let parts = self.parts(header)?;
-        let mut space = keyspace(self.arenas, &parts, &self.values, history.oldest())?;
+        let mut space = Keyspace::of(parts, self.held_from);
         space.use_extents(level >= level::EXTENTS);
         space.publish(header.revision);
         Some(Store {
@@ -115,97 +273,37 @@ impl Content {
             applied: header.meta.index,
             revision: header.revision,
             state_hash: header.state_hash,
-            options,
+            options: self.options,
             compactions: 0,
             retired: Vec::new(),
         })
     }
 
-    /// What the file says of each part of the keys.
-    fn parts(&self, header: &Header) -> Option<Vec<StoredPart>> {
-        if let Some(parts) = self.section(Tag::PARTS) {
-            return postcard::from_bytes(parts).ok();
-        }
-        let dead_bytes = match self.section(Tag::DEAD) {
-            Some(dead) => postcard::from_bytes(dead).ok()?,
-            None => 0,
-        };
-        let Counts { nodes, keys, live_bytes } = header.counts;
-        let (extents, spread_bytes) = (self.values.all.len() as u32, self.values.spread_bytes);
-        Some(vec![StoredPart { nodes, keys, live_bytes, dead_bytes, extents, spread_bytes }])
+    fn decode<T: serde::de::DeserializeOwned>(&self, tag: Tag) -> Option<T> {
+        postcard::from_bytes(self.section(tag)?).ok()
+    }
+
+    fn senseless(&self) -> Error {
+        self.input.source.corrupt(0, "a section is missing or makes no sense")
     }
 }
 
-fn find(sections: &[Small], tag: Tag) -> Option<&[u8]> {
-    sections.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| &bytes[..])
+/// The tree of a restored arena with its extents. `None` if they are too many.
+fn tree(writer: ArenaWriter, part: &StoredPart, extents: &[Arc<Extent>]) -> Option<Tree> {
+    let mut tree = Tree::of_image(writer, part.counts());
+    if !extents.is_empty() {
+        tree.restore_values(extents, part.spread_bytes)?;
+    }
+    tree.has_dead(part.dead_bytes);
+    Some(tree)
 }
 
-/// The keys in these arenas, which are parts as the file says. `None` if that makes no sense.
-fn keyspace(
-    arenas: Vec<ArenaWriter>,
-    stored: &[StoredPart],
-    extents: &Values,
-    oldest: Revision,
-) -> Option<Keyspace> {
-    let (mut parts, mut extents) = (Vec::<NewPart>::new(), &extents.all[..]);
-    if arenas.is_empty() || arenas.len() != stored.len() {
-        return None;
-    }
-    for (writer, stored) in arenas.into_iter().zip(stored) {
-        let StoredPart { nodes, keys, live_bytes, dead_bytes, spread_bytes, .. } = *stored;
-        let mut tree = Tree::of_image(writer, Counts { nodes, keys, live_bytes });
-        let (own, others) = extents.split_at_checked(stored.extents as usize)?;
-        if !own.is_empty() {
-            tree.restore_values(own, spread_bytes)?;
-        }
-        tree.has_dead(dead_bytes);
-        // To the first part belong all keys before the second one.
-        let from = match parts.is_empty() {
-            true => Box::default(),
-            false => skiplist::first(tree.arena())?.key().into(),
-        };
-        parts.push((from, tree));
-        extents = others;
-    }
-    extents.is_empty().then(|| Keyspace::of(parts, oldest))
-}
-
-/// The long values of a file.
-#[derive(Default)]
-struct Values {
-    all: Vec<Arc<Extent>>,
-    /// The dead bytes in them that are too spread for a compaction.
-    spread_bytes: u64,
-}
-
-/// Reads the long values.
-fn load_values(
-    (input, header): (&mut Input, &Header),
-    section: &Section,
-    small: &[Small],
-) -> Result<Values, Error> {
-    let Some(extents) = find(small, Tag::EXTENTS) else { return Err(senseless(input)) };
-    if header.has_files {
-        let files = input.value_files(header, extents)?;
-        let sources = input.extents(header, extents)?;
-        let lengths: Vec<u32> = files.extents.iter().map(|extent| extent.bytes).collect();
-        let all = Extents::restore(&lengths, |memory| stored_extent::fill(&sources, memory))?;
-        all.iter().zip(&files.extents).for_each(|(extent, stored)| extent.know_hash(stored.hash));
-        return Ok(Values { all, spread_bytes: files.spread_bytes });
-    }
-    let extents: Option<(Vec<u32>, u64)> = postcard::from_bytes(extents).ok();
-    let extents = extents.filter(|(lengths, spread_bytes)| {
-        let sum: u64 = lengths.iter().map(|&len| u64::from(len)).sum();
-        sum == section.bytes && *spread_bytes <= section.bytes
-    });
-    let (lengths, spread_bytes) = extents.ok_or_else(|| senseless(input))?;
-    let all = Extents::restore(&lengths, |memory| input.section(memory))?;
-    Ok(Values { all, spread_bytes })
+fn read_extents(files: &[FileSource]) -> Result<Vec<Arc<Extent>>, Error> {
+    let lengths: Vec<u32> = files.iter().map(|file| file.stored.bytes).collect();
+    let all = Extents::restore(&lengths, |memory| stored::fill(files, memory))?;
+    all.iter().zip(files).for_each(|(extent, file)| extent.know_hash(file.stored.hash));
+    Ok(all)
 }
 
 /// Room for writes in each part of a node that shall have only one.
 const SPARE_BYTES: u64 = 64 << 20;
-
-fn senseless(input: &Input) -> Error {
-    input.source.corrupt(0, "a section is missing or makes no sense")
-}

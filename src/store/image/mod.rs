@@ -2,9 +2,10 @@
 //! `checkpoint` freezes one revision, and `snapshot` writes and loads it as a file.
 //!
 //! `content` is what a snapshot holds, and `format` has its bytes, which `header` and `sections`
-//! describe. `files` puts them on a disk, and `value_files` lets several snapshots share the files
-//! of long values. `outgoing` and `incoming` are a snapshot on its way between nodes. `older` reads
-//! earlier formats.
+//! describe. `files` puts them on a disk, and `shared` lets several snapshots use the same
+//! files of keys and long values. `outgoing` and `incoming` are a snapshot on its way between
+//! nodes, and `mending` gets damaged parts from another node. `older`
+//! reads earlier formats.
 
 pub(super) mod checkpoint;
 pub(super) mod compaction;
@@ -17,13 +18,13 @@ mod header;
 mod in_use;
 pub(super) mod incoming;
 mod load;
+pub(super) mod mending;
 pub(super) mod older;
 pub(super) mod outgoing;
 pub(super) mod retired;
 pub(super) mod sections;
+mod shared;
 mod sharing;
 pub mod snapshot;
-mod stored_extent;
-mod value_files;
 
 pub(super) use self::sharing::copied_bytes;

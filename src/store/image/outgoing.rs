@@ -1,12 +1,12 @@
-//! A snapshot that is read to be sent, as one file with all its values inside.
+//! A snapshot that is read to be sent, as one file with all its shared files inside.
 
 use std::sync::Arc;
 
 use super::digest::DIGEST_BYTES;
-use super::files::{Dir, Source};
+use super::files::Dir;
 use super::header::END_BYTES;
 use super::in_use::Used;
-use super::stored_extent::ExtentSource;
+use super::shared::stored::FileSource;
 use crate::disk::File;
 use crate::lock::Mutex;
 use crate::raft::Index;
@@ -16,19 +16,19 @@ use crate::store::Error;
 pub struct Outgoing {
     file: Arc<dyn File>,
     index: Index,
-    /// The length with all values.
+    /// The length with all shared files.
     bytes: u64,
     digest: [u8; DIGEST_BYTES],
-    values: Option<Values>,
+    shared: Option<Shared>,
 }
 
-/// Long values from files of their own, which come just before the snapshot's end.
-struct Values {
-    extents: Vec<ExtentSource>,
+/// The shared files, which come just before the snapshot's end.
+struct Shared {
+    files: Vec<FileSource>,
     /// Where each ends, counted from the first one's begin.
     ends: Vec<u64>,
-    /// The extent that was read last. Each is checked as a whole before any of it is sent.
-    last: Mutex<Option<(usize, Source)>>,
+    /// The file that was read last. Each is checked as a whole before any of it is sent.
+    last: Mutex<Option<(usize, Vec<u8>)>>,
     _used: Used,
 }
 
@@ -43,18 +43,18 @@ impl Outgoing {
         };
         let file = dir.disk.open(&path)?;
         let digest = dir.digest(&path)?;
-        let Some((files, used)) = dir.used_files(&path)? else {
-            return Ok(Some(Outgoing { bytes: file.bytes()?, digest, file, index, values: None }));
+        let Some((list, used)) = dir.used_files(&path)? else {
+            return Ok(Some(Outgoing { bytes: file.bytes()?, digest, file, index, shared: None }));
         };
-        let extents = files.beside(dir, &path);
-        let ends = files.extents.iter().scan(0, |end, extent| {
-            *end += u64::from(extent.bytes);
+        let files = list.beside(dir, &path);
+        let ends = list.files.iter().scan(0, |end, file| {
+            *end += u64::from(file.bytes);
             Some(*end)
         });
         let ends: Vec<u64> = ends.collect();
         let bytes = file.bytes()? + ends.last().copied().unwrap_or(0);
-        let values = Some(Values { extents, ends, last: Mutex::default(), _used: used });
-        Ok(Some(Outgoing { file, index, bytes, digest, values }))
+        let shared = Some(Shared { files, ends, last: Mutex::default(), _used: used });
+        Ok(Some(Outgoing { file, index, bytes, digest, shared }))
     }
 
     /// The last entry that it covers.
@@ -75,20 +75,20 @@ impl Outgoing {
     /// The next bytes from `offset` on, at most `bytes_max`; none at the end.
     ///
     /// # Errors
-    /// [`Error::Disk`], or [`Error::Corrupt`] for long values that are damaged.
+    /// [`Error::Disk`], or [`Error::Corrupt`] for a shared file that is damaged.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
-        let Some(values) = &self.values else {
+        let Some(shared) = &self.shared else {
             return self.read_file(offset, self.bytes.saturating_sub(offset), bytes_max);
         };
-        let values_bytes = values.ends.last().copied().unwrap_or(0);
-        let values_end = self.bytes - END_BYTES;
-        let values_begin = values_end - values_bytes;
-        if offset < values_begin {
-            self.read_file(offset, values_begin - offset, bytes_max)
-        } else if offset < values_end {
-            values.read(offset - values_begin, bytes_max)
+        let shared_bytes = shared.ends.last().copied().unwrap_or(0);
+        let shared_end = self.bytes - END_BYTES;
+        let shared_begin = shared_end - shared_bytes;
+        if offset < shared_begin {
+            self.read_file(offset, shared_begin - offset, bytes_max)
+        } else if offset < shared_end {
+            shared.read(offset - shared_begin, bytes_max)
         } else {
-            self.read_file(offset - values_bytes, self.bytes.saturating_sub(offset), bytes_max)
+            self.read_file(offset - shared_bytes, self.bytes.saturating_sub(offset), bytes_max)
         }
     }
 
@@ -100,20 +100,18 @@ impl Outgoing {
     }
 }
 
-impl Values {
+impl Shared {
     fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
         let number = self.ends.partition_point(|&end| end <= offset);
         let begin = if number == 0 { 0 } else { self.ends[number - 1] };
         let mut last = self.last.lock();
-        let extent = match last.take().filter(|(known, _)| *known == number) {
-            Some((_, extent)) => extent,
-            None => self.extents[number].checked()?,
+        let file = match last.take().filter(|(known, _)| *known == number) {
+            Some((_, file)) => file,
+            None => self.files[number].bytes()?,
         };
-        let mut piece = extent.clone();
-        piece.offset += offset - begin;
-        let mut bytes = vec![0; bytes_max.min((self.ends[number] - offset) as usize)];
-        piece.read(&mut bytes)?;
-        *last = Some((number, extent));
+        let rest = &file[(offset - begin) as usize..];
+        let bytes = rest[..bytes_max.min(rest.len())].to_vec();
+        *last = Some((number, file));
         Ok(bytes)
     }
 }

@@ -11,6 +11,11 @@ pub struct Unread {
 }
 
 impl Store {
+    /// Whether former arenas still take memory.
+    pub fn has_retired(&self) -> bool {
+        !self.retired.is_empty()
+    }
+
     /// The memory of former arenas that have no readers any more.
     pub fn take_unread(&mut self) -> Vec<Unread> {
         let unread = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);

@@ -21,10 +21,12 @@
 //! | `NEWC` | revoked certificates, and tokens for new ones, in postcard; not there without any |
 //! | `HIST` | the marks by which the age of revisions is told, in postcard |
 //! | `DEAD` | about how many bytes a compaction would free if the history ended, in postcard; not there below 64 KiB, and with `PART`; not required |
-//! | `EXTE` | the lengths of the extents, and how many dead bytes are spread over full ones, in postcard; not there without any, and before feature level 4. In format version 6 it comes after the keys, and is [`ValueFiles`](super::value_files::ValueFiles) |
-//! | `PART` | the size of each part of the keys, in postcard ([`StoredPart`](super::content::StoredPart)); not there if there is only one, and before feature level 6 |
+//! | `EXTE` | the lengths of the extents, and how many dead bytes are spread over full ones, in postcard; not there without any, and before feature level 4. In format version 6 it comes after the keys, and is [`FileList`](super::shared::FileList) |
+//! | `PART` | the size of each part of the keys, in postcard ([`StoredPart`](super::content::StoredPart)); not there if there is only one and no `PIEC`, and before feature level 6 |
+//! | `PIEC` | how the arenas are cut into shared files, in postcard ([`Pieces`](super::shared::pieces::Pieces)); from feature level 7 on in the place of `KEYS`, if there are shared files |
+//! | `HELD` | the oldest revision of which all is here, in postcard; not there unless a repair has left that later than the header's |
 //! | `KEYS` | the arena from its first byte (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section for each part, in the order of the keys |
-//! | `VALS` | the long values: the bytes of all extents, one after the other; not there without extents. In format version 6 they are not cut in blocks, and may lie in files of their own |
+//! | `VALS` | the long values: the bytes of all extents, one after the other; not there without extents. In format version 6 the bytes of all shared files: they are not cut in blocks, and may lie beside the snapshot |
 //!
 //! Postcard stores the places of fields and variants. So a change of a type in a section raises the
 //! version of that section, and its reader keeps the old type. A higher version is written only at
@@ -60,13 +62,15 @@ impl Tag {
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
     pub(crate) const PARTS: Tag = Tag(*b"PART");
+    pub(crate) const PIECES: Tag = Tag(*b"PIEC");
+    pub(crate) const HELD: Tag = Tag(*b"HELD");
     pub(crate) const IMAGE: Tag = Tag(*b"KEYS");
     pub(crate) const VALUES: Tag = Tag(*b"VALS");
 
     fn is_known(self) -> bool {
         let state = [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY];
         let others = [Tag::LEASES, Tag::OWN_LEASES, Tag::NEWCOMERS, Tag::DEAD];
-        let keys = [Tag::PARTS, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];
+        let keys = [Tag::PARTS, Tag::PIECES, Tag::HELD, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];
         state.contains(&self) || others.contains(&self) || keys.contains(&self)
     }
 }

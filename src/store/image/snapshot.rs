@@ -25,7 +25,7 @@ use super::format::{self, Input, Output};
 use super::header::END_BYTES;
 pub(crate) use super::header::Header;
 use super::sections::Tag;
-use super::stored_extent::ExtentSource;
+use super::shared::stored::{FileSource, in_parallel};
 use crate::proto::command::{Level, Revision};
 use crate::raft::{Index, Term};
 pub use crate::store::meta::{MEMBERSHIP_BYTES_MAX, SnapshotMeta};
@@ -41,7 +41,7 @@ pub struct SnapshotInfo {
     /// The term of that entry.
     pub term: Term,
     pub revision: Revision,
-    /// The file's length, with all its long values.
+    /// The file's length, with all its shared files.
     pub bytes: u64,
     /// The bytes that were written for it. The others lie in files of earlier snapshots.
     pub new_bytes: u64,
@@ -69,7 +69,7 @@ pub struct Description {
     /// The feature level of the cluster.
     pub level: Level,
     pub state_hash: u64,
-    /// The length of the file, with all its long values.
+    /// The length of the file, with all its shared files.
     pub bytes: u64,
 }
 
@@ -130,7 +130,7 @@ impl Dir {
         Ok(Input::open(self, path)?.header()?.meta)
     }
 
-    /// The length of a snapshot with all its long values, by its header.
+    /// The length of a snapshot with all its shared files, by its header.
     pub(crate) fn whole_bytes(&self, path: &Path) -> Result<u64, Error> {
         let header = Input::open(self, path)?.header()?;
         Ok(header.file_bytes().expect("the header was checked"))
@@ -178,8 +178,8 @@ impl Dir {
         for section in &header.sections {
             match section.tag {
                 Tag::VALUES if header.has_files => {
-                    for source in input.extents(&header, &extents)? {
-                        output.extent(&source.bytes()?)?;
+                    for source in input.files(&header, &extents)? {
+                        output.file_inside(&source.bytes()?)?;
                     }
                 }
                 tag => input.pass(section.bytes, |block| {
@@ -245,15 +245,15 @@ pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo
     output.end()?;
     let back = describe(output.file.sync()?.into(), false)?;
     assert_eq!(back.meta, header.meta, "a snapshot says what was written");
-    output.file.pace.check()?;
+    output.file.group.pace.check()?;
     let Description { meta: SnapshotMeta { index, term, .. }, revision, bytes, .. } = back;
     let new_bytes = output.bytes;
     let path = output.file.publish_as(&name(index))?;
     Ok(SnapshotInfo { path, index, term, revision, bytes, new_bytes })
 }
 
-/// Checks every byte, and describes the content. If the long values lie in files of their own,
-/// those are checked too if `with_files`.
+/// Checks every byte, and describes the content. Shared files beside the snapshot
+/// are checked too if `with_files`.
 pub(crate) fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
     let header = input.header()?;
     let (mut level, mut extents) = (Some(Level::FIRST), Vec::new());
@@ -262,9 +262,9 @@ pub(crate) fn describe(mut input: Input, with_files: bool) -> Result<Description
             Tag::LEVEL => level = format::decode_level(&input.whole(section.bytes)?),
             Tag::EXTENTS => extents = input.whole(section.bytes)?,
             Tag::VALUES if header.has_files => {
-                let sources = input.extents(&header, &extents)?;
-                let read = sources.iter().filter(|_| with_files || input.has_values);
-                read.map(ExtentSource::checked).try_for_each(|checked| checked.map(drop))?;
+                let sources = input.files(&header, &extents)?;
+                let read = sources.iter().filter(|_| with_files || input.has_files_inside);
+                in_parallel(read.collect(), FileSource::check)?;
             }
             _ => input.pass(section.bytes, |_| Ok(()))?,
         }

@@ -26,6 +26,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use super::extents::{Extents, prefetch};
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::Overwritten;
+use super::saved::{LINE_UNITS, Lines};
 use crate::store::Error;
 
 /// The reach of 32-bit offsets.
@@ -49,6 +50,10 @@ pub(crate) struct ArenaWriter {
     arena: Arc<Arena>,
     /// Old words for the reader of the frozen image, if this arena was frozen.
     overwritten: Option<Arc<Overwritten>>,
+    /// The units of the last image that was frozen or restored, and the lines of them that were
+    /// stored to since.
+    image_units: u32,
+    changed: Lines,
 }
 
 impl Arena {
@@ -171,7 +176,7 @@ impl Arena {
 
 impl ArenaWriter {
     fn new(arena: Arc<Arena>) -> ArenaWriter {
-        ArenaWriter { arena, overwritten: None }
+        ArenaWriter { arena, overwritten: None, image_units: 0, changed: Lines::default() }
     }
 
     /// Uses huge pages for the first `len` bytes only. An image is made outside of the writer's
@@ -242,7 +247,7 @@ impl ArenaWriter {
     /// Stores the `index`th 4 bytes of the record at `at`, publishing all that was stored before.
     #[inline]
     pub(crate) fn set_half(&mut self, at: Offset, index: usize, value: u32) {
-        if self.overwritten.is_some() {
+        if at.0 < self.image_units {
             self.keep(at, index / 2);
         }
         self.arena.half_ref(at, index).store(value, Ordering::Release);
@@ -251,29 +256,33 @@ impl ArenaWriter {
     /// Stores the `index`th 8 bytes of the record at `at`, publishing all that was stored before.
     #[inline]
     pub(crate) fn set_word(&mut self, at: Offset, index: usize, value: u64) {
-        if self.overwritten.is_some() {
+        if at.0 < self.image_units {
             self.keep(at, index);
         }
         self.arena.word_ref(at, index).store(value, Ordering::Release);
     }
 
-    /// Keeps the `index`th 8 bytes of the record for the reader of the frozen image.
-    fn keep(&self, at: Offset, index: usize) {
+    /// Notes that the `index`th 8 bytes of a record of the image change, and keeps them for the
+    /// reader of that.
+    fn keep(&mut self, at: Offset, index: usize) {
+        let unit = Offset(at.0 + index as u32);
+        self.changed.insert(unit.0 / LINE_UNITS);
         if let Some(words) = &self.overwritten {
-            let unit = Offset(at.0 + index as u32);
             words.before_store(unit.0, || self.arena.word(unit, 0));
         }
     }
 
-    /// From now on keeps words of the image before they are overwritten.
+    /// From now on keeps words of the image before they are overwritten. Also returns the lines
+    /// that have changed since the image before it.
     ///
     /// # Panics
     /// If an earlier image is not read yet.
-    pub(crate) fn keep_image(&mut self) -> Arc<Overwritten> {
+    pub(crate) fn keep_image(&mut self) -> (Arc<Overwritten>, Lines) {
         let is_free = self.overwritten.as_ref().is_none_or(|earlier| earlier.is_read());
         assert!(is_free, "one image of an arena is read at a time");
-        let units = self.arena.used.load(Ordering::Relaxed);
-        Arc::clone(self.overwritten.insert(Arc::new(Overwritten::new(units))))
+        self.image_units = self.arena.used.load(Ordering::Relaxed);
+        let overwritten = self.overwritten.insert(Arc::new(Overwritten::new(self.image_units)));
+        (Arc::clone(overwritten), std::mem::take(&mut self.changed))
     }
 
     /// All allocated bytes.
@@ -306,6 +315,7 @@ impl ArenaWriter {
             Arc::get_mut(&mut self.arena).expect("an arena is restored before it is shared");
         let units = u32::try_from(len / UNIT_BYTES as u64).expect("at most the capacity");
         arena.used = AtomicU32::new(units.max(1));
+        self.image_units = units;
         // SAFETY: `len` bytes are in bounds, and `get_mut` proved that no other reference to the
         // arena exists.
         Ok(unsafe { std::slice::from_raw_parts_mut(arena.map.as_mut_ptr(), len as usize) })

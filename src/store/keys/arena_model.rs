@@ -15,6 +15,7 @@ use loom::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use super::extents::Extents;
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::Overwritten;
+use super::saved::Lines;
 use crate::store::Error;
 
 /// The arena on watched memory; see the module.
@@ -206,9 +207,10 @@ impl ArenaWriter {
         self.overwritten.iter().for_each(|words| words.before_store(unit, held));
     }
 
-    pub(crate) fn keep_image(&mut self) -> Arc<Overwritten> {
+    /// Readers know nothing of the changed lines.
+    pub(crate) fn keep_image(&mut self) -> (Arc<Overwritten>, Lines) {
         let units = self.arena.used.load(Ordering::Relaxed);
-        Arc::clone(self.overwritten.insert(Arc::new(Overwritten::new(units))))
+        (Arc::clone(self.overwritten.insert(Arc::new(Overwritten::new(units)))), Lines::default())
     }
 
     #[cfg(test)]

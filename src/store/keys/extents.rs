@@ -193,6 +193,9 @@ impl Extents {
         lengths: &[u32],
         fill: impl FnOnce(&mut [u8]) -> Result<(), Error>,
     ) -> Result<Vec<Arc<Extent>>, Error> {
+        if lengths.is_empty() {
+            return Ok(Vec::new());
+        }
         let bytes = lengths.iter().map(|&len| len as usize).sum();
         let fail = |source| Error::Reserve { bytes: bytes as u64, source };
         let mut map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(fail)?;

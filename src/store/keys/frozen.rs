@@ -3,8 +3,8 @@
 //! So the checkpoint thread can take its time to write a file.
 //!
 //! **In and out:** [`FrozenPart::of`] freezes a part for another thread. [`FrozenPart::read`]
-//! returns the arena's bytes, once, from the first to the last. [`Frozen::values`] has the long
-//! values of all parts, which never change.
+//! returns the arena's bytes, once, from the first to the last, and [`FrozenPart::copy`] some of
+//! them. [`Frozen::values`] has the long values of all parts, which never change.
 //!
 //! **Always:** the bytes are as they were when the image was frozen. In there the writer changes
 //! only words: links, newest versions, buckets. Before it changes a word that was not read yet, it
@@ -14,9 +14,9 @@
 //! **Left out:** later allocations, which lie behind the image.
 
 use std::ops::Range;
-use std::sync::Arc;
 #[cfg(not(model_check))]
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 
 #[cfg(model_check)]
 use loom::sync::atomic::Ordering;
@@ -25,6 +25,8 @@ use super::arena::{Arena, ArenaWriter, UNIT_BYTES};
 use super::count::Counts;
 use super::extents::Extent;
 use super::overwritten::Overwritten;
+use super::saved::{Lines, Saved};
+use crate::lock::Mutex;
 
 /// All parts that have keys, in the order of these.
 pub(crate) struct Frozen {
@@ -33,8 +35,13 @@ pub(crate) struct Frozen {
 
 /// The reader's half of a part.
 pub(crate) struct FrozenPart {
+    /// The least key that belongs to it.
+    pub(crate) from: Box<[u8]>,
     arena: Arc<Arena>,
     overwritten: Arc<Overwritten>,
+    saved: Arc<Mutex<Saved>>,
+    /// The changed lines that `saved` lacks. Adding them would hold up the arena's writer.
+    changed: Mutex<Lines>,
     /// The extents, and their lengths in the image.
     extents: Vec<(Arc<Extent>, usize)>,
     /// The dead bytes in them that are too spread for a compaction.
@@ -67,20 +74,43 @@ impl FrozenPart {
     /// # Panics
     /// If an earlier image of the arena is not read yet.
     pub(crate) fn of(
-        writer: &mut ArenaWriter,
+        (writer, saved): (&mut ArenaWriter, &Arc<Mutex<Saved>>),
         counts: Counts,
         (spread_bytes, dead_bytes): (u64, u64),
     ) -> FrozenPart {
-        let overwritten = writer.keep_image();
+        let (overwritten, changed) = writer.keep_image();
+        let (from, saved, changed) = (Box::default(), Arc::clone(saved), Mutex::new(changed));
         let arena = Arc::clone(writer.arena());
         let with_length = |extent: &Arc<Extent>| (Arc::clone(extent), extent.bytes().len());
         let extents = arena.extents().iter().map(with_length).collect();
-        FrozenPart { arena, overwritten, extents, spread_bytes, counts, dead_bytes }
+        FrozenPart {
+            from,
+            arena,
+            overwritten,
+            saved,
+            changed,
+            extents,
+            spread_bytes,
+            counts,
+            dead_bytes,
+        }
+    }
+
+    /// What earlier snapshots have of the arena, and what has changed until it was frozen.
+    pub(crate) fn saved(&self) -> MutexGuard<'_, Saved> {
+        let mut saved = self.saved.lock();
+        saved.changed.add(&std::mem::take(&mut self.changed.lock()));
+        saved
+    }
+
+    /// The length of the arena in units.
+    pub(crate) fn units(&self) -> u32 {
+        self.overwritten.units
     }
 
     /// The length of the arena's bytes.
     pub(crate) fn bytes(&self) -> u64 {
-        u64::from(self.overwritten.units) * UNIT_BYTES as u64
+        u64::from(self.units()) * UNIT_BYTES as u64
     }
 
     /// The extents with their lengths in the image.
@@ -88,7 +118,7 @@ impl FrozenPart {
         self.extents.iter().map(|(extent, len)| (&**extent, *len))
     }
 
-    /// Passes the arena's bytes on, once, in blocks of this length, which are whole pieces. The
+    /// Passes the arena's bytes on, once, in blocks of this length, which is whole units. The
     /// last is shorter.
     ///
     /// # Errors
@@ -98,21 +128,41 @@ impl FrozenPart {
         block_bytes: usize,
         mut each: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut block = Vec::with_capacity(block_bytes);
-        let units = self.overwritten.units;
-        for from in (0..units).step_by(PIECE_UNITS as usize) {
-            let to = units.min(from.saturating_add(PIECE_UNITS));
-            self.copy(from..to, &mut block);
-            if block.len() >= block_bytes || to == units {
-                each(&block)?;
-                block.clear();
-            }
+        self.note_changes();
+        let (mut block, step) = (Vec::with_capacity(block_bytes), block_bytes / UNIT_BYTES);
+        for from in (0..self.units()).step_by(step) {
+            block.clear();
+            self.copy(from..self.units().min(from.saturating_add(step as u32)), &mut block);
+            each(&block)?;
         }
         Ok(())
     }
 
-    /// Adds the next units to `to`.
-    fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
+    /// Adds these units to `to`. Those before them cannot be read any more.
+    ///
+    /// # Panics
+    /// If they lie before some that were read, or behind the end.
+    pub(crate) fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
+        let unread = self.overwritten.read.load(Ordering::Acquire)..=self.units();
+        assert!(unread.contains(&units.start) && units.end <= self.units(), "units {units:?}");
+        for from in units.clone().step_by(STEP_UNITS as usize) {
+            self.copy_at_once(from..units.end.min(from.saturating_add(STEP_UNITS)), to);
+        }
+    }
+
+    /// No more of the arena is read, so its writer need not keep old words.
+    pub(crate) fn end_reading(&self) {
+        self.overwritten.read.store(self.units(), Ordering::Release);
+        // They are dropped without the lock.
+        let _words = std::mem::take(&mut *self.overwritten.lock());
+    }
+
+    /// The next snapshot needs the changed lines, also if this one does not.
+    fn note_changes(&self) {
+        drop(self.saved());
+    }
+
+    fn copy_at_once(&self, units: Range<u32>, to: &mut Vec<u8>) {
         let mut words = self.overwritten.lock();
         let mut from = units.start;
         for (&unit, held) in words.range(units.clone()) {
@@ -134,13 +184,13 @@ impl FrozenPart {
 
 impl Drop for FrozenPart {
     fn drop(&mut self) {
-        self.overwritten.read.store(self.overwritten.units, Ordering::Release);
-        self.overwritten.lock().clear();
+        self.note_changes();
+        self.end_reading();
     }
 }
 
 /// Copied at once. The writer waits for less than a microsecond.
-const PIECE_UNITS: u32 = 512;
+const STEP_UNITS: u32 = 512;
 
 #[cfg(all(test, not(model_check)))]
 mod tests {
@@ -174,7 +224,7 @@ mod tests {
                     }
                 }
             };
-            let frozen = FrozenPart::of(&mut writer, Counts::default(), (0, 0));
+            let frozen = FrozenPart::of((&mut writer, &Arc::default()), Counts::default(), (0, 0));
             disturb(&mut writer);
             let (mut read, mut blocks) = (Vec::new(), 0);
             let each = |block: &[u8]| {

@@ -161,8 +161,13 @@ impl Keyspace {
 
     /// Freezes all bytes, for another thread.
     pub(crate) fn freeze(&mut self) -> Frozen {
-        let has_keys = |tree: &&mut Tree| tree.counts().nodes > 0;
-        let mut parts: Vec<_> = self.trees.iter_mut().filter(has_keys).map(Tree::freeze).collect();
+        let all = self.trees.iter_mut().zip(self.parts.all());
+        let frozen = all.filter(|(tree, _)| tree.counts().nodes > 0).map(|(tree, part)| {
+            let mut frozen = tree.freeze();
+            frozen.from.clone_from(&part.from);
+            frozen
+        });
+        let mut parts: Vec<_> = frozen.collect();
         if parts.is_empty() {
             parts.push(self.trees[0].freeze());
         }

@@ -7,7 +7,7 @@
 //!
 //! Above them `parts` and `changes` show all parts as one, `reader` and `count` read them, and
 //! `keyspace` writes them. `prefetch` asks for memory early. `frozen` reads one revision while the
-//! writer goes on.
+//! writer goes on, and `saved` knows what has changed since the last snapshot.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;
@@ -29,6 +29,7 @@ pub(super) mod parts;
 pub(super) mod prefetch;
 pub(super) mod reader;
 pub(super) mod records;
+pub(super) mod saved;
 pub(super) mod skiplist;
 pub(super) mod tree;
 pub(super) mod versions;

@@ -70,9 +70,9 @@ impl Parts {
         self.published.store(revision.0, Ordering::Release);
     }
 
-    /// Sets the oldest revision for readers. Only for the writer.
+    /// Sets the oldest revision for readers, as far as it is here. Only for the writer.
     pub(crate) fn set_oldest(&self, revision: Revision) {
-        self.oldest.store(revision.0, Ordering::Release);
+        self.oldest.store(revision.0.max(self.held_from), Ordering::Release);
     }
 
     /// All parts in the order of their keys.

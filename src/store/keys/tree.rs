@@ -19,8 +19,10 @@ use super::extents::ValueWriter;
 use super::frozen::FrozenPart;
 use super::index::{self, Found, NextSplit};
 use super::records::{self, Key, Node};
+use super::saved::Saved;
 use super::skiplist::{self, Hint, Place, Tail};
 use super::versions::{self, Content, Version, VersionHeader};
+use crate::lock::Mutex;
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::{NewLease, NewValue};
 use crate::store::Error;
@@ -37,6 +39,8 @@ pub(crate) struct Tree {
     /// Bytes of the versions that newer ones have replaced, and of removed keys.
     reclaimable_bytes: u64,
     changes: Log,
+    /// Only the thread of checkpoints uses it.
+    saved: Arc<Mutex<Saved>>,
     /// Whether long values lie in extents.
     uses_extents: bool,
     /// Its size when it could not be divided.
@@ -96,6 +100,7 @@ impl Tree {
             counts,
             reclaimable_bytes: 0,
             changes,
+            saved: Arc::default(),
             uses_extents: false,
             undivided_bytes: 0,
             compaction: 0,
@@ -135,7 +140,7 @@ impl Tree {
     pub(crate) fn freeze(&mut self) -> FrozenPart {
         self.changes.end_chunk(&mut self.writer);
         let bytes = (self.values.spread_bytes(), self.compactable_bytes());
-        FrozenPart::of(&mut self.writer, self.counts, bytes)
+        FrozenPart::of((&mut self.writer, &self.saved), self.counts, bytes)
     }
 
     pub(crate) fn counts(&self) -> Counts {

@@ -13,7 +13,7 @@ use crate::store::{Error, Incoming, Outgoing, Pace, Store};
 const CLUSTER: [u8; 16] = [7; 16];
 
 fn dir(disk: &MemDisk) -> Dir {
-    Dir::new(Arc::new(disk.clone()), "/snapshots".into()).sharing_values()
+    Dir::new(Arc::new(disk.clone()), "/snapshots".into()).sharing_files()
 }
 
 fn meta(index: Index) -> SnapshotMeta {

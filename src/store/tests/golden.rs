@@ -4,7 +4,8 @@
 //! The first one is `tests/golden/snapshot-v5/000000000000001f.snap`, and was made once.
 //! `UPDATE_GOLDENFILES=1` makes it if it is missing, and never changes it. From feature level 4 on
 //! long values have sections of their own, as in `snapshot-v5-extents`. From level 5 on they have
-//! files of their own, as in `snapshot-v6`.
+//! files of their own, as in `snapshot-v6`. From level 7 on the keys have, too, as in
+//! `snapshot-v6-pieces`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use super::{OPTIONS, apply, next, open, open_as, write};
 use crate::disk::OsDisk;
 use crate::proto::command::{Command, Level, Op, Principal, Revision};
-use crate::proto::level::{EXTENTS, VALUE_FILES};
+use crate::proto::level::{EXTENTS, PIECES, VALUE_FILES};
 use crate::raft::{Index, Term};
 use crate::store::image::snapshot::{Dir, SnapshotMeta, name};
 use crate::store::{Outgoing, Pace, Range, Store};
@@ -47,6 +48,11 @@ fn store(level: Level) -> Store {
     store
 }
 
+fn patch(store: &mut Store) {
+    let session = open(store);
+    write(store, session, 1, 1, Op::Put { key: b"b", value: b"patched" });
+}
+
 fn meta() -> SnapshotMeta {
     SnapshotMeta {
         cluster: *b"0123456789abcdef",
@@ -57,12 +63,13 @@ fn meta() -> SnapshotMeta {
 }
 
 fn dir(path: &Path) -> Dir {
-    Dir::new(Arc::new(OsDisk), path.to_owned()).sharing_values()
+    Dir::new(Arc::new(OsDisk), path.to_owned()).sharing_files()
 }
 
 /// The directory of the file at this feature level.
 fn golden(level: Level) -> PathBuf {
     let name = match level {
+        level if level >= PIECES => "snapshot-v6-pieces",
         level if level >= VALUE_FILES => "snapshot-v6",
         level if level >= EXTENTS => "snapshot-v5-extents",
         _ => "snapshot-v5",
@@ -77,7 +84,7 @@ fn content(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     files.map(|file| (name(&file), fs::read(file.path()).unwrap())).collect()
 }
 
-const LEVELS: [Level; 3] = [Level::FIRST, EXTENTS, VALUE_FILES];
+const LEVELS: [Level; 4] = [Level::FIRST, EXTENTS, VALUE_FILES, PIECES];
 
 #[test]
 fn a_snapshot_is_written_as_ever() {
@@ -88,8 +95,16 @@ fn is_written_as_ever(level: Level) {
     let place = tempfile::tempdir().unwrap();
     let mut store = store(level);
     store.compact_now().unwrap();
-    let checkpoint = store.checkpoint();
-    checkpoint.write(&dir(place.path()), &meta(), &Pace::default(), &mut || ()).unwrap();
+    let save = |store: &mut Store| {
+        let meta = SnapshotMeta { index: store.applied_index(), ..meta() };
+        store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap();
+    };
+    save(&mut store);
+    // A later one has a patch.
+    if level >= PIECES {
+        patch(&mut store);
+        save(&mut store);
+    }
     let (golden, written) = (golden(level), content(place.path()));
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !golden.exists() {
         fs::create_dir_all(&golden).unwrap();
@@ -134,6 +149,17 @@ fn is_read_and_written_to(level: Level) {
             assert_eq!((found.value, found.revision), (&value[..], revision));
         }
     }
+}
+
+#[test]
+fn a_patch_is_read() {
+    let mut made = store(PIECES);
+    patch(&mut made);
+    let path = golden(PIECES).join(name(made.applied_index()));
+    let (loaded, _) = Store::load(&dir(&golden(PIECES)), &path, OPTIONS).unwrap();
+    let (ours, theirs) = (made.reader(), loaded.reader());
+    assert!(ours.scan(Range::ALL, ours.latest()).eq(theirs.scan(Range::ALL, theirs.latest())));
+    assert_eq!(theirs.get(b"b", theirs.latest()).unwrap().value, b"patched");
 }
 
 #[test]

@@ -7,15 +7,18 @@ mod golden;
 mod history;
 mod long;
 mod many;
+mod mending;
 mod model;
 mod once;
 mod parts;
+mod pieces;
 #[cfg(model_check)]
 mod publication;
 mod results;
 mod sessions;
+mod shared_files;
 mod snapshots;
-mod value_files;
+mod transfers;
 mod whole;
 
 use super::{Options, Store};
@@ -24,7 +27,8 @@ use crate::proto::level::Levels;
 use crate::raft::Index;
 
 /// With parts that are small, so that there are several.
-const OPTIONS: Options = Options { part_bytes: 64 << 10, ..Options::new(64 << 20, 7) };
+const OPTIONS: Options =
+    Options { part_bytes: 64 << 10, piece_bytes: 16 << 10, ..Options::new(64 << 20, 7) };
 
 /// A store with one session, which never repeats a number.
 struct Client {

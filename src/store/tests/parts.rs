@@ -10,13 +10,13 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::{Change, Options, Range, Reader, Store};
 
 /// The same store twice.
-struct Twins {
-    divided: Client,
-    whole: Client,
+pub(super) struct Twins {
+    pub(super) divided: Client,
+    pub(super) whole: Client,
 }
 
 impl Twins {
-    fn new() -> Twins {
+    pub(super) fn new() -> Twins {
         let whole = Options { part_bytes: u64::MAX, ..OPTIONS };
         Twins { divided: Client::new(), whole: Client::of(newest(whole)) }
     }
@@ -27,27 +27,13 @@ impl Twins {
         assert!(!matches!(outcomes[0], Outcome::TxnInvalid));
     }
 
-    /// A transaction that writes keys everywhere, and removes some ranges.
-    fn transact(&mut self, random: &mut Random) {
-        let keys: Vec<Vec<u8>> = (0..1 + random.below(30)).map(|_| key(random)).collect();
-        let mut steps = Vec::new();
-        for (number, key) in keys.iter().enumerate() {
-            if keys[..number].contains(key) {
-                continue;
-            }
-            let (value, lease) = (NewValue::Set(key), NewLease::None);
-            steps.push(Step::Put { key, value, lease, previous: false });
-        }
-        self.write(&Op::Transact(Txn { steps }));
-        if random.below(10) == 0 {
-            let (from, to) = (key(random), key(random));
-            let keys = KeyRange::between(&from, Some(&to));
-            let steps = vec![Step::Delete { keys, previous: false }];
-            self.write(&Op::Transact(Txn { steps }));
-        }
+    pub(super) fn transact(&mut self, random: &mut Random) {
+        transact(&mut self.divided, &mut Random(random.0));
+        transact(&mut self.whole, random);
+        assert_eq!(self.divided.store.state_hash(), self.whole.store.state_hash());
     }
 
-    fn compare(&self, random: &mut Random) {
+    pub(super) fn compare(&self, random: &mut Random) {
         let readers = [&self.divided, &self.whole].map(|it| it.store.reader());
         let (oldest, latest) = (readers[0].oldest(), readers[0].latest());
         assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
@@ -67,6 +53,26 @@ impl Twins {
             assert_eq!(ours, theirs);
             compare_changes(&readers, at, random);
         }
+    }
+}
+
+/// A transaction that writes keys everywhere, and sometimes one that removes a range.
+pub(super) fn transact(client: &mut Client, random: &mut Random) {
+    let mut write = |steps| {
+        let outcome = client.write(Op::Transact(Txn { steps }));
+        assert!(!matches!(outcome, Outcome::TxnInvalid));
+    };
+    let keys: Vec<Vec<u8>> = (0..1 + random.below(30)).map(|_| key(random)).collect();
+    let removed = (random.below(10) == 0).then(|| (key(random), key(random)));
+    let first = keys.iter().enumerate().filter(|(number, key)| !keys[..*number].contains(key));
+    let (lease, previous) = (NewLease::None, false);
+    write(
+        first
+            .map(|(_, key)| Step::Put { key, value: NewValue::Set(key), lease, previous })
+            .collect(),
+    );
+    if let Some((from, to)) = &removed {
+        write(vec![Step::Delete { keys: KeyRange::between(from, Some(to)), previous: false }]);
     }
 }
 
@@ -110,7 +116,7 @@ fn key(random: &mut Random) -> Vec<u8> {
 
 #[test]
 fn it_tells_the_same_through_divisions_restarts_and_the_end_of_history() {
-    let (mut twins, mut random, dir) = (Twins::new(), Random(5), dir());
+    let (mut twins, mut random, dir) = (Twins::new(), Random(5), dir().sharing_files());
     let (mut most, mut least_after) = (0, usize::MAX);
     for round in 0..60 {
         for _ in 0..200 {

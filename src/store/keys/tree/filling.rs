@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::{Before, ChangeAt, Live, Moment, Tree};
 use crate::store::keys::arena::ArenaWriter;
 use crate::store::keys::extents::{Extent, Extents};
-use crate::store::keys::index;
-use crate::store::keys::versions::{Content, VersionHeader};
+use crate::store::keys::index::{self, Found};
+use crate::store::keys::saved::Saved;
+use crate::store::keys::versions::{Content, Version, VersionHeader};
 
 impl Tree {
     /// A tree in an empty arena, for `keys` keys and at most `bytes`; see [`Tree::complete`].
@@ -34,6 +35,11 @@ impl Tree {
         Some(())
     }
 
+    /// Its arena was filled from these files.
+    pub(crate) fn is_saved(&mut self, saved: Saved) {
+        *self.saved.lock() = saved;
+    }
+
     /// Adds an extent of another arena, in which so many bytes are dead. Returns its number in this
     /// arena, or `None` if there are too many.
     pub(crate) fn share(&mut self, extent: &Arc<Extent>, dead: u64, is_full: bool) -> Option<u32> {
@@ -53,6 +59,12 @@ impl Tree {
     /// So many bytes of the image are dead.
     pub(crate) fn has_dead(&mut self, bytes: u64) {
         self.reclaimable_bytes += bytes;
+    }
+
+    /// The revision of the key's newest version; 0 if it has none.
+    pub(crate) fn revision(&self, key: &[u8]) -> u64 {
+        let Found::Node(node) = index::find(self.arena(), self.key(key)) else { return 0 };
+        node.newest().map_or(0, Version::revision)
     }
 
     /// Adds a copied version. Of the changes of its revision it is the one with this count.

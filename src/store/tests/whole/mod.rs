@@ -17,6 +17,7 @@ use super::{OPTIONS, apply, newest, open};
 use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::Txn;
+use crate::store::snapshot::Dir;
 use crate::store::{Options, Range, Reader, Row, StepResult, Store, Transacted, Versioned};
 
 /// Commands of an ordinary run. The variable MODEL_COMMANDS asks for another number.
@@ -46,6 +47,8 @@ struct Run<'a> {
     folded: (u64, State),
     /// The most parts that a store had.
     parts: usize,
+    /// The snapshots of the one that is restarted.
+    dir: Dir,
 }
 
 #[test]
@@ -58,8 +61,16 @@ fn millions_of_commands_of_every_kind_are_like_plain_maps() {
     let mut stores = [(); 2].map(|()| newest(options));
     let [session, _] = stores.each_mut().map(open);
     let (remembered, folded) = (Vec::new(), (1, State::new()));
-    let mut run =
-        Run { truth: Truth::new(), stores, session, seq: 0, remembered, folded, parts: 1 };
+    let mut run = Run {
+        truth: Truth::new(),
+        stores,
+        session,
+        seq: 0,
+        remembered,
+        folded,
+        parts: 1,
+        dir: dir().sharing_files(),
+    };
     let mut outcomes = [0; 2];
     for count in 1..=commands {
         let is_done = run.step(&mut chance);
@@ -202,9 +213,9 @@ impl<'a> Run<'a> {
         if restarted.revision().0 % 2 == 0 {
             tidy(restarted);
         }
-        let dir = dir();
-        let info = save(restarted, &dir);
-        *restarted = Store::load(&dir, &info.path, OPTIONS).unwrap().0;
+        let info = save(restarted, &self.dir);
+        *restarted = Store::load(&self.dir, &info.path, OPTIONS).unwrap().0;
+        self.dir.retain(2).unwrap();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Files of long values, which several snapshots share.
+//! Files of keys and long values, which several snapshots share.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,48 +6,62 @@ use std::sync::Arc;
 use super::history::{Model, compact, rows, tidy};
 use super::{Client, OPTIONS, Random};
 use crate::disk::{Disk, MemDisk};
+use crate::proto::command::Op;
 use crate::raft::{Index, Term};
 use crate::store::image::format::Input;
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::{Error, Incoming, Outgoing, Pace, Store};
 
-const CLUSTER: [u8; 16] = [7; 16];
+pub(super) const CLUSTER: [u8; 16] = [7; 16];
 const KEYS: u64 = 1000;
 
 /// A store beside its snapshots.
-struct Place {
-    disk: MemDisk,
-    dir: Dir,
-    client: Client,
-    model: Model,
-    random: Random,
+pub(super) struct Place {
+    pub(super) disk: MemDisk,
+    pub(super) dir: Dir,
+    pub(super) client: Client,
+    pub(super) model: Model,
+    pub(super) random: Random,
 }
 
-fn dir_on(disk: &MemDisk) -> Dir {
-    let dir = Dir::new(Arc::new(disk.clone()), "/snapshots".into()).sharing_values();
+pub(super) fn dir_on(disk: &MemDisk) -> Dir {
+    let dir = Dir::new(Arc::new(disk.clone()), "/snapshots".into()).sharing_files();
     dir.create().unwrap();
     dir
 }
 
 impl Place {
-    fn new() -> Place {
-        let (disk, client) = (MemDisk::new(), Client::new());
-        let dir = dir_on(&disk);
-        let mut place = Place { disk, dir, client, model: Model::new(), random: Random(5) };
+    /// With long values.
+    pub(super) fn new() -> Place {
+        let mut place = Place::of(Client::new());
         (0..KEYS).for_each(|key| place.put(key));
         place
     }
 
-    fn put(&mut self, key: u64) {
-        let (key, value) = (key.to_be_bytes().to_vec(), self.random.bytes(900));
-        self.client.put(&key, &value);
-        self.model.insert(key, value);
+    pub(super) fn of(client: Client) -> Place {
+        let disk = MemDisk::new();
+        Place { dir: dir_on(&disk), disk, client, model: Model::new(), random: Random(5) }
     }
 
-    /// Makes a snapshot and removes all but the two newest. Returns also the names of the value
+    pub(super) fn put(&mut self, key: u64) {
+        let value = self.random.bytes(900);
+        self.set(&key.to_be_bytes(), &value);
+    }
+
+    pub(super) fn set(&mut self, key: &[u8], value: &[u8]) {
+        self.client.put(key, value);
+        self.model.insert(key.to_vec(), value.to_vec());
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        self.client.write(Op::Delete { key });
+        self.model.remove(key);
+    }
+
+    /// Makes a snapshot and removes all but the two newest. Returns also the names of the shared
     /// files that were there before and are no more, and of those that are new.
-    fn save(&mut self) -> (SnapshotInfo, Vec<String>, Vec<String>) {
+    pub(super) fn save(&mut self) -> (SnapshotInfo, Vec<String>, Vec<String>) {
         self.save_after_damage(false)
     }
 
@@ -66,17 +80,17 @@ impl Place {
         (info, lacking(&before, &after), lacking(&after, &before))
     }
 
-    /// The value files.
-    fn names(&self) -> Vec<String> {
+    /// The shared files.
+    pub(super) fn names(&self) -> Vec<String> {
         let names = self.disk.list(Path::new("/snapshots")).unwrap();
         names.into_iter().filter(|name| name.ends_with(".values")).collect()
     }
 
-    fn damage(&self, name: &str) {
-        self.disk.tamper(&Path::new("/snapshots").join(name), |bytes| bytes[100] ^= 1);
+    pub(super) fn damage(&self, name: &str) {
+        self.disk.tamper(&Path::new("/snapshots").join(name), |bytes| bytes[0] ^= 1);
     }
 
-    fn assert_loads(&self, dir: &Dir, path: &Path) -> Store {
+    pub(super) fn assert_loads(&self, dir: &Dir, path: &Path) -> Store {
         let (store, _) = Store::load(dir, path, OPTIONS).unwrap();
         assert!(rows(&store.reader(), store.revision()) == self.model);
         assert_eq!(store.state_hash(), self.client.store.state_hash());
@@ -99,7 +113,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     for round in 0..6 {
         place.put(round);
         let (info, old, new) = place.save();
-        assert!(new.len() <= 1 && old.len() <= 1, "round {round}: {old:?}, then {new:?}");
+        assert!(new.len() <= 4 && old.len() <= 4, "round {round}: {old:?}, then {new:?}");
         place.assert_loads(&place.dir, &info.path);
     }
     // A start goes on from there.
@@ -109,7 +123,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     place.client.store.replace(newest);
     place.put(7);
     let (info, _, new) = place.save();
-    assert!(new.len() <= 2, "{new:?}");
+    assert!(new.len() <= 5, "{new:?}");
     place.assert_loads(&place.dir, &info.path);
     // What no snapshot needs any more is removed.
     (0..KEYS).for_each(|key| place.put(key));
@@ -119,13 +133,15 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     place.put(8);
     place.save();
     place.dir.retain(1).unwrap();
-    // The last extent of each part is not full.
-    let most = all + place.client.store.parts();
+    // The last extent and the last piece of each part are not full.
+    let keys = place.client.store.space.sum(|tree| tree.arena().used_bytes());
+    let most =
+        all + 2 * place.client.store.parts() + (keys / u64::from(OPTIONS.piece_bytes)) as usize;
     assert!(place.names().len() <= most, "{:?}", place.names());
 }
 
 #[test]
-fn a_damaged_value_file_is_replaced_by_its_twin_and_written_again() {
+fn a_damaged_file_is_replaced_by_its_twin_and_written_again() {
     let mut place = Place::new();
     place.save();
     place.put(0);

@@ -1,33 +1,33 @@
-//! An extent of a snapshot on the disk: the name of its file, and where its bytes are read.
+//! A shared file of a snapshot: its name, and where its bytes are read.
 //!
-//! **Always:** an extent is compared with its BLAKE3 hash before any of it is used.
+//! **Always:** a file is compared with its BLAKE3 hash before any of it is used.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::files::{Dir, Source};
-use super::sections::BLOCK_BYTES;
 use crate::lock::Mutex;
 use crate::store::Error;
+use crate::store::image::files::{Dir, Source};
+use crate::store::image::sections::BLOCK_BYTES;
 
 /// One of the two sets of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Set {
+pub(crate) enum Set {
     A,
     B,
 }
 
-/// An extent on the disk.
+/// The length and the hash of a file.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Stored {
     pub(crate) bytes: u32,
     pub(crate) hash: [u8; 32],
 }
 
-/// Where the bytes of an extent are read.
-pub(crate) struct ExtentSource {
-    pub(super) stored: Stored,
+/// Where the bytes of a file are read.
+pub(crate) struct FileSource {
+    pub(crate) stored: Stored,
     pub(super) place: Place,
 }
 
@@ -63,6 +63,12 @@ impl Stored {
         self.compare(source, &hasher)
     }
 
+    /// The bytes of such a source.
+    pub(super) fn read(&self, source: &mut Source) -> Result<Vec<u8>, Error> {
+        let mut bytes = vec![0; self.bytes as usize];
+        self.fill(source, &mut bytes).map(|()| bytes)
+    }
+
     /// Reads all of such a source.
     pub(super) fn check(&self, source: &mut Source) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
@@ -80,7 +86,7 @@ impl Stored {
     fn compare(&self, source: &Source, hasher: &blake3::Hasher) -> Result<(), Error> {
         match hasher.finalize() == self.hash && source.offset == source.len {
             true => Ok(()),
-            false => Err(source.corrupt(source.offset, "the hash of long values is wrong")),
+            false => Err(source.corrupt(source.offset, "the hash of its keys or values is wrong")),
         }
     }
 
@@ -89,33 +95,38 @@ impl Stored {
     }
 }
 
-impl ExtentSource {
-    /// The whole extent.
+impl FileSource {
+    /// The whole file.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
-        let mut bytes = vec![0; self.stored.bytes as usize];
-        self.fill(&mut bytes)?;
-        Ok(bytes)
+        self.read(|source| self.stored.read(source))
     }
 
-    /// Checks the extent, and returns where it can be read.
-    pub(crate) fn checked(&self) -> Result<Source, Error> {
-        self.read(|source| {
-            let begin = source.clone();
-            self.stored.check(source).map(|()| begin)
-        })
+    /// Reads the file, and keeps nothing.
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        self.read(|source| self.stored.check(source))
     }
 
-    /// Fills `to`, which has the extent's length.
-    fn fill(&self, to: &mut [u8]) -> Result<(), Error> {
+    /// Fills `to`, which has the file's length.
+    pub(super) fn fill(&self, to: &mut [u8]) -> Result<(), Error> {
         self.read(|source| self.stored.fill(source, to))
     }
 
-    /// Lets `read` read the extent. A damaged file is replaced by its twin, and removed, so that
+    /// The error for a file without which its snapshot is lost.
+    pub(super) fn corrupt(&self, reason: &'static str) -> Error {
+        match &self.place {
+            Place::Inside(source) => source.corrupt(source.offset, reason),
+            Place::Apart(.., snapshot) => {
+                Error::Corrupt { path: snapshot.clone(), offset: 0, reason }
+            }
+        }
+    }
+
+    /// Lets `read` read the file. A damaged file is replaced by its twin, and removed, so that
     /// the next snapshot of its set writes it again.
     fn read<T>(&self, mut read: impl FnMut(&mut Source) -> Result<T, Error>) -> Result<T, Error> {
-        let (dir, set, snapshot) = match &self.place {
+        let (dir, set) = match &self.place {
             Place::Inside(source) => return read(&mut source.clone()),
-            Place::Apart(dir, set, snapshot) => (dir, *set, snapshot),
+            Place::Apart(dir, set, _) => (dir, *set),
         };
         let mut read = |set| self.stored.open(dir, set).and_then(|mut source| read(&mut source));
         let error = match read(set) {
@@ -135,39 +146,47 @@ impl ExtentSource {
                 Ok(done)
             }
             Err(twin) if twin.is_lost() => {
-                let reason = "a file with long values, which lies beside it, is missing or damaged";
-                Err(Error::Corrupt { path: snapshot.clone(), offset: 0, reason })
+                Err(self.corrupt("a file with keys or values beside it is missing or damaged"))
             }
             Err(other) => Err(other),
         }
     }
 }
 
-/// Fills `memory` with the extents, one after the other, on all processors.
-pub(crate) fn fill(sources: &[ExtentSource], mut memory: &mut [u8]) -> Result<(), Error> {
+/// Fills `memory` with the files, one after the other, on all processors.
+pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), Error> {
     let mut work = Vec::with_capacity(sources.len());
     for source in sources {
         let next;
         (next, memory) = memory.split_at_mut(source.stored.bytes as usize);
         work.push((source, next));
     }
-    let work = Mutex::new(work.into_iter());
+    in_parallel(work, |(source, to)| source.fill(to)).map(drop)
+}
+
+/// Does the work on all processors. Returns the results in its order, or the first error.
+pub(crate) fn in_parallel<W: Send, T: Send>(
+    work: Vec<W>,
+    each: impl Fn(W) -> Result<T, Error> + Sync,
+) -> Result<Vec<T>, Error> {
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(work.len());
+    let mut results: Vec<_> = work.iter().map(|_| None).collect();
+    let work = Mutex::new(work.into_iter().zip(&mut results));
     let run = || {
         loop {
-            let Some((source, to)) = work.lock().next() else { return Ok(()) };
-            source.fill(to)?;
+            let Some((next, result)) = work.lock().next() else { return };
+            if result.insert(each(next)).is_err() {
+                return;
+            }
         }
     };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(sources.len());
     std::thread::scope(|scope| {
-        let others: Vec<_> = (1..threads).map(|_| scope.spawn(run)).collect();
-        let own = run();
-        let others = others.into_iter().map(|other| match other.join() {
-            Ok(result) => result,
-            Err(panic) => std::panic::resume_unwind(panic),
-        });
-        others.fold(own, Result::and)
-    })
+        (1..threads).for_each(|_| _ = scope.spawn(run));
+        run();
+    });
+    drop(work);
+    // Work is left undone only behind an error.
+    results.into_iter().flatten().collect()
 }
 
 /// The last part of a file's name, for each set.

@@ -1,0 +1,231 @@
+//! A snapshot with damaged parts, whose keys come from another node. Its other parts stay.
+//!
+//! Each node divides and compacts its keys in its own way, so no other node has the damaged files.
+//! But each has the same versions of the keys, as long as its history reaches back to the snapshot.
+//!
+//! **In and out:** [`Mending::wanted`] names the keys of a damaged part. [`Reader::export`] answers
+//! that on another node, and [`Mending::supply`] takes the answer. [`Mending::write`] makes the
+//! snapshot anew.
+//!
+//! **Always:** a part is taken only if it has as many keys and bytes as the snapshot says. History
+//! that the other node lacks is refused here, too. The log has ended that history, although this
+//! node has yet to apply the entry.
+
+use std::ops::Bound;
+use std::path::Path;
+
+use super::files::{Dir, Pace};
+use super::load::{Content, Damage};
+use super::snapshot::SnapshotMeta;
+use crate::proto::Malformed;
+use crate::proto::command::Revision;
+use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchedKeys, KeyVersion, WantKeys};
+use crate::store::keys::arena::Arena;
+use crate::store::keys::change_log::{Entry, Moment};
+use crate::store::keys::tree::Tree;
+use crate::store::keys::versions::{self, Version, VersionHeader};
+use crate::store::{Error, Options, Range, Reader};
+
+/// A snapshot whose own file is sound, with its sound parts.
+pub struct Mending {
+    content: Content,
+    /// The first damaged part, as far as it has arrived.
+    filling: Option<Filling>,
+}
+
+struct Filling {
+    want: WantKeys,
+    tree: Tree,
+    /// The last key from before the oldest revision, and the last change.
+    last_key: Vec<u8>,
+    last_change: Option<Moment>,
+}
+
+impl Mending {
+    /// Loads what is sound of the snapshot at `path`.
+    ///
+    /// # Errors
+    /// As [`Store::load`](crate::store::Store::load), but not for a damaged file of a part.
+    pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<Mending, Error> {
+        let content = Content::read(dir, path, options, Damage::LeavesOutPart)?;
+        Ok(Mending { content, filling: None })
+    }
+
+    pub fn meta(&self) -> &SnapshotMeta {
+        &self.content.header.meta
+    }
+
+    /// The number of parts that are still damaged, and that of all parts.
+    pub fn parts(&self) -> (usize, usize) {
+        let parts = &self.content.parts;
+        (parts.iter().filter(|part| part.tree.is_none()).count(), parts.len())
+    }
+
+    /// The keys of the first damaged part.
+    pub fn wanted(&self) -> Option<WantKeys> {
+        let Content { parts, header, held_from, .. } = &self.content;
+        let number = self.first_damaged()?;
+        Some(WantKeys {
+            from: parts[number].from.to_vec(),
+            before: parts.get(number + 1).map(|next| next.from.to_vec()),
+            oldest: held_from.0,
+            newest: header.revision.0,
+        })
+    }
+
+    /// Takes the next message of an answer to [`Mending::wanted`].
+    ///
+    /// # Errors
+    /// If it is not what was asked for. The part must begin again then.
+    pub fn supply(&mut self, fetched: &FetchedKeys<'_>) -> Result<(), Malformed> {
+        let unasked = Malformed("part of the keys");
+        match (fetched, self.filling.take()) {
+            (&FetchedKeys::Begin { oldest }, begun) => {
+                drop(begun);
+                self.filling = Some(self.begin(oldest).ok_or(unasked)?);
+            }
+            (FetchedKeys::Versions(versions), Some(mut filling)) => {
+                versions.iter().try_for_each(|version| filling.add(version)).ok_or(unasked)?;
+                self.filling = Some(filling);
+            }
+            (FetchedKeys::End, Some(filling)) => self.end(filling).ok_or(unasked)?,
+            (FetchedKeys::Versions(_) | FetchedKeys::End | FetchedKeys::Lack, _) => {
+                return Err(unasked);
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the snapshot in the place of the damaged one. The files of sound parts stay.
+    ///
+    /// # Errors
+    /// As [`Checkpoint::write`](crate::store::Checkpoint::write), or if a part is still damaged.
+    pub fn write(self, dir: &Dir) -> Result<(), Error> {
+        let (mut store, meta) = self.content.store()?;
+        store.checkpoint().write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
+    }
+
+    fn first_damaged(&self) -> Option<usize> {
+        self.content.parts.iter().position(|part| part.tree.is_none())
+    }
+
+    fn begin(&self, oldest: u64) -> Option<Filling> {
+        let want = self.wanted().filter(|want| (want.oldest..=want.newest).contains(&oldest))?;
+        let Options { arena_bytes, hash_seed, .. } = self.content.options;
+        let keys = self.content.parts[self.first_damaged()?].counts.keys;
+        let mut tree = Tree::with_room(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
+        tree.use_extents(true);
+        let want = WantKeys { oldest, ..want };
+        Some(Filling { want, tree, last_key: Vec::new(), last_change: None })
+    }
+
+    fn end(&mut self, Filling { want, tree, .. }: Filling) -> Option<()> {
+        let number = self.first_damaged()?;
+        let part = &mut self.content.parts[number];
+        let (found, expected) = (tree.counts(), part.counts);
+        if (found.keys, found.live_bytes) != (expected.keys, expected.live_bytes) {
+            return None;
+        }
+        part.tree = Some(tree);
+        self.content.held_from = Revision(want.oldest);
+        Some(())
+    }
+}
+
+impl Filling {
+    /// `None` if the version is out of place.
+    fn add(&mut self, sent: &KeyVersion<'_>) -> Option<()> {
+        let &KeyVersion { key, value, revision, count, create_revision, version, lease } = sent;
+        let (tombstone, value) = (value.is_none(), value.unwrap_or_default());
+        let header = VersionHeader { revision, create_revision, version, lease, tombstone };
+        let room = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
+        let fits = value.len() <= VALUE_BYTES_CEILING && value.len() as u64 + SPARE_BYTES <= room;
+        let is_wanted =
+            key_is_valid(key) && self.want.contains(key) && revision <= self.want.newest;
+        if !fits || !is_wanted || version > revision {
+            return None;
+        }
+        if revision < self.want.oldest {
+            if tombstone || self.last_change.is_some() || *key <= *self.last_key {
+                return None;
+            }
+            key.clone_into(&mut self.last_key);
+            let only = (header, versions::Content::Bytes([value, &[]]));
+            self.tree.add_new(key, std::iter::once(only), |_, _| ());
+            return Some(());
+        }
+        let moment = Some(Moment { revision, count });
+        if moment <= self.last_change || count == u32::MAX || self.tree.revision(key) >= revision {
+            return None;
+        }
+        self.last_change = moment;
+        self.tree.add(key, count, header, value);
+        Some(())
+    }
+}
+
+impl Reader {
+    /// Passes the answer to another node's question on, message by message. It ends early if `send`
+    /// returns false. There is none if this store has not reached the revision yet.
+    pub fn export(&self, want: &WantKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
+        let oldest = want.oldest.max(self.held_from().0);
+        if want.newest > self.latest().0 {
+            return;
+        }
+        if oldest > want.newest {
+            send(&FetchedKeys::Lack);
+            return;
+        }
+        let mut versions = self.versions(want, oldest).peekable();
+        let mut goes_on = send(&FetchedKeys::Begin { oldest });
+        while goes_on && versions.peek().is_some() {
+            let mut bytes = 0;
+            let page = std::iter::from_fn(|| {
+                let fits =
+                    |next: &KeyVersion<'_>| bytes == 0 || bytes + next.bytes() <= FETCH_BYTES_MAX;
+                versions.next_if(fits).inspect(|next| bytes += next.bytes())
+            });
+            goes_on = send(&FetchedKeys::Versions(page.collect()));
+        }
+        if goes_on {
+            send(&FetchedKeys::End);
+        }
+    }
+
+    /// The keys that `oldest` shows from earlier revisions, and then all changes from `oldest` on.
+    fn versions<'a>(
+        &'a self,
+        want: &'a WantKeys,
+        oldest: u64,
+    ) -> impl Iterator<Item = KeyVersion<'a>> {
+        let to = want.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let range = Range { from: Bound::Included(&want.from), to, reverse: false };
+        let rows = self.scan(range, Revision(oldest)).filter(move |row| row.revision.0 < oldest);
+        let rows = rows.map(|row| KeyVersion {
+            key: row.key,
+            value: Some(row.value),
+            revision: row.revision.0,
+            count: 0,
+            create_revision: row.create_revision.0,
+            version: row.version,
+            lease: row.lease,
+        });
+        let mut changes = self.changes_within(Revision(oldest)..=Revision(want.newest));
+        let changes = std::iter::from_fn(move || changes.next_entry());
+        let changes = changes.filter(|change| want.contains(change.node.key()));
+        rows.chain(
+            changes.map(|Entry { moment, node, version }| change(node.key(), moment, version)),
+        )
+    }
+}
+
+fn change<'a>(key: &'a [u8], moment: Moment, made: Version<'a>) -> KeyVersion<'a> {
+    let VersionHeader { revision, create_revision, version, lease, tombstone } = made.header();
+    let value = (!tombstone).then(|| made.value());
+    KeyVersion { key, value, revision, count: moment.count, create_revision, version, lease }
+}
+
+/// The most memory of a version beside its value: its key, a chunk of the log of changes, and a
+/// segment of the index.
+const SPARE_BYTES: u64 = 5 << 20;

@@ -1,0 +1,186 @@
+//! The arena of a part in files, so that a snapshot writes only the lines that have changed.
+//!
+//! An arena is cut into pieces. The *base* of a piece is a file with all its bytes at some earlier
+//! time. Its *patch* is a file with the lines that differ from the base now.
+//!
+//! **In and out:** [`write()`] makes the files of a frozen part. [`restore`] fills an arena from
+//! them.
+//!
+//! **Always:** a piece has one patch at most, and that has an eighth of its length at most.
+//! Otherwise the piece gets a new base. So a load reads little more than the arena.
+//!
+//! A patch has these bytes for each line, in the order of the lines:
+//!
+//! | offset | size | meaning |
+//! |---|---|---|
+//! | 0 | 4 | the line's number in the piece, little-endian |
+//! | 4 | 64 | its bytes; zeros behind the end of the arena |
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::stored::{self, FileSource, Stored};
+use super::writer::Writer;
+use crate::store::Error;
+use crate::store::keys::arena::UNIT_BYTES;
+use crate::store::keys::frozen::FrozenPart;
+use crate::store::keys::saved::{LINE_BYTES, LINE_UNITS, Saved};
+
+/// The arenas of a snapshot: the content of the section `PIEC`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Pieces {
+    /// The length of all pieces but the last one of an arena.
+    pub(crate) piece_bytes: u32,
+    pub(crate) arenas: Vec<CutArena>,
+}
+
+/// The arena of a part.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CutArena {
+    /// The least key that belongs to the part.
+    #[serde(with = "serde_bytes")]
+    pub(crate) from: Vec<u8>,
+    pub(crate) bytes: u64,
+    /// For each piece whether a patch follows its base in the list of files.
+    has_patch: Vec<bool>,
+}
+
+/// The base of a piece, and its patch.
+pub(crate) type PieceSource<'a> = (&'a FileSource, Option<&'a FileSource>);
+
+/// The bases that the next snapshot of this part may use again.
+pub(crate) fn bases(part: &FrozenPart) -> Vec<Stored> {
+    part.saved().bases.iter().map(|&(bytes, hash)| Stored { bytes, hash }).collect()
+}
+
+/// Writes what the part's files lack, and adds all of them to `files`.
+pub(crate) fn write(
+    part: &FrozenPart,
+    piece_bytes: u32,
+    (writer, files): (&mut Writer, &mut Vec<Stored>),
+    meanwhile: &mut dyn FnMut(),
+) -> Result<CutArena, Error> {
+    let (mut saved, mut bytes, mut has_patch) = (part.saved(), Vec::new(), Vec::new());
+    let piece_units = piece_bytes / UNIT_BYTES as u32;
+    for (number, first) in (0..part.units()).step_by(piece_units as usize).enumerate() {
+        meanwhile();
+        bytes.clear();
+        let units = first..part.units().min(first.saturating_add(piece_units));
+        let base = saved.bases.get(number).map(|&(bytes, hash)| Stored { bytes, hash });
+        let patched = base.and_then(|base| Some((base, changed_lines(&saved, &base, &units)?)));
+        match patched {
+            Some((base, lines)) if writer.add_again(&base)? => {
+                files.push(base);
+                read_patch(part, &units, &lines, &mut bytes);
+                has_patch.push(!bytes.is_empty());
+                if !bytes.is_empty() {
+                    files.push(add(writer, &bytes)?);
+                }
+            }
+            Some(_) | None => {
+                part.copy(units.clone(), &mut bytes);
+                let base = add(writer, &bytes)?;
+                files.push(base);
+                has_patch.push(false);
+                saved.changed.remove(first / LINE_UNITS..units.end.div_ceil(LINE_UNITS));
+                match saved.bases.get_mut(number) {
+                    Some(old) => *old = (base.bytes, base.hash),
+                    None => saved.bases.push((base.bytes, base.hash)),
+                }
+            }
+        }
+    }
+    part.end_reading();
+    Ok(CutArena { from: part.from.to_vec(), bytes: part.bytes(), has_patch })
+}
+
+/// The lines in which a piece differs from its base; `None` if they are too many for a patch.
+fn changed_lines(saved: &Saved, base: &Stored, units: &Range<u32>) -> Option<Vec<u32>> {
+    let (base_end, end) = (units.start + base.bytes / UNIT_BYTES as u32, units.end);
+    let end_line = end.div_ceil(LINE_UNITS);
+    let first_new = if base_end < end { base_end / LINE_UNITS } else { end_line };
+    let mut lines = saved.changed.within(units.start / LINE_UNITS..first_new);
+    lines.extend(first_new..end_line);
+    (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_SHARE).then_some(lines)
+}
+
+/// Adds the patch with these lines of a piece to `patch`.
+fn read_patch(part: &FrozenPart, units: &Range<u32>, lines: &[u32], patch: &mut Vec<u8>) {
+    for &line in lines {
+        let (first, end) = (line * LINE_UNITS, patch.len() + ENTRY_BYTES);
+        patch.extend((line - units.start / LINE_UNITS).to_le_bytes());
+        part.copy(first..units.end.min(first.saturating_add(LINE_UNITS)), patch);
+        patch.resize(end, 0);
+    }
+}
+
+fn add(writer: &mut Writer, bytes: &[u8]) -> Result<Stored, Error> {
+    let stored = Stored { bytes: bytes.len() as u32, hash: blake3::hash(bytes).into() };
+    writer.add(stored, bytes).map(|()| stored)
+}
+
+impl CutArena {
+    /// Takes the files of its pieces from the front of `files`. `None` if they do not fit.
+    pub(crate) fn take<'a>(
+        &self,
+        piece_bytes: u32,
+        files: &mut &'a [FileSource],
+    ) -> Option<Vec<PieceSource<'a>>> {
+        let is_cut = piece_bytes > 0 && (piece_bytes as usize).is_multiple_of(LINE_BYTES);
+        let (mut left, mut pieces) = (self.bytes, Vec::new());
+        for &has_patch in &self.has_patch {
+            let base = files.split_off_first()?;
+            let patch = if has_patch { Some(files.split_off_first()?) } else { None };
+            let (bytes, base_bytes) = (left.min(piece_bytes.into()), base.stored.bytes.into());
+            // So the arena takes no more memory than the files are long.
+            let most = base_bytes + patch.map_or(0, |patch| u64::from(patch.stored.bytes));
+            let is_whole = [bytes, base_bytes].iter().all(|it| it % UNIT_BYTES as u64 == 0);
+            if bytes == 0 || !is_whole || !(base_bytes..=most).contains(&bytes) {
+                return None;
+            }
+            left -= bytes;
+            pieces.push((base, patch));
+        }
+        (is_cut && left == 0 && !pieces.is_empty()).then_some(pieces)
+    }
+}
+
+/// Fills the memory of an arena from its pieces, on all processors.
+pub(crate) fn restore(
+    pieces: &[PieceSource<'_>],
+    piece_bytes: u32,
+    memory: &mut [u8],
+) -> Result<Saved, Error> {
+    let work = pieces.iter().zip(memory.chunks_mut(piece_bytes as usize));
+    let patched = stored::in_parallel(work.collect(), |((base, patch), piece)| {
+        base.fill(&mut piece[..base.stored.bytes as usize])?;
+        let Some(patch) = patch else { return Ok(Vec::new()) };
+        apply(&patch.bytes()?, piece).ok_or_else(|| patch.corrupt("a patch makes no sense"))
+    })?;
+    let mut saved = Saved::default();
+    for (number, ((base, _), lines)) in (0..).zip(pieces.iter().zip(patched)) {
+        saved.bases.push((base.stored.bytes, base.stored.hash));
+        let first = number * (piece_bytes / LINE_BYTES as u32);
+        lines.into_iter().for_each(|line| saved.changed.insert(first + line));
+    }
+    Ok(saved)
+}
+
+/// Writes the lines of a patch to its piece, and returns their numbers.
+fn apply(patch: &[u8], piece: &mut [u8]) -> Option<Vec<u32>> {
+    let (entries, []) = patch.as_chunks::<ENTRY_BYTES>() else { return None };
+    let apply = |entry: &[u8; ENTRY_BYTES]| {
+        let (number, bytes) = entry.split_first_chunk()?;
+        let number = u32::from_le_bytes(*number);
+        let line = piece.chunks_mut(LINE_BYTES).nth(number as usize)?;
+        line.copy_from_slice(&bytes[..line.len()]);
+        Some(number)
+    };
+    entries.iter().map(apply).collect()
+}
+
+/// A line in a patch, with its number.
+const ENTRY_BYTES: usize = 4 + LINE_BYTES;
+/// A patch has at most this share of its piece's length.
+const PATCH_SHARE: usize = 8;

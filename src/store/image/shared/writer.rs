@@ -1,0 +1,132 @@
+//! Makes the files of a new snapshot that its directory lacks.
+//!
+//! **Always:** a file was synced and read back before it gets its name. Of the files that are used
+//! again, each snapshot reads some, and replaces the damaged ones.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use super::stored::{Set, Stored};
+use crate::raft::Index;
+use crate::store::Error;
+use crate::store::image::files::{FileGroup, NewFile, Source};
+use crate::store::image::in_use::Used;
+use crate::store::image::sections::BLOCK_BYTES;
+
+/// The writer of one snapshot's files. They stay until it is dropped.
+pub(crate) struct Writer {
+    group: FileGroup,
+    pub(crate) set: Set,
+    /// The index of the snapshot, which chooses the files to read; `None` to read all.
+    turn: Option<Index>,
+    /// The names in the directory.
+    there: BTreeSet<String>,
+    used: Vec<Used>,
+    /// The bytes of the files that it has made.
+    pub(crate) new_bytes: u64,
+}
+
+impl Writer {
+    /// A writer of files in this set. It may use the `known` ones again, and those that it makes.
+    pub(crate) fn new(
+        group: FileGroup,
+        set: Set,
+        turn: Option<Index>,
+        known: &[Stored],
+    ) -> Result<Writer, Error> {
+        let used = vec![group.dir.keep(known)];
+        let there = group.dir.names()?.into_iter().collect();
+        Ok(Writer { group, set, turn, there, used, new_bytes: 0 })
+    }
+
+    /// Whether a known file is there in any set, unchecked.
+    pub(crate) fn has(&self, stored: &Stored) -> bool {
+        [Set::A, Set::B].iter().any(|&set| self.there.contains(&stored.name(set)))
+    }
+
+    /// Sees to it that these bytes have a file.
+    pub(crate) fn add(&mut self, stored: Stored, bytes: &[u8]) -> Result<(), Error> {
+        self.used.push(self.group.dir.keep(&[stored]));
+        if self.is_sound(&stored)? { Ok(()) } else { self.write(&stored, bytes) }
+    }
+
+    /// Sees to it that a known file is in the set, if need be as a copy of its twin. False if
+    /// neither is sound.
+    pub(crate) fn add_again(&mut self, stored: &Stored) -> Result<bool, Error> {
+        if self.is_sound(stored)? {
+            return Ok(true);
+        }
+        let twin = stored.open(&self.group.dir, self.set.other()).and_then(Source::uncached);
+        match twin.and_then(|mut twin| stored.read(&mut twin)) {
+            Ok(bytes) => self.write(stored, &bytes).map(|()| true),
+            Err(error) if error.is_lost() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Reads a file back that was written from these bytes, and gives it its name.
+    pub(crate) fn finish_file(&mut self, mut file: NewFile, stored: &Stored) -> Result<(), Error> {
+        stored.check(&mut file.sync()?)?;
+        let name = stored.name(self.set);
+        file.rename_to(&name)?;
+        self.there.insert(name);
+        self.new_bytes += u64::from(stored.bytes);
+        Ok(())
+    }
+
+    /// Removes a damaged file from both sets. Returns its path in this one.
+    pub(crate) fn remove(&self, stored: &Stored) -> Result<PathBuf, Error> {
+        let dir = &self.group.dir;
+        for set in [Set::A, Set::B] {
+            match dir.disk.remove(&dir.path.join(stored.name(set))) {
+                Err(error) if !error.is_not_found() => return Err(error.into()),
+                Ok(()) | Err(_) => {}
+            }
+        }
+        Ok(dir.path.join(stored.name(self.set)))
+    }
+
+    /// Makes the names of all files durable.
+    pub(crate) fn sync(&self) -> Result<(), Error> {
+        let dir = &self.group.dir;
+        Ok(dir.disk.sync_dir(&dir.path)?)
+    }
+
+    fn write(&mut self, stored: &Stored, bytes: &[u8]) -> Result<(), Error> {
+        let mut file = self.group.create(&stored.name(self.set))?;
+        bytes.chunks(BLOCK_BYTES).try_for_each(|block| file.write(block))?;
+        self.finish_file(file, stored).map_err(|error| match error {
+            Error::Corrupt { path, .. } if blake3::hash(bytes) != stored.hash => {
+                let reason = "this machine's memory has changed it: start the node again";
+                Error::Corrupt { path, offset: 0, reason }
+            }
+            other => other,
+        })
+    }
+
+    /// Whether the set has this file. If it is the file's turn, it is read at the snapshot's speed.
+    fn is_sound(&self, stored: &Stored) -> Result<bool, Error> {
+        self.group.pace.check()?;
+        let (dir, name) = (&self.group.dir, stored.name(self.set));
+        // On a full disk older snapshots go meanwhile, with the files that were not known.
+        if !self.there.contains(&name) || dir.disk.open(&dir.path.join(name)).is_err() {
+            return Ok(false);
+        }
+        let is_its_turn = |index: Index| {
+            (u64::from(stored.hash[0]) + index.0).is_multiple_of(SNAPSHOTS_PER_CHECK)
+        };
+        if !self.turn.is_none_or(is_its_turn) {
+            return Ok(true);
+        }
+        self.group.spend(stored.bytes as usize)?;
+        let source = stored.open(dir, self.set).and_then(Source::uncached);
+        let checked = source.and_then(|mut source| stored.check(&mut source));
+        if let Err(error) = &checked {
+            tracing::warn!(%error, "it is written again: check the disk");
+        }
+        Ok(checked.is_ok())
+    }
+}
+
+/// A snapshot reads one in so many of the files that it uses again.
+const SNAPSHOTS_PER_CHECK: u64 = 8;

@@ -1,0 +1,103 @@
+//! A snapshot with shared files on its way to another node.
+
+use std::path::PathBuf;
+
+use super::history::rows;
+use super::shared_files::{CLUSTER, Place, dir_on};
+use super::{Client, OPTIONS, Random};
+use crate::disk::MemDisk;
+use crate::store::image::snapshot::{Dir, SnapshotInfo};
+use crate::store::{Error, Incoming, Outgoing};
+
+/// Sends what is wanted, and `bytes_max` at most. Returns how many bytes that were.
+fn send(from: &Outgoing, to: &mut Incoming, bytes_max: u64) -> u64 {
+    let (mut sent, mut random) = (0, Random(3));
+    while to.bytes() < from.bytes() && sent < bytes_max {
+        // The sender learns late what is needless.
+        if random.below(3) > 0 {
+            to.skip_to(to.wanted()).unwrap();
+        }
+        let piece = from.read(to.bytes(), 1 + random.below(3000) as usize).unwrap();
+        to.write(&piece).unwrap();
+        sent += piece.len() as u64;
+    }
+    sent
+}
+
+fn receive(place: &Place, info: &SnapshotInfo, to: &Dir) -> (u64, Result<PathBuf, Error>) {
+    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+    let mut incoming = Incoming::create(to).unwrap();
+    (send(&outgoing, &mut incoming, u64::MAX), incoming.finish(&CLUSTER))
+}
+
+/// A receiver that was killed when three quarters had arrived.
+fn interrupted(place: &mut Place) -> Place {
+    let (info, ..) = place.save();
+    let receiver = Place::of(Client::new());
+    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+    let mut incoming = Incoming::create(&receiver.dir).unwrap();
+    send(&outgoing, &mut incoming, info.bytes / 4 * 3);
+    std::mem::forget(incoming);
+    let receiver = Place { dir: dir_on(&receiver.disk), ..receiver };
+    assert!(receiver.dir.load_newest(OPTIONS).unwrap().loaded.is_none());
+    receiver
+}
+
+#[test]
+fn a_transfer_does_without_what_an_earlier_one_of_an_older_snapshot_has_left() {
+    let mut place = Place::new();
+    let receiver = interrupted(&mut place);
+    place.put(1);
+    let (info, ..) = place.save();
+    let (sent, path) = receive(&place, &info, &receiver.dir);
+    assert!(sent < info.bytes / 2, "{sent} of {}", info.bytes);
+    place.assert_loads(&receiver.dir, &path.unwrap());
+    // It has the sender's files, and no others.
+    receiver.dir.remove_unused().unwrap();
+    place.dir.retain(1).unwrap();
+    assert_eq!(receiver.names(), place.names());
+}
+
+#[test]
+fn a_damaged_file_that_was_left_out_comes_with_the_next_try() {
+    let mut place = Place::new();
+    let receiver = interrupted(&mut place);
+    receiver.damage(&receiver.names()[0]);
+    let (info, ..) = place.save();
+    let (_, refused) = receive(&place, &info, &receiver.dir);
+    assert!(matches!(refused, Err(Error::Lacking { .. })), "{refused:?}");
+    assert!(receiver.dir.list().unwrap().is_empty());
+    let (sent, path) = receive(&place, &info, &receiver.dir);
+    assert!(sent < info.bytes / 4, "{sent} of {}", info.bytes);
+    place.assert_loads(&receiver.dir, &path.unwrap());
+}
+
+#[test]
+fn no_snapshot_that_changes_on_its_way_is_taken() {
+    let mut place = Place::of(Client::new());
+    place.put(1);
+    let (info, ..) = place.save();
+    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+    let mut good = Vec::new();
+    while good.len() < info.bytes as usize {
+        good.extend(outgoing.read(good.len() as u64, 1 << 20).unwrap());
+    }
+    let arrives = |bytes: &[u8]| {
+        let to = dir_on(&MemDisk::new());
+        let mut incoming = Incoming::create(&to).unwrap();
+        let path = incoming.write(bytes).and_then(|()| incoming.finish(&CLUSTER));
+        assert_eq!(to.list().unwrap().len(), usize::from(path.is_ok()));
+        path.map(|path| (to, path))
+    };
+    let (to, path) = arrives(&good).unwrap();
+    let store = place.assert_loads(&to, &path);
+    assert_eq!(rows(&store.reader(), store.revision()).len(), 1);
+    for at in 0..good.len() {
+        let mut changed = good.clone();
+        changed[at] ^= 1 << (at % 8);
+        assert!(matches!(arrives(&changed), Err(Error::Corrupt { .. })), "flip at {at}");
+        assert!(matches!(arrives(&good[..at]), Err(Error::Corrupt { .. })), "prefix of {at}");
+    }
+    good.push(0);
+    assert!(matches!(arrives(&good), Err(Error::Corrupt { .. })));
+}
