@@ -11,7 +11,7 @@
 //! | `SOAK_SECONDS` | 60 | how long |
 //! | `SOAK_CLIENTS` | 64 | clients with keys of their own; 4000 are an overload |
 //! | `SOAK_RATE` | 0 | operations a second that they begin; 0: each begins its next one after the last answer |
-//! | `SOAK_KEYS` | 100000 | their keys |
+//! | `SOAK_KEYS` | 100000 | their keys; all are written before the time begins |
 //! | `SOAK_VALUE` | 256 | bytes of a value |
 //! | `SOAK_KILL` | 20 | seconds from kill to kill; 0: none |
 //! | `SOAK_BACKUP` | 15 | seconds from backup to backup; 0: none |
@@ -113,6 +113,12 @@ async fn start(cluster: &Cluster, load: Load) -> (Seen, JoinSet<()>) {
         connections.push(cluster.client_of(endpoints.clone(), Duration::from_secs(10)).await);
     }
     let (seen, mut tasks) = (Seen::new(), JoinSet::new());
+    let mut filling = JoinSet::new();
+    for client in 0..load.clients {
+        let connection = connections[client as usize % CONNECTIONS].clone();
+        filling.spawn(registers::fill(connection, client, load));
+    }
+    filling.join_all().await;
     for client in 0..load.clients {
         let connection = connections[client as usize % CONNECTIONS].clone();
         tasks.spawn(registers::work(connection, client, load, seen.clone()));

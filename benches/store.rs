@@ -6,7 +6,7 @@
 //!   read, and Redis loading the same keys from its RDB file, if `redis-server` is there.
 //! - A checkpoint of 1 GB beside puts, with values of 100 B to 100 kB: latencies of puts with and
 //!   without, reads, memory.
-//! - Ten million overwrites of a thousand keys: memory.
+//! - Ten million overwrites of a thousand keys, and the history of one key: memory.
 //!
 //! Arguments choose parts: `others`, `restart`, `checkpoint`, `overwrite`. `STORE_BENCH_KEYS`
 //! (1000000) and `STORE_BENCH_MANY_KEYS` (10000000) change how much. `STORE_BENCH_LEVEL` is the
@@ -57,5 +57,6 @@ fn main() {
     }
     if is_chosen("overwrite") {
         checkpoint::overwrites();
+        [64, 1000, 100_000].into_iter().for_each(checkpoint::history);
     }
 }

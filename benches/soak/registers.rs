@@ -18,7 +18,7 @@ pub(crate) struct Load {
 }
 
 /// What a key may hold.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Register {
     /// The last write that was acknowledged, or read.
     last: Option<u64>,
@@ -26,21 +26,43 @@ struct Register {
     uncertain: Vec<u64>,
 }
 
+impl Load {
+    fn own_keys(&self) -> u64 {
+        (self.keys / self.clients).max(1)
+    }
+
+    fn key(&self, client: u64, own: u64) -> String {
+        format!("{PREFIX}{:016x}", own * self.clients + client)
+    }
+}
+
+/// Writes all keys of a client, as its turn 0.
+pub(crate) async fn fill(client: Client, number: u64, load: Load) {
+    let value = vec![0; load.value_bytes.max(8)];
+    for own in 0..load.own_keys() {
+        // A put that is repeated changes nothing.
+        while let Err(error) = client.put(load.key(number, own), &value[..]).await {
+            eprintln!("while the keys are written: {error}");
+        }
+    }
+}
+
 /// One client: half reads, half writes. Latencies count from the time when an operation was due.
 pub(crate) async fn work(client: Client, number: u64, load: Load, seen: Seen) {
     let mut registers: BTreeMap<u64, Register> = BTreeMap::new();
-    let (start, own_keys) = (Instant::now(), load.keys / load.clients);
+    let start = Instant::now();
     let mut value = vec![number as u8; load.value_bytes.max(8)];
     for turn in 1_u64.. {
         if seen.is_over() {
             return;
         }
         let scattered = (turn ^ number << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let own = (scattered >> 20) % own_keys.max(1);
-        let key = format!("{}{:016x}", PREFIX, own * load.clients + number);
+        let own = (scattered >> 20) % load.own_keys();
+        let key = load.key(number, own);
         let due = load.every.map_or_else(Instant::now, |every| start + every * turn as u32);
         tokio::time::sleep_until(due.into()).await;
-        let register = registers.entry(own).or_default();
+        let register =
+            registers.entry(own).or_insert(Register { last: Some(0), uncertain: Vec::new() });
         let done = if scattered & 1 == 0 {
             value[..8].copy_from_slice(&turn.to_le_bytes());
             client.put(&key, &value[..]).await.map(|_| register.last = Some(turn)).inspect_err(

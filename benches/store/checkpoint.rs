@@ -78,7 +78,7 @@ impl Writer {
 
 fn snapshots() -> (tempfile::TempDir, Dir) {
     let place = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let dir = Dir::new(Arc::new(OsDisk), place.path().to_owned());
+    let dir = Dir::new(Arc::new(OsDisk), place.path().to_owned()).sharing_files();
     (place, dir)
 }
 
@@ -265,6 +265,23 @@ pub(crate) fn overwrites() {
          at most",
         begin.elapsed(),
         peak / 1_000_000
+    );
+}
+
+/// The memory of a key's history, and what is left of it when it has ended.
+pub(crate) fn history(value_bytes: usize) {
+    const VERSIONS: u64 = 10_000;
+    let mut loaded = Loaded::new();
+    let (value, empty) = (vec![7; value_bytes], loaded.store.bytes());
+    (0..VERSIONS).for_each(|_| loaded.put(&key(0), &value));
+    let held = loaded.store.bytes() - empty;
+    loaded.compact();
+    loaded.store.compact_now().unwrap();
+    println!(
+        "{VERSIONS} versions of a key with {value_bytes} B: {} B each beside its value; {} B in all \
+         after the end of the history",
+        held / VERSIONS - value_bytes as u64,
+        loaded.store.bytes().saturating_sub(empty)
     );
 }
 

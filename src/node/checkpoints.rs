@@ -237,22 +237,6 @@ impl Node {
         }
     }
 
-    /// Whether it is time for a compaction. There is nothing to free before some history has ended,
-    /// unless the last one has left something. After that it is time if much is dead and the store
-    /// has grown by as much as a compaction copies or by half of the free room, or if it is full.
-    fn should_compact(&self) -> bool {
-        if self.store.oldest() <= self.snapshots.oldest {
-            return self.has_left_dead() && self.may_squeeze();
-        }
-        let (bytes, max) = (self.store.bytes(), self.arena_bytes_max());
-        let before = self.snapshots.store_bytes;
-        let room = max.saturating_sub(before);
-        let copied = before.min(self.store.copied_bytes(false));
-        let allowed = (copied + COMPACT_BYTES_MIN).min((room / 2).max(max / 64));
-        let has_grown = bytes.saturating_sub(before) >= allowed;
-        has_grown && self.store.is_worth_compacting() || self.is_pressed() || self.may_squeeze()
-    }
-
     /// The store moves to the compacted parts that have arrived. This comes after the writes of the
     /// turn: whoever reads the old parts must see them before they are answered.
     pub(super) fn take_compacted(&mut self, output: &mut Output) {
@@ -376,7 +360,7 @@ impl Node {
 }
 
 /// A store that has grown by less needs no compaction.
-const COMPACT_BYTES_MIN: u64 = 64 << 20;
+pub(super) const COMPACT_BYTES_MIN: u64 = 64 << 20;
 /// Ticks without a new entry and without a read after which it is quiet: 3 seconds.
 const QUIET_TICKS: u32 = 300;
 /// Readers soon leave the arena that a compaction has replaced. The next one waits so long for that,

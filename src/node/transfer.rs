@@ -1,7 +1,7 @@
 //! A snapshot that arrives from a leader in pieces, over any transport.
 //!
 //! **Always:** pieces come in order, and the whole is verified before it is
-//! loaded. An interrupted transfer continues where it stopped, if the same file is announced again.
+//! used. An interrupted transfer continues where it stopped, if the same file is announced again.
 //! Shared files that the directory has already may be left out.
 
 use std::ops::Range;
@@ -11,7 +11,7 @@ use crate::disk::{self, Full};
 use crate::proto::peer::SnapshotHeader;
 use crate::proto::{self, Malformed};
 use crate::raft::{DataId, Index, NodeId};
-use crate::store::{self, Incoming, Store, snapshot};
+use crate::store::{self, Incoming, snapshot};
 
 /// A snapshot that is being received; see the module. If it is dropped before
 /// [`Transfer::install`], no snapshot is left.
@@ -83,14 +83,13 @@ impl Transfer {
     /// Adds a piece, for which [`Transfer::is_next`] was true.
     ///
     /// # Errors
-    /// [`store::Error::Disk`], or [`store::Error::Corrupt`] for a shared file. The transfer cannot
-    /// go on then.
-    pub fn add(&mut self, offset: u64, piece: &[u8]) -> Result<(), NotInstalled> {
+    /// [`store::Error::Disk`]. The transfer cannot go on then.
+    pub fn add(&mut self, offset: u64, piece: &[u8]) -> Result<(), store::Error> {
         assert!(self.is_next(offset, piece.len()), "{} bytes at {offset}", piece.len());
         if offset > self.offset() {
             self.incoming.skip_to(offset)?;
         }
-        Ok(self.incoming.write(piece)?)
+        self.incoming.write(piece)
     }
 
     /// Verifies the whole file, and leaves it to the next start. Returns its index.
@@ -113,11 +112,9 @@ impl Transfer {
         self,
         (from, data): (NodeId, DataId),
         cluster: &[u8; 16],
-        dir: &snapshot::Dir,
         options: store::Options,
     ) -> Result<ReceivedSnapshot, NotInstalled> {
-        let path = self.incoming.finish(cluster)?;
-        let (store, meta) = Store::load(dir, &path, options)?;
+        let (store, meta) = self.incoming.load(cluster, options)?;
         let membership =
             proto::decode(&meta.membership, "membership").and_then(check_membership)?;
         let at = SnapshotAt { index: meta.index, term: meta.term };
@@ -125,7 +122,7 @@ impl Transfer {
     }
 }
 
-/// Why a snapshot cannot be used.
+/// Why a complete snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInstalled {
     /// The file.

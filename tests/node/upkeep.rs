@@ -88,6 +88,26 @@ fn a_full_store_takes_writes_soon_after_keys_were_removed() {
 }
 
 #[test]
+fn the_memory_of_ended_history_goes_back_without_further_writes() {
+    let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 30);
+    let leader = cluster.elect();
+    let session = cluster.open_session(leader);
+    let write = |cluster: &mut Cluster, seq, op| {
+        cluster.write(leader, &Command::Write { session, seq, answered_below: seq, op });
+    };
+    for seq in 1..=600 {
+        write(&mut cluster, seq, Op::Put { key: b"hot", value: &[7; 10_000] });
+    }
+    cluster.seconds_pass(40);
+    let held = cluster.status(leader);
+    assert!(held.store_bytes > 6_000_000, "history that can be read stays");
+    write(&mut cluster, 601, Op::Compact { revision: held.revision });
+    cluster.seconds_pass(1);
+    let left = cluster.status(leader).store_bytes;
+    assert!(left < 100_000, "{left} bytes");
+}
+
+#[test]
 fn a_full_store_of_live_keys_says_so_and_keeps_its_history() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
     let leader = cluster.elect();

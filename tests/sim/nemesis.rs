@@ -5,6 +5,7 @@
 //! (`docs/promises.md`).
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use crate::cell::START_MS;
 use crate::truth::Broken;
@@ -228,8 +229,9 @@ impl World {
         let of = |kind: &'static str| {
             files.iter().filter(move |path| path.extension().is_some_and(|e| e == kind))
         };
-        // Shared files are many, and count as one.
-        let shared: Vec<_> = of("values").collect();
+        // Shared files are many, and count as one. Some may be empty by earlier damage.
+        let has_bytes = |path: &&PathBuf| cell.disk.dump(path).is_some_and(|it| !it.is_empty());
+        let shared: Vec<_> = of("values").filter(has_bytes).collect();
         let shared = (!shared.is_empty()).then(|| *self.rng.pick(&shared));
         let choices: Vec<_> = logs.into_iter().chain(of("snap")).chain(shared).collect();
         if choices.is_empty() {
@@ -237,11 +239,12 @@ impl World {
         }
         let path = (*self.rng.pick(&choices)).clone();
         let is_snapshot = path.extension().is_some_and(|e| e != "wal");
-        // Its twin is lost, too. Otherwise it would hardly be missed.
-        let hash = path.with_extension("").with_extension("");
-        let twin = of("values")
-            .find(|it| **it != path && it.with_extension("").with_extension("") == hash);
-        twin.into_iter().for_each(|twin| cell.disk.tamper(twin, Vec::clear));
+        // Others are lost with it. Otherwise a twin or the older snapshot would always do.
+        for other in of("values").filter(|it| shared == Some(&path) && **it != path) {
+            if self.rng.permille(600) {
+                cell.disk.tamper(other, Vec::clear);
+            }
+        }
         let rng = &mut self.rng;
         let is_rot = matches!(deed, Deed::Rot);
         cell.disk.tamper(&path, |bytes| {

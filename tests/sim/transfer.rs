@@ -179,8 +179,8 @@ impl Cell {
             let Ok(mut piece) = piece else { return Some(Sent::Lost) };
             // The sender's disk returned other bytes than it holds.
             piece[0] ^= u8::from(is_changed);
-            if let Err(why) = transfer.add(at, &piece) {
-                return Some(if why.is_damage() { Sent::Damaged } else { Sent::Lost });
+            if transfer.add(at, &piece).is_err() {
+                return Some(Sent::Lost);
             }
         }
         if !transfer.is_whole() {
@@ -188,7 +188,7 @@ impl Cell {
             return None;
         }
         let sender = (NodeId(shipment.from as u64 + 1), shipment.data);
-        Some(match transfer.install(sender, &CLUSTER, &dir, STORE) {
+        Some(match transfer.install(sender, &CLUSTER, STORE) {
             Ok(received) => {
                 let index = received.at.index;
                 running.input.snapshots_received.push(received);

@@ -66,7 +66,8 @@ async fn etcd(
     let added = client.member_add([&*peer], Some(learner)).await?;
     let id = added.member().context("etcd names no new member")?.id();
     let first = added.member_list().iter().find(|member| member.id() != id);
-    let first = first.and_then(|member| member.peer_urls().first()).context("etcd has no member")?;
+    let first =
+        first.and_then(|member| member.peer_urls().first()).context("etcd has no member")?;
     let cluster = format!("e0={first},e1={peer}");
     let mut command = etcd_command(binaries, "e1", [&peer, &clients], &cluster, true);
     command.args(["--initial-cluster-state", "existing"]);

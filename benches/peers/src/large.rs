@@ -2,7 +2,8 @@
 //! and write at a steady rate.
 //!
 //! Quicraft makes its own snapshot, Redis its RDB file. etcd's data always lie in one file, and it
-//! sends a copy. The last of several saves counts, since later ones may cost less.
+//! sends a copy. Before each save a hundredth of the keys is changed. The last of several saves
+//! counts, since later ones may cost less. Then the server starts again, and a second one joins it.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -17,6 +18,7 @@ use quicraft::client::TIMEOUT_MAX;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
+use crate::joining::join;
 use crate::load::{self, Dice, Settings};
 use crate::peer::{Connection, Peer};
 use crate::rest::first_read;
@@ -32,6 +34,8 @@ struct Seen {
     quiet: Latencies,
     saving: Latencies,
     restart: Duration,
+    /// Until a second server has caught up, and the latencies meanwhile; `None` without memory for it.
+    joining: Option<(Duration, Latencies)>,
 }
 
 /// p50, p99 and p99.9 in milliseconds, of puts and gets.
@@ -75,6 +79,12 @@ pub async fn compare(
     line("gets: p50, p99, p99.9", &|(_, it)| ms(it.quiet[1]));
     line("during a save", &|(_, it)| ms(it.saving[1]));
     line("restart", &|(_, it)| format!("{:.2} s", it.restart.as_secs_f64()));
+    let joining = |it: &Seen, cell: &dyn Fn(&(Duration, Latencies)) -> String| {
+        it.joining.as_ref().map_or("no memory for two".to_owned(), cell)
+    };
+    line("a new member", &|(_, it)| joining(it, &|(took, _)| format!("{took:.1?}")));
+    line("puts meanwhile", &|(_, it)| joining(it, &|(_, latencies)| ms(latencies[0])));
+    line("gets meanwhile", &|(_, it)| joining(it, &|(_, latencies)| ms(latencies[1])));
     Ok(text)
 }
 
@@ -91,14 +101,11 @@ async fn measure(
     Running::start((peer, one), binaries, work, port).await?.stop();
     let mut running = Running::start((peer, one), binaries, work, port).await?;
     let connection = Connection::open(&running).await?;
-    load::fill(&connection, settings).await?;
-    sleep(CALM).await;
-    let steady_mb = used_mb()? - before_mb;
-    let quiet = steady_load(&connection, settings, sleep(QUIET)).await?.1;
+    write_keys(&connection, settings, 0, 1).await?;
     let (mut save, mut written_mb, mut peak_mb) = (Duration::ZERO, 0.0, 0.0_f64);
     let mut saving = Latencies::default();
-    for _ in 0..SAVES {
-        steady_load(&connection, settings, sleep(QUIET)).await?;
+    for round in 1..=SAVES {
+        write_keys(&connection, settings, round, CHANGED_SHARE).await?;
         sleep(CALM).await;
         let (written, begun) = (written_kb()?, Instant::now());
         let saved = save_all(connection.clone());
@@ -118,13 +125,49 @@ async fn measure(
         written_mb = (written_kb()? - written) as f64 / 1e3;
         (save, saving) = (took, latencies);
     }
+    sleep(CALM).await;
+    let quiet = steady_load(&connection, settings, sleep(QUIET)).await?.1;
+    sleep(CALM).await;
+    let steady_mb = used_mb()? - before_mb;
     drop(connection);
     running.stop();
     let begun = Instant::now();
     running = Running::spawn_all((peer, one), binaries, work, port)?;
     first_read(&running, &load::key(settings.keys / 2), begun).await?;
     let restart = begun.elapsed();
-    Ok(Seen { steady_mb, peak_mb, save, written_mb, quiet, saving, restart })
+    let mut joining = None;
+    if memory_mb("MemAvailable:")? > steady_mb * 1.05 {
+        let (connection, begun) = (Connection::open(&running).await?, Instant::now());
+        let joined = join(&mut running, connection.clone(), binaries, port + 390);
+        let (joined, latencies) = steady_load(&connection, settings, joined).await?;
+        joining = Some(joined.map(|()| (begun.elapsed(), latencies))?);
+    }
+    Ok(Seen { steady_mb, peak_mb, save, written_mb, quiet, saving, restart, joining })
+}
+
+/// Writes one in so many keys, from the `first` on. They are spread over all keys.
+async fn write_keys(
+    connection: &Connection,
+    settings: Settings,
+    first: u64,
+    one_in: usize,
+) -> Result<()> {
+    let mut numbers = (first..settings.keys).step_by(one_in).peekable();
+    let lot = (LOT_BYTES / settings.value_bytes).clamp(1, LOT_MAX);
+    let (mut dice, mut requests) = (Dice(first + u64::from(CLIENTS)), JoinSet::new());
+    while numbers.peek().is_some() {
+        let rows = numbers.by_ref().take(lot).map(|number| {
+            let mut value = vec![0; settings.value_bytes];
+            dice.fill(&mut value);
+            (load::key(number), value)
+        });
+        let (mut connection, rows) = (connection.clone(), rows.collect());
+        requests.spawn(async move { connection.put_all(rows).await });
+        if requests.len() > LOTS_AT_ONCE {
+            requests.join_next().await.context("there are some")???;
+        }
+    }
+    requests.join_all().await.into_iter().collect()
 }
 
 /// Lets the server save all of its data.
@@ -164,12 +207,13 @@ async fn steady_load<T>(
     let seen = Arc::new(Mutex::new([histogram()?, histogram()?]));
     let (begun, stop) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let mut clients = JoinSet::new();
+    let rate = RATE.min((BYTES_RATE / settings.value_bytes) as u32);
     for number in 0..CLIENTS {
         let (mut connection, seen, stop) = (connection.clone(), seen.clone(), stop.clone());
         clients.spawn(async move {
             let (mut dice, mut value) = (Dice(number.into()), vec![0; settings.value_bytes]);
             for turn in 0.. {
-                let due = begun + Duration::from_secs(1) * (turn * CLIENTS + number) / RATE;
+                let due = begun + Duration::from_secs(1) * (turn * CLIENTS + number) / rate;
                 sleep_until(due.into()).await;
                 if stop.load(Ordering::Relaxed) > 0 {
                     break;
@@ -202,8 +246,11 @@ async fn steady_load<T>(
 
 /// The memory of the machine that no other program can have.
 fn used_mb() -> Result<f64> {
-    let text = fs::read_to_string("/proc/meminfo")?;
-    Ok((number(&text, "MemTotal:")? - number(&text, "MemAvailable:")?) as f64 * 1024.0 / 1e6)
+    Ok(memory_mb("MemTotal:")? - memory_mb("MemAvailable:")?)
+}
+
+fn memory_mb(name: &str) -> Result<f64> {
+    Ok(number(&fs::read_to_string("/proc/meminfo")?, name)? as f64 * 1024.0 / 1e6)
 }
 
 /// What the machine has written to its disks, in units of 1,024 bytes.
@@ -218,9 +265,16 @@ fn number(text: &str, name: &str) -> Result<i64> {
 }
 
 const SAVING: &str = "rdb_bgsave_in_progress:1";
-const SAVES: usize = 3;
-/// Requests a second, half of them puts.
+const SAVES: u64 = 3;
+/// One in so many keys is changed before each save.
+const CHANGED_SHARE: usize = 100;
+/// Many keys are written in lots: so many at most, of about so many bytes, and so many at a time.
+const LOT_MAX: usize = 128;
+const LOT_BYTES: usize = 128 << 10;
+const LOTS_AT_ONCE: usize = 16;
+/// Requests a second, half of them puts, and the most bytes of their values.
 const RATE: u32 = 2000;
+const BYTES_RATE: usize = 10_000_000;
 const CLIENTS: u32 = 64;
 const SAMPLE: Duration = Duration::from_millis(200);
 const QUIET: Duration = Duration::from_secs(10);

@@ -8,6 +8,7 @@
 //!
 //! The result is the table of `docs/performance.md`.
 
+mod joining;
 mod large;
 mod load;
 mod peer;

@@ -5,8 +5,8 @@ use std::fs;
 
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
-use etcd_client::{Certificate, ConnectOptions, GetOptions, Identity, TlsOptions};
-use quicraft::client::{Client, ScanRequest};
+use etcd_client::{Certificate, ConnectOptions, GetOptions, Identity, TlsOptions, Txn, TxnOp};
+use quicraft::client::{Client, ScanRequest, key};
 use redis::aio::MultiplexedConnection;
 
 use crate::servers::Running;
@@ -121,6 +121,22 @@ impl Connection {
             Connection::Redis(client) => {
                 redis::cmd("SET").arg(key).arg(value).query_async::<()>(client).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Puts all of them with one request.
+    pub async fn put_all(&mut self, rows: Vec<(String, Vec<u8>)>) -> Result<()> {
+        match self {
+            Connection::Quicraft(client) => {
+                let puts = rows.into_iter().map(|(name, value)| key(name).put(value));
+                puts.fold(client.txn(), |txn, put| txn.then(put)).commit().await?;
+            }
+            Connection::Etcd(client) => {
+                let puts = rows.into_iter().map(|(name, value)| TxnOp::put(name, value, None));
+                client.txn(Txn::new().and_then(puts.collect::<Vec<_>>())).await?;
+            }
+            Connection::Redis(client) => redis::cmd("MSET").arg(rows).query_async(client).await?,
         }
         Ok(())
     }

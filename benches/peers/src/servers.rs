@@ -169,17 +169,9 @@ impl Running {
             (0..self.setup.nodes).map(|i| format!("e{i}={}", peer_url(i))).collect();
         for i in 0..self.setup.nodes {
             let client_url = format!("http://127.0.0.1:{}", port + i);
-            let mut command = Command::new(&binaries.etcd);
-            command.args(["--name", &format!("e{i}"), "--data-dir", &format!("e{i}.etcd")]);
-            command.args(["--listen-client-urls", &client_url]);
-            command.args(["--advertise-client-urls", &client_url]);
-            command.args(["--listen-peer-urls", &peer_url(i)]);
-            command.args(["--initial-advertise-peer-urls", &peer_url(i)]);
-            command.args(["--initial-cluster", &cluster.join(",")]);
-            command.args(["--log-level", "error"]);
-            if self.setup.large {
-                command.args(["--quota-backend-bytes", &(24_u64 << 30).to_string()]);
-            }
+            let (name, peer_url) = (format!("e{i}"), peer_url(i));
+            let urls = [&*peer_url, &*client_url];
+            let command = etcd_command(binaries, &name, urls, &cluster.join(","), self.setup.large);
             self.addresses.push(client_url);
             self.spawn(command)?;
         }
@@ -199,7 +191,8 @@ impl Running {
         self.spawn(command)
     }
 
-    fn spawn(&mut self, mut command: Command) -> Result<()> {
+    /// Starts one more server, which is stopped with the others.
+    pub fn spawn(&mut self, mut command: Command) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.dir.join("log"))?;
         command.current_dir(&self.dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let child = command.spawn().with_context(|| format!("cannot start {command:?}"))?;
@@ -215,8 +208,27 @@ impl Drop for Running {
     }
 }
 
+/// The command for a member of etcd, with its URLs for peers and for clients.
+pub fn etcd_command(
+    binaries: &Binaries,
+    name: &str,
+    [peer_url, client_url]: [&str; 2],
+    cluster: &str,
+    is_large: bool,
+) -> Command {
+    let mut command = Command::new(&binaries.etcd);
+    command.args(["--name", name, "--data-dir", &format!("{name}.etcd")]);
+    command.args(["--listen-client-urls", client_url, "--advertise-client-urls", client_url]);
+    command.args(["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url]);
+    command.args(["--initial-cluster", cluster, "--log-level", "error"]);
+    if is_large {
+        command.args(["--quota-backend-bytes", &(24_u64 << 30).to_string()]);
+    }
+    command
+}
+
 const LEASES: &str = "lease_reads = true\n";
-const LARGE: &str = "store_max = \"24GiB\"\n";
+pub const LARGE: &str = "store_max = \"24GiB\"\n";
 /// From the port for clients of etcd to the one for clients of Quicraft, in `quicraft cluster`.
 const ETCD_PORT_OFFSET: u16 = 7001 - 2379;
 /// The time limit for servers to start.

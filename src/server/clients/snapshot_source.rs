@@ -56,6 +56,8 @@ impl Error {
 pub struct Sending {
     file: Arc<Outgoing>,
     pub(crate) offset: u64,
+    /// Bytes that were read ahead, and their offset.
+    ahead: (Vec<u8>, u64),
 }
 
 impl Sending {
@@ -67,7 +69,7 @@ impl Sending {
         let dir = source.dir.clone();
         let opened = blocking(move || Outgoing::open(&dir, index)).await;
         let file = opened.map_err(Error::Stopped)??.ok_or(Error::None)?;
-        Ok(Sending { file: Arc::new(file), offset: 0 })
+        Ok(Sending { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
     }
 
     /// The last entry that it covers.
@@ -89,9 +91,14 @@ impl Sending {
     /// # Errors
     /// If they cannot be read.
     pub async fn chunk(&mut self) -> Result<Vec<u8>, Error> {
-        let (file, offset) = (Arc::clone(&self.file), self.offset);
-        let read = blocking(move || file.read(offset, SNAPSHOT_CHUNK_BYTES)).await;
-        let chunk = read.map_err(Error::Stopped)??;
+        let (offset, (ahead, from)) = (self.offset, &mut self.ahead);
+        if !(*from..*from + ahead.len() as u64).contains(&offset) {
+            let file = Arc::clone(&self.file);
+            let read = blocking(move || file.read(offset, AHEAD_BYTES)).await;
+            (*ahead, *from) = (read.map_err(Error::Stopped)??, offset);
+        }
+        let rest = &ahead[(offset - *from) as usize..];
+        let chunk = rest[..rest.len().min(SNAPSHOT_CHUNK_BYTES)].to_vec();
         self.offset += chunk.len() as u64;
         Ok(chunk)
     }
@@ -107,13 +114,21 @@ impl Throttle {
     /// Waits until `bytes` more may be sent.
     pub async fn spend(&mut self, bytes: usize) {
         if let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.rate) {
-            // Unused time is not made up for: the rate is a limit, not a target.
-            let begin = self.next.max(Instant::now());
+            // The rate is a limit, not a target. So little of the unused time is made up for.
+            let now = Instant::now();
+            let begin = self.next.max(now.checked_sub(LATE_MAX).unwrap_or(now));
             self.next = begin + Duration::from_nanos(nanos);
-            sleep_until(begin).await;
+            if begin > now {
+                sleep_until(begin).await;
+            }
         }
     }
 }
+
+/// Read with one trip to another thread.
+const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
+/// Timers are late by a millisecond, and the next shared file takes some to be read.
+const LATE_MAX: Duration = Duration::from_millis(20);
 
 /// Runs file work beside the node's turns.
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -15,13 +15,14 @@ use tokio::time::{Instant, timeout_at};
 use super::snapshots::{Error, RATE_MIN};
 use super::streams::{self, Frames, framed};
 use crate::disk;
-use crate::node::{NotInstalled, ReceivedSnapshot, Transfer};
+use crate::node::{ReceivedSnapshot, Transfer};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::peer::{
     NEEDLESS_RANGES_MAX, NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotNeedless, SnapshotWanted,
     chunk_parts,
 };
 use crate::proto::{self, Malformed};
+use crate::quic;
 use crate::raft::Index;
 use crate::server::clients::snapshot_source::blocking;
 use crate::server::membership::Speaker;
@@ -130,7 +131,7 @@ impl Receiver {
         let (dir, broke_off) = (self.dir.clone(), unfinished.take().map(|(transfer, _)| transfer));
         let bytes = header.bytes;
         let begun = blocking(move || Transfer::begin(header, broke_off, &dir)).await?;
-        let mut transfer = begun.map_err(|error| of_disk(error.into(), bytes))?;
+        let mut transfer = begun.map_err(|error| of_disk(error, bytes))?;
         let offset = transfer.offset();
         if offset > 0 {
             tracing::info!("goes on with the snapshot of {} at byte {offset}", speaker.name);
@@ -140,20 +141,24 @@ impl Receiver {
         while !transfer.is_whole() {
             tell_needless(&mut transfer, send, &speaker.name).await;
             let at_least = begin + STALL_PATIENCE + Duration::from_millis(came * 1000 / RATE_MIN);
-            let next = next_piece(frames, &transfer, at_least).await;
+            let next = next_pieces(frames, at_least).await;
             // Another node may lead by now.
-            let checked = next
-                .and_then(|piece| self.check(transfer.header(), speaker, service).map(|()| piece));
-            let (at, piece) = match checked {
-                Ok(piece) => piece,
+            let added;
+            (added, transfer) = match self.check(transfer.header(), speaker, service).and(next) {
+                Ok(pieces) => {
+                    came += pieces.iter().map(|piece| piece.body.len() as u64).sum::<u64>();
+                    blocking(move || (add(&mut transfer, &pieces), transfer)).await?
+                }
+                Err(error) => (Err(error), transfer),
+            };
+            match added {
+                Ok(()) => {}
+                Err(Error::Store(error)) => return Err(of_disk(error, bytes)),
                 Err(error) => {
                     *unfinished = Some((transfer, Instant::now()));
                     return Err(error);
                 }
-            };
-            came += piece.len() as u64;
-            let added = blocking(move || transfer.add(at, &piece).map(|()| transfer)).await?;
-            transfer = added.map_err(|error| of_disk(error, bytes))?;
+            }
         }
         let (dir, cluster, options) = (self.dir.clone(), self.cluster_id, self.store);
         if !has_memory(bytes, service) {
@@ -161,7 +166,7 @@ impl Receiver {
             return Ok(Arrived::Kept(index));
         }
         let sender = (speaker.hello.from, speaker.hello.data);
-        let install = move || transfer.install(sender, &cluster, &dir, options);
+        let install = move || transfer.install(sender, &cluster, options);
         Ok(Arrived::Loaded(Box::new(blocking(install).await??)))
     }
 
@@ -221,11 +226,9 @@ fn has_memory(bytes: u64, service: &Service) -> bool {
 }
 
 /// The error of a disk to which a snapshot of so many bytes is written.
-fn of_disk(error: NotInstalled, bytes: u64) -> Error {
+fn of_disk(error: store::Error, bytes: u64) -> Error {
     match error {
-        NotInstalled::Store(store::Error::Disk(disk::Error::NoSpace { .. })) => {
-            Error::NoRoom { bytes }
-        }
+        store::Error::Disk(disk::Error::NoSpace { .. }) => Error::NoRoom { bytes },
         other => other.into(),
     }
 }
@@ -236,24 +239,32 @@ pub(crate) fn file_bytes_max(store_bytes_max: u64) -> u64 {
     store_bytes_max.saturating_add(store_bytes_max / 4).saturating_add(256 << 20)
 }
 
-/// The next piece with its offset, if it comes in time.
-async fn next_piece(
-    frames: &mut Frames,
-    transfer: &Transfer,
-    deadline: Instant,
-) -> Result<(u64, bytes::Bytes), Error> {
-    let frame = timeout_at(deadline, frames.next()).await.map_err(|_| Error::Stalled)??;
-    if frame.kind != FrameKind::SnapshotChunk {
-        return Err(Malformed("piece of a snapshot").into());
+/// The pieces that have arrived, if one comes in time. Many share one trip to another thread.
+async fn next_pieces(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame>, Error> {
+    let mut pieces = Vec::new();
+    while pieces.is_empty() {
+        let read = timeout_at(deadline, frames.next_batch(&mut pieces)).await;
+        if !read.map_err(|_| Error::Stalled)?? && pieces.is_empty() {
+            return Err(quic::Error::Truncated.into());
+        }
     }
-    let (got, piece) = chunk_parts(&frame.body)?;
-    let (expected, bytes) = (transfer.offset(), transfer.header().bytes);
-    let fits = transfer.is_next(got, piece.len());
-    if fits {
-        Ok((got, frame.body.slice_ref(piece)))
-    } else {
-        Err(Error::Place { got, expected, bytes })
+    Ok(pieces)
+}
+
+/// Writes pieces, as far as each is the next one.
+fn add(transfer: &mut Transfer, pieces: &[Frame]) -> Result<(), Error> {
+    for frame in pieces {
+        if frame.kind != FrameKind::SnapshotChunk {
+            return Err(Malformed("piece of a snapshot").into());
+        }
+        let (got, piece) = chunk_parts(&frame.body)?;
+        if !transfer.is_next(got, piece.len()) {
+            let (expected, bytes) = (transfer.offset(), transfer.header().bytes);
+            return Err(Error::Place { got, expected, bytes });
+        }
+        transfer.add(got, piece)?;
     }
+    Ok(())
 }
 
 /// A sender that is silent for this long gives way to others.

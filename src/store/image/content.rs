@@ -15,7 +15,7 @@ use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::FileList;
 use super::shared::pieces::{self, Pieces};
 use super::shared::stored::Stored;
-use super::shared::writer::Writer;
+use super::shared::writer::{Reads, Writer};
 use super::snapshot::{self, Dir, SnapshotInfo};
 use crate::proto::command::Level;
 use crate::proto::level;
@@ -99,7 +99,8 @@ impl Image {
             self.frozen.parts.iter().flat_map(pieces::bases).chain(extents).collect();
         let (group, index) = (own.group.clone(), self.header.meta.index);
         let set = group.dir.next_set(index)?;
-        Writer::new(group, set, Some(index).filter(|_| !self.reads_all), &known)
+        let reads = if self.reads_all { Reads::All } else { Reads::Some(index) };
+        Writer::new(group, set, reads, &known)
     }
 
     /// Writes the snapshot's own file, and the long values. If it has shared files, they are these

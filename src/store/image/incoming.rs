@@ -6,21 +6,22 @@
 //! **In and out:** [`Incoming::write`] takes the bytes in their order. Once the list of files has
 //! arrived, [`Incoming::take_needless`] names the bytes of those that the directory has already.
 //!
-//! **Always:** each shared file is verified and named when it is complete. It outlasts an
-//! interrupted transfer, and the next one does without it, whichever snapshot that is of.
+//! **Always:** each shared file is synced and named when it is complete. It outlasts an
+//! interrupted transfer, and the next one does without it, whichever snapshot that is of. All bytes
+//! are read back and checked before the snapshot gets its name.
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::files::{Dir, NewFile, Pace};
 use super::format::Input;
 use super::header::{END_BYTES, Header};
 use super::sections::Tag;
 use super::shared::stored::Stored;
-use super::shared::writer::Writer;
-use super::snapshot;
-use crate::store::Error;
+use super::shared::writer::{Reads, Writer};
+use super::snapshot::{self, SnapshotMeta};
+use crate::store::{Error, Options, Store};
 
 /// A snapshot in the making. If it is dropped before [`Incoming::finish`], only complete shared
 /// files are left, which [`Dir::remove_unused`] removes.
@@ -49,8 +50,9 @@ struct Files {
     next: VecDeque<(Stored, u64, bool)>,
     /// The first of them, as far as it has arrived.
     begun: Option<NewFile>,
-    /// All that the directory had.
+    /// All that the directory had, and all that have arrived.
     present: Vec<Stored>,
+    arrived: Vec<Stored>,
 }
 
 impl Incoming {
@@ -69,7 +71,7 @@ impl Incoming {
     /// Adds the next bytes.
     ///
     /// # Errors
-    /// [`Error::Disk`], for example on a full disk. [`Error::Corrupt`] for a damaged shared file.
+    /// [`Error::Disk`], for example on a full disk.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), Error> {
         while !bytes.is_empty() {
             let step = usize::try_from(self.step_end() - self.offset).unwrap_or(usize::MAX);
@@ -118,20 +120,45 @@ impl Incoming {
     /// # Errors
     /// [`Error::Corrupt`] if it is no complete snapshot of this cluster. [`Error::Lacking`] if a
     /// file that was left out is damaged here.
-    pub fn finish(mut self, cluster: &[u8; 16]) -> Result<PathBuf, Error> {
-        let source = self.own.sync()?;
-        let temporary = source.path.clone();
-        let corrupt = |reason| Error::Corrupt { path: temporary.clone(), offset: 0, reason };
-        let has_read_files = match &mut self.stage {
-            Stage::Files(files) if files.next.is_empty() => files.finish().map(|()| true)?,
-            Stage::Files(_) => return Err(corrupt("the file ends too early")),
-            Stage::Header(_) | Stage::Sections(_) | Stage::Whole => false,
+    pub fn finish(self, cluster: &[u8; 16]) -> Result<PathBuf, Error> {
+        let verify = |dir: &Dir, path: &Path| Ok(((), dir.verify(path)?));
+        Ok(self.publish(cluster, verify)?.2)
+    }
+
+    /// Finishes it, and loads its store with the same reading.
+    ///
+    /// # Errors
+    /// As [`Incoming::finish`] and [`Store::load`].
+    pub fn load(
+        self,
+        cluster: &[u8; 16],
+        options: Options,
+    ) -> Result<(Store, SnapshotMeta), Error> {
+        let (store, meta, _) =
+            self.publish(cluster, |dir, path| Store::load(dir, path, options))?;
+        Ok((store, meta))
+    }
+
+    /// Gives the snapshot its name if `read` accepts all its bytes.
+    fn publish<T>(
+        mut self,
+        cluster: &[u8; 16],
+        read: impl FnOnce(&Dir, &Path) -> Result<(T, SnapshotMeta), Error>,
+    ) -> Result<(T, SnapshotMeta, PathBuf), Error> {
+        let own = self.own.sync()?;
+        let (content, meta) = match &mut self.stage {
+            Stage::Files(files) if files.next.is_empty() => {
+                files.complete()?;
+                read(&own.dir, &own.path).map_err(|error| files.blame(error))?
+            }
+            Stage::Files(_) => return Err(own.corrupt(own.len, "the file ends too early")),
+            Stage::Header(_) | Stage::Sections(_) | Stage::Whole => read(&own.dir, &own.path)?,
         };
-        let meta = snapshot::describe(source.into(), !has_read_files)?.meta;
         if meta.cluster != *cluster {
-            return Err(corrupt("it is of another cluster"));
+            return Err(own.corrupt(0, "it is of another cluster"));
         }
-        self.own.publish_as(&snapshot::name(meta.index))
+        let path = self.own.publish_as(&snapshot::name(meta.index))?;
+        Ok((content, meta, path))
     }
 
     /// The offset at which the bytes get another meaning.
@@ -181,7 +208,7 @@ impl Incoming {
             Err(error @ Error::Disk(_)) => return Err(error),
             Ok(None) | Err(_) => return Ok(Stage::Whole),
         };
-        let writer = Writer::new(self.own.group.clone(), list.set, None, &list.files)?;
+        let writer = Writer::new(self.own.group.clone(), list.set, Reads::None, &list.files)?;
         // What earlier transfers have left, and this one does not need.
         self.own.group.dir.remove_unused()?;
         let (mut next, mut present, mut end) = (VecDeque::new(), Vec::new(), self.offset);
@@ -196,7 +223,13 @@ impl Incoming {
                 Some(_) | None => self.needless.push(bytes),
             }
         }
-        Ok(Stage::Files(Box::new(Files { writer, next, begun: None, present })))
+        Ok(Stage::Files(Box::new(Files {
+            writer,
+            next,
+            begun: None,
+            present,
+            arrived: Vec::new(),
+        })))
     }
 }
 
@@ -213,20 +246,33 @@ impl Files {
 
     fn end_file(&mut self, own: &NewFile) -> Result<(), Error> {
         let Some((stored, _, false)) = self.next.pop_front() else { return Ok(()) };
-        let file = self.take_begun(own)?;
-        self.writer.finish_file(file, &stored)
+        let mut file = self.take_begun(own)?;
+        file.sync()?;
+        self.arrived.push(stored);
+        self.writer.name(file, &stored)
     }
 
-    /// Reads the files that were there before. The next transfer brings the damaged ones.
-    fn finish(&mut self) -> Result<(), Error> {
-        let mut lacking = None;
-        for stored in &self.present {
-            if !self.writer.add_again(stored)? {
-                lacking = Some(self.writer.remove(stored)?);
-            }
+    /// Brings the files that were there into the snapshot's set. The reading finds damaged ones.
+    fn complete(&mut self) -> Result<(), Error> {
+        self.present.iter().try_for_each(|stored| self.writer.add_again(stored).map(drop))?;
+        self.writer.sync()
+    }
+
+    /// Removes damaged files after the reading has failed, so that the next transfer brings them.
+    /// The sender is not to blame for one that was here before.
+    fn blame(&self, error: Error) -> Error {
+        if !error.is_lost() {
+            return error;
         }
-        self.writer.sync()?;
-        lacking.map_or(Ok(()), |path| Err(Error::Lacking { path }))
+        let remove = |files: &[Stored]| {
+            let mut removed = files.iter().map(|stored| self.writer.remove_damaged(stored));
+            removed.try_fold(None, |first, next| Ok(first.or(next?)))
+        };
+        match (remove(&self.arrived), remove(&self.present)) {
+            (Err(error), _) | (_, Err(error)) => error,
+            (Ok(None), Ok(Some(path))) => Error::Lacking { path },
+            (Ok(_), Ok(_)) => error,
+        }
     }
 }
 

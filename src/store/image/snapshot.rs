@@ -254,7 +254,7 @@ pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo
 
 /// Checks every byte, and describes the content. Shared files beside the snapshot
 /// are checked too if `with_files`.
-pub(crate) fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
+fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
     let header = input.header()?;
     let (mut level, mut extents) = (Some(Level::FIRST), Vec::new());
     for section in &header.sections {

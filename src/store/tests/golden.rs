@@ -48,6 +48,13 @@ fn store(level: Level) -> Store {
     store
 }
 
+fn add_keys(store: &mut Store) {
+    let session = open(store);
+    for seq in 1..=100_u64 {
+        write(store, session, seq, seq, Op::Put { key: &seq.to_be_bytes(), value: b"" });
+    }
+}
+
 fn patch(store: &mut Store) {
     let session = open(store);
     write(store, session, 1, 1, Op::Put { key: b"b", value: b"patched" });
@@ -97,13 +104,16 @@ fn is_written_as_ever(level: Level) {
     store.compact_now().unwrap();
     let save = |store: &mut Store| {
         let meta = SnapshotMeta { index: store.applied_index(), ..meta() };
-        store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap();
+        store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap()
     };
     save(&mut store);
     // A later one has a patch.
     if level >= PIECES {
-        patch(&mut store);
+        add_keys(&mut store);
         save(&mut store);
+        patch(&mut store);
+        let info = save(&mut store);
+        assert!(info.new_bytes < info.bytes / 4, "{info:?}");
     }
     let (golden, written) = (golden(level), content(place.path()));
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !golden.exists() {
@@ -154,6 +164,7 @@ fn is_read_and_written_to(level: Level) {
 #[test]
 fn a_patch_is_read() {
     let mut made = store(PIECES);
+    add_keys(&mut made);
     patch(&mut made);
     let path = golden(PIECES).join(name(made.applied_index()));
     let (loaded, _) = Store::load(&dir(&golden(PIECES)), &path, OPTIONS).unwrap();

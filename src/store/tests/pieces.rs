@@ -41,7 +41,7 @@ fn a_snapshot_costs_what_has_changed_wherever_that_is() {
     place.client.write(Op::Delete { key: b"none" });
     place.save();
     place.client.write(Op::Delete { key: b"none" });
-    let (unchanged, _, new) = place.save();
+    let (unchanged, new) = place.save();
     assert!(new.is_empty() && unchanged.new_bytes < first.bytes / 100, "{new:?}");
     for _ in 0..KEYS / 100 {
         let key = place.random.below(KEYS);

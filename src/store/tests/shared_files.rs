@@ -60,12 +60,12 @@ impl Place {
     }
 
     /// Makes a snapshot and removes all but the two newest. Returns also the names of the shared
-    /// files that were there before and are no more, and of those that are new.
-    pub(super) fn save(&mut self) -> (SnapshotInfo, Vec<String>, Vec<String>) {
+    /// files that are new.
+    pub(super) fn save(&mut self) -> (SnapshotInfo, Vec<String>) {
         self.save_after_damage(false)
     }
 
-    fn save_after_damage(&mut self, reads_all: bool) -> (SnapshotInfo, Vec<String>, Vec<String>) {
+    fn save_after_damage(&mut self, reads_all: bool) -> (SnapshotInfo, Vec<String>) {
         let before = self.names();
         let index = self.client.store.applied_index();
         let meta = SnapshotMeta { cluster: CLUSTER, index, term: Term(1), membership: vec![1] };
@@ -73,11 +73,7 @@ impl Place {
         checkpoint.reads_all = reads_all;
         let info = checkpoint.write(&self.dir, &meta, &Pace::default(), &mut || ()).unwrap();
         self.dir.retain(2).unwrap();
-        let after = self.names();
-        let lacking = |from: &[String], all: &[String]| {
-            from.iter().filter(|name| !all.contains(name)).cloned().collect()
-        };
-        (info, lacking(&before, &after), lacking(&after, &before))
+        (info, self.names().into_iter().filter(|name| !before.contains(name)).collect())
     }
 
     /// The shared files.
@@ -102,18 +98,20 @@ impl Place {
 fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     let mut place = Place::new();
     let all = (KEYS as usize * 900).div_ceil(EXTENT_BYTES);
-    let (first, _, new) = place.save();
+    let (first, new) = place.save();
     assert!(new.len() >= all, "{new:?}");
     place.assert_loads(&place.dir, &first.path);
     place.put(1);
     // The other set is still empty.
-    let (second, _, new) = place.save();
+    let (second, new) = place.save();
     assert!(new.len() >= all && new.iter().all(|name| name.ends_with(".b.values")), "{new:?}");
     assert!(second.bytes > KEYS * 900, "all values count");
+    // The last extent, the last piece, and some patches.
+    let few = (EXTENT_BYTES + 2 * OPTIONS.piece_bytes as usize) as u64;
     for round in 0..6 {
         place.put(round);
-        let (info, old, new) = place.save();
-        assert!(new.len() <= 4 && old.len() <= 4, "round {round}: {old:?}, then {new:?}");
+        let (info, ..) = place.save();
+        assert!(info.new_bytes < few, "round {round}: {info:?}");
         place.assert_loads(&place.dir, &info.path);
     }
     // A start goes on from there.
@@ -122,8 +120,8 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     let (newest, _) = place.dir.load_newest(OPTIONS).unwrap().loaded.unwrap();
     place.client.store.replace(newest);
     place.put(7);
-    let (info, _, new) = place.save();
-    assert!(new.len() <= 5, "{new:?}");
+    let (info, ..) = place.save();
+    assert!(info.new_bytes < few, "{info:?}");
     place.assert_loads(&place.dir, &info.path);
     // What no snapshot needs any more is removed.
     (0..KEYS).for_each(|key| place.put(key));

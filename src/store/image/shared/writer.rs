@@ -1,6 +1,7 @@
 //! Makes the files of a new snapshot that its directory lacks.
 //!
-//! **Always:** a file was synced and read back before it gets its name. Of the files that are used
+//! **Always:** a file was synced before it gets its name, and is read back before its snapshot gets
+//! one. Of the files that are used
 //! again, each snapshot reads some, and replaces the damaged ones.
 
 use std::collections::BTreeSet;
@@ -17,8 +18,7 @@ use crate::store::image::sections::BLOCK_BYTES;
 pub(crate) struct Writer {
     group: FileGroup,
     pub(crate) set: Set,
-    /// The index of the snapshot, which chooses the files to read; `None` to read all.
-    turn: Option<Index>,
+    reads: Reads,
     /// The names in the directory.
     there: BTreeSet<String>,
     used: Vec<Used>,
@@ -26,17 +26,27 @@ pub(crate) struct Writer {
     pub(crate) new_bytes: u64,
 }
 
+/// Which of the files that are used again are read.
+#[derive(Clone, Copy)]
+pub(crate) enum Reads {
+    /// Those whose turn it is for the snapshot at this index.
+    Some(Index),
+    All,
+    /// The caller reads all in the end.
+    None,
+}
+
 impl Writer {
     /// A writer of files in this set. It may use the `known` ones again, and those that it makes.
     pub(crate) fn new(
         group: FileGroup,
         set: Set,
-        turn: Option<Index>,
+        reads: Reads,
         known: &[Stored],
     ) -> Result<Writer, Error> {
         let used = vec![group.dir.keep(known)];
         let there = group.dir.names()?.into_iter().collect();
-        Ok(Writer { group, set, turn, there, used, new_bytes: 0 })
+        Ok(Writer { group, set, reads, there, used, new_bytes: 0 })
     }
 
     /// Whether a known file is there in any set, unchecked.
@@ -64,9 +74,8 @@ impl Writer {
         }
     }
 
-    /// Reads a file back that was written from these bytes, and gives it its name.
-    pub(crate) fn finish_file(&mut self, mut file: NewFile, stored: &Stored) -> Result<(), Error> {
-        stored.check(&mut file.sync()?)?;
+    /// Gives its name to a file that was written from these bytes, and synced.
+    pub(crate) fn name(&mut self, file: NewFile, stored: &Stored) -> Result<(), Error> {
         let name = stored.name(self.set);
         file.rename_to(&name)?;
         self.there.insert(name);
@@ -74,16 +83,23 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a damaged file from both sets. Returns its path in this one.
-    pub(crate) fn remove(&self, stored: &Stored) -> Result<PathBuf, Error> {
+    /// Removes a file from both sets if neither has it sound. Returns its path in this one then.
+    pub(crate) fn remove_damaged(&self, stored: &Stored) -> Result<Option<PathBuf>, Error> {
         let dir = &self.group.dir;
+        let is_lost = |set| {
+            let checked = stored.open(dir, set).and_then(|mut source| stored.check(&mut source));
+            checked.is_err_and(|error| error.is_lost())
+        };
+        if !is_lost(self.set) || !is_lost(self.set.other()) {
+            return Ok(None);
+        }
         for set in [Set::A, Set::B] {
             match dir.disk.remove(&dir.path.join(stored.name(set))) {
                 Err(error) if !error.is_not_found() => return Err(error.into()),
                 Ok(()) | Err(_) => {}
             }
         }
-        Ok(dir.path.join(stored.name(self.set)))
+        Ok(Some(dir.path.join(stored.name(self.set))))
     }
 
     /// Makes the names of all files durable.
@@ -95,13 +111,14 @@ impl Writer {
     fn write(&mut self, stored: &Stored, bytes: &[u8]) -> Result<(), Error> {
         let mut file = self.group.create(&stored.name(self.set))?;
         bytes.chunks(BLOCK_BYTES).try_for_each(|block| file.write(block))?;
-        self.finish_file(file, stored).map_err(|error| match error {
+        stored.check(&mut file.sync()?).map_err(|error| match error {
             Error::Corrupt { path, .. } if blake3::hash(bytes) != stored.hash => {
                 let reason = "this machine's memory has changed it: start the node again";
                 Error::Corrupt { path, offset: 0, reason }
             }
             other => other,
-        })
+        })?;
+        self.name(file, stored)
     }
 
     /// Whether the set has this file. If it is the file's turn, it is read at the snapshot's speed.
@@ -115,7 +132,12 @@ impl Writer {
         let is_its_turn = |index: Index| {
             (u64::from(stored.hash[0]) + index.0).is_multiple_of(SNAPSHOTS_PER_CHECK)
         };
-        if !self.turn.is_none_or(is_its_turn) {
+        let is_read = match self.reads {
+            Reads::Some(index) => is_its_turn(index),
+            Reads::All => true,
+            Reads::None => false,
+        };
+        if !is_read {
             return Ok(true);
         }
         self.group.spend(stored.bytes as usize)?;
