@@ -201,6 +201,9 @@ pub trait File: Debug + Send + Sync {
     fn write_back(&self, _offset: u64, _bytes: u64) -> Result<()> {
         Ok(())
     }
+    /// Reads of this handle ask the device for no more than their own bytes. The system's
+    /// readahead would keep it busy, and the syncs of other files would wait.
+    fn read_no_further(&self) {}
     /// The length in bytes.
     fn bytes(&self) -> Result<u64>;
     /// Grows an empty file to `bytes` zeros on real blocks and syncs them. `access` is the later

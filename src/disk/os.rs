@@ -203,6 +203,11 @@ impl File for OsFile {
         self.done("sync", self.file.sync_data())
     }
 
+    fn read_no_further(&self) {
+        // It is only advice.
+        let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::Random);
+    }
+
     fn write_back(&self, offset: u64, bytes: u64) -> Result<()> {
         self.done("write back", write_back(&self.file, offset, bytes))
     }

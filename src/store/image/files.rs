@@ -59,12 +59,14 @@ pub struct Dir {
     reserve: Option<Arc<Reserve>>,
     /// The shared files in use; `None` if each new snapshot is one file.
     pub(crate) in_use: Option<InUse>,
+    /// Its files are read and written in short steps.
+    gives_way: bool,
 }
 
 impl Dir {
     /// The directory at `path`; nothing is read or made.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Dir {
-        Dir { disk, path, reserve: None, in_use: None }
+        Dir { disk, path, reserve: None, in_use: None, gives_way: false }
     }
 
     /// The same directory, whose new snapshots may take this reserve on a full disk.
@@ -78,6 +80,16 @@ impl Dir {
     #[must_use]
     pub fn sharing_files(self) -> Dir {
         Dir { in_use: Some(InUse::default()), ..self }
+    }
+
+    /// The same directory for work beside a node's log, whose syncs wait for one step of it.
+    pub(crate) fn giving_way(&self) -> Dir {
+        Dir { gives_way: true, ..self.clone() }
+    }
+
+    /// The most bytes that go to the device, or come from it, at once.
+    fn step_bytes(&self) -> usize {
+        if self.gives_way { SHORT_STEP_BYTES } else { STEP_BYTES }
     }
 
     pub fn path(&self) -> &Path {
@@ -213,11 +225,18 @@ impl FileGroup {
 impl NewFile {
     /// Creates the first file of a snapshot, as [`FileGroup::create`] does.
     pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
-        FileGroup { dir: dir.clone(), pace, spent: Arc::default() }.create(name)
+        // Under heavy writes it matters more that the snapshot ends soon.
+        let gives_way = pace.bytes_per_second.is_some() && !pace.is_short_lived;
+        let dir = if gives_way { dir.giving_way() } else { dir.clone() };
+        FileGroup { dir, pace, spent: Arc::default() }.create(name)
     }
 
     /// Adds to the end.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        bytes.chunks(self.group.dir.step_bytes()).try_for_each(|step| self.write_step(step))
+    }
+
+    fn write_step(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.group.spend(bytes.len())?;
         loop {
             match self.file.write_at(self.offset, bytes) {
@@ -227,7 +246,7 @@ impl NewFile {
         }
         self.offset += bytes.len() as u64;
         let pending = self.offset - self.written_back;
-        if pending >= STEP_BYTES {
+        if pending >= self.group.dir.step_bytes() as u64 {
             self.file.write_back(self.written_back, pending)?;
             self.written_back = self.offset;
             if self.group.pace.is_short_lived {
@@ -293,6 +312,9 @@ impl Source {
     pub(crate) fn open(dir: &Dir, path: &Path) -> Result<Source, Error> {
         let file = dir.disk.open(path)?;
         let len = file.bytes()?;
+        if dir.gives_way {
+            file.read_no_further();
+        }
         Ok(Source { dir: dir.clone(), file, path: path.to_owned(), offset: 0, len, forgets: false })
     }
 
@@ -308,7 +330,10 @@ impl Source {
         if end > self.len {
             return Err(self.corrupt(self.len, "the file ends too early"));
         }
-        self.file.read_at(self.offset, bytes)?;
+        let step_bytes = self.dir.step_bytes();
+        for (at, step) in (self.offset..).step_by(step_bytes).zip(bytes.chunks_mut(step_bytes)) {
+            self.file.read_at(at, step)?;
+        }
         let is_step = self.offset / FORGET_BYTES != end / FORGET_BYTES;
         if self.forgets && (is_step || end == self.len) {
             self.file.forget_cache()?;
@@ -337,7 +362,9 @@ impl Source {
 pub(super) const DAMAGED: &str = "damaged";
 /// The suffix of an unfinished file.
 const TEMPORARY: &str = ".tmp";
-/// A file is brought to the device in steps of this length. The log's syncs wait for one step.
-const STEP_BYTES: u64 = 1 << 20;
+/// A file is brought to the device in steps of this length ...
+const STEP_BYTES: usize = 1 << 20;
+/// ... or of this one, which takes about as long as a sync of the log.
+const SHORT_STEP_BYTES: usize = 128 << 10;
 /// A file that stays out of the system's cache is dropped from it this often while it is read.
 const FORGET_BYTES: u64 = 8 << 20;

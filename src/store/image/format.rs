@@ -72,7 +72,7 @@ impl Output {
     /// Adds the bytes of a shared file, which the section `EXTE` has the hash of.
     pub(crate) fn file_inside(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.bytes += bytes.len() as u64;
-        bytes.chunks(BLOCK_BYTES).try_for_each(|block| self.file.write(block))
+        self.file.write(bytes)
     }
 
     /// Adds the part after the sections.

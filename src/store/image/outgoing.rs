@@ -46,7 +46,7 @@ impl Outgoing {
         let Some((list, used)) = dir.used_files(&path)? else {
             return Ok(Some(Outgoing { bytes: file.bytes()?, digest, file, index, shared: None }));
         };
-        let files = list.beside(dir, &path);
+        let files = list.beside(&dir.giving_way(), &path);
         let ends = list.files.iter().scan(0, |end, file| {
             *end += u64::from(file.bytes);
             Some(*end)

@@ -12,7 +12,6 @@ use crate::raft::Index;
 use crate::store::Error;
 use crate::store::image::files::{FileGroup, NewFile, Source};
 use crate::store::image::in_use::Used;
-use crate::store::image::sections::BLOCK_BYTES;
 
 /// The writer of one snapshot's files. They stay until it is dropped.
 pub(crate) struct Writer {
@@ -110,7 +109,7 @@ impl Writer {
 
     fn write(&mut self, stored: &Stored, bytes: &[u8]) -> Result<(), Error> {
         let mut file = self.group.create(&stored.name(self.set))?;
-        bytes.chunks(BLOCK_BYTES).try_for_each(|block| file.write(block))?;
+        file.write(bytes)?;
         stored.check(&mut file.sync()?).map_err(|error| match error {
             Error::Corrupt { path, .. } if blake3::hash(bytes) != stored.hash => {
                 let reason = "this machine's memory has changed it: start the node again";
