@@ -278,8 +278,8 @@ pub(crate) fn history(value_bytes: usize) {
     loaded.compact();
     loaded.store.compact_now().unwrap();
     println!(
-        "{VERSIONS} versions of a key with {value_bytes} B: {} B each beside its value; {} B in all \
-         after the end of the history",
+        "{VERSIONS} versions of a key with {value_bytes} B: {} B each beside its value; {} B in \
+         all after the end of the history",
         held / VERSIONS - value_bytes as u64,
         loaded.store.bytes().saturating_sub(empty)
     );

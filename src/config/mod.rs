@@ -156,7 +156,7 @@ impl Config {
                 snapshot_log_bytes: 256 << 20,
                 history_revisions: 1_000_000,
                 history_age: Duration::from_secs(3600),
-                transfer_rate: 64 << 20,
+                transfer_rate: 256 << 20,
                 store_bytes_max: 0,
                 snapshot_store_bytes_max: 0,
                 store_address_bytes: 0,

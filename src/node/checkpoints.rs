@@ -363,8 +363,8 @@ impl Node {
 pub(super) const COMPACT_BYTES_MIN: u64 = 64 << 20;
 /// Ticks without a new entry and without a read after which it is quiet: 3 seconds.
 const QUIET_TICKS: u32 = 300;
-/// Readers soon leave the arena that a compaction has replaced. The next one waits so long for that,
-/// since it would take the memory of a second part.
+/// Readers soon leave the arena that a compaction has replaced. The next one waits so long for
+/// that, since it would take the memory of a second part.
 const FREEING_TICKS: u32 = 10;
 /// Ticks until a failed compaction is tried again: 30 seconds.
 const AGAIN_TICKS: u32 = 3000;

@@ -91,8 +91,8 @@ impl Node {
     }
 }
 
-/// Ended history is freed if it may take this much, once in 30 seconds at most. Under load the growth
-/// of the store comes first.
+/// Ended history is freed if it may take this much, once in 30 seconds at most. Under load the
+/// growth of the store comes first.
 const ENDED_BYTES_MIN: u64 = 4 << 20;
 const ENDED_TICKS: u32 = 3000;
 /// A full store is compacted if that frees this share of it: 1 MiB of 4 GiB.

@@ -44,7 +44,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// A transfer has left out a file, and that is damaged here. It was removed.
-    #[error("{} was damaged here, and is received with the next try: check the disk", path.display())]
+    #[error("{} was damaged here, and comes with the next try: check the disk", path.display())]
     Lacking {
         /// The file.
         path: PathBuf,

@@ -40,7 +40,8 @@ async fn quicraft(
     ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let [peer, clients] = [port, port + 1].map(|port| format!("\"127.0.0.1:{port}\""));
     let settings = format!(
-        "{LARGE}name = \"n2\"\ndata = \"data/n2\"\npeer_listen = {peer}\nclient_listen = {clients}\n\
+        "{LARGE}name = \"n2\"\ndata = \"data/n2\"\n\
+         peer_listen = {peer}\nclient_listen = {clients}\n\
          etcd_listen = \"off\"\nhttp_listen = \"off\"\n\
          [[members]]\nid = 2\nname = \"n2\"\npeer = {peer}\nclient = {clients}\n"
     );

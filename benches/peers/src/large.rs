@@ -34,7 +34,7 @@ struct Seen {
     quiet: Latencies,
     saving: Latencies,
     restart: Duration,
-    /// Until a second server has caught up, and the latencies meanwhile; `None` without memory for it.
+    /// Until a second server has caught up, if there is memory for one, and the latencies.
     joining: Option<(Duration, Latencies)>,
 }
 

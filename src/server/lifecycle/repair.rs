@@ -172,8 +172,8 @@ async fn next_found(
 fn report(repair: &Repair, outcome: &Outcome) {
     if *outcome == Outcome::Wanting && repair.is_of_snapshot() {
         tracing::warn!(
-            "in repair: {} parts of its snapshot are still wanted from other nodes; until then this \
-             node takes no part",
+            "in repair: {} parts of its snapshot are still wanted from other nodes; until then \
+             this node takes no part",
             repair.wanted_parts()
         );
     } else if *outcome == Outcome::Wanting {

@@ -213,7 +213,7 @@ async fn tell_needless(transfer: &mut Transfer, send: &mut SendStream, from: &st
 /// Removes the files of interrupted transfers.
 async fn remove_unused(dir: snapshot::Dir) {
     if let Ok(Err(error)) = blocking(move || dir.remove_unused()).await {
-        tracing::debug!(%error, "the files of an interrupted transfer stay until the next snapshot");
+        tracing::debug!(%error, "an old file of a snapshot could not be removed");
     }
 }
 
