@@ -79,10 +79,18 @@ impl Machine {
 
     /// The default size of a store.
     pub(super) fn store_bytes(&self) -> u64 {
-        let memory = self.memory.map_or(STORE_BYTES_USUAL, |all| store_share(all.bytes));
+        let memory = self.memory.map_or(STORE_BYTES_USUAL, |all| self.store_share(all.bytes));
         let addresses = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_PART);
         // A multiple of a MiB is easier to read.
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
+    }
+
+    /// The default size of a store in so much memory. A compaction takes an eighth more. In a
+    /// limited address space it takes more, because the keys stay in one part.
+    fn store_share(&self, all: u64) -> u64 {
+        let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
+        let beside_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
+        self.addresses.map_or(beside_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
     }
 
     /// The default length of a file of the log on a disk of this size.
@@ -115,10 +123,11 @@ impl Machine {
     }
 
     /// The most memory of a store of this size together with the copy of a part that is divided.
-    /// That is half as much again, as far as nine tenths of the memory allow it.
+    /// That is half as much again, as far as nine tenths of the memory allow it. In any case a full
+    /// store has room for a part that has somewhat more than its eighth.
     pub(super) fn division_bytes(&self, store_bytes: u64) -> u64 {
         let most = self.memory.map_or(u64::MAX, |all| all.bytes / 10 * 9);
-        most.clamp(store_bytes + store_bytes / 8, store_bytes + store_bytes / 2)
+        most.clamp(store_bytes + store_bytes / 6, store_bytes + store_bytes / 2)
     }
 
     /// Warnings about a store and a log of these sizes on this machine.
@@ -156,13 +165,6 @@ impl Machine {
             show_about(all.bytes / 4)
         ))
     }
-}
-
-/// The default size of a store in so much memory. A compaction takes an eighth more.
-fn store_share(all: u64) -> u64 {
-    let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
-    let beside_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
-    beside_clients.clamp(small, all / 100 * STORE_PERCENT)
 }
 
 /// The least memory limit of a control group and of all groups above it. Above `memory.high` the
@@ -280,7 +282,7 @@ mod tests {
             let (bytes, all) = (machine.store_bytes(), gib << 30);
             assert_eq!((bytes * 100 + all / 2) / all, percent, "{gib} GiB");
             assert!(machine.warnings(bytes, 1 << 20).is_empty(), "{gib} GiB");
-            assert!((bytes + bytes / 8..=all / 10 * 9).contains(&machine.division_bytes(bytes)));
+            assert!((bytes + bytes / 6..=all / 100 * 94).contains(&machine.division_bytes(bytes)));
         }
     }
 

@@ -62,9 +62,9 @@ impl Transfer {
         self.incoming.wanted()
     }
 
-    /// The bytes that need not be sent. They are returned once, when they are known.
-    pub fn take_needless(&mut self) -> Vec<Range<u64>> {
-        self.incoming.take_needless()
+    /// The bytes to come that need not be sent, once that is known.
+    pub fn needless(&self) -> Option<Vec<Range<u64>>> {
+        self.incoming.needless()
     }
 
     /// Whether all pieces have arrived.

@@ -170,7 +170,7 @@ impl Cell {
         };
         let Ok(mut transfer) = begun else { return Some(Sent::Lost) };
         if !transfer.is_whole() {
-            if !transfer.take_needless().is_empty() {
+            if transfer.needless().is_some_and(|bytes| !bytes.is_empty()) {
                 coverage.count("snapshot: files were there already");
             }
             // The sender may learn late what it can leave out.

@@ -234,7 +234,8 @@ impl Repair {
 
     /// Whether a majority does not have the missing entries, and no other node is left to ask.
     /// Nodes without an answer may be gone for ever. A majority that goes on without this node has
-    /// every committed entry. History ends on all nodes alike, so for keys one answer is enough.
+    /// every committed entry. For keys one answer is enough, since history ends at about the same
+    /// time on all nodes.
     fn is_given_up(&self) -> bool {
         let (others, members) = (self.others().count(), self.others().count() + 1);
         let enough = if self.snapshot.is_some() { 1 } else { members / 2 + 1 };
@@ -315,6 +316,10 @@ impl Repair {
         let Some(snapshot) = &mut self.snapshot else { return false };
         let is_taken = snapshot.supply(fetched).is_ok();
         if !is_taken {
+            // The others may not have been connected yet, so they are asked once more.
+            if self.lacking.is_empty() {
+                self.tried.clear();
+            }
             self.lacking.insert(from);
             self.tried.insert(from);
         } else if *fetched == FetchedKeys::End {

@@ -173,7 +173,8 @@ fn report(repair: &Repair, outcome: &Outcome) {
     if *outcome == Outcome::Wanting && repair.is_of_snapshot() {
         tracing::warn!(
             "in repair: {} parts of its snapshot are still wanted from other nodes; until then \
-             this node takes no part",
+             this node takes no part. If the others are gone for good, `quicraft snapshot restore` \
+             begins a new cluster with a backup",
             repair.wanted_parts()
         );
     } else if *outcome == Outcome::Wanting {

@@ -137,9 +137,9 @@ impl Receiver {
             tracing::info!("goes on with the snapshot of {} at byte {offset}", speaker.name);
         }
         send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset })).await?;
-        let (begin, mut came) = (Instant::now(), 0);
+        let (begin, mut came, mut is_told) = (Instant::now(), 0, false);
         while !transfer.is_whole() {
-            tell_needless(&mut transfer, send, &speaker.name).await;
+            is_told = is_told || tell_needless(&transfer, send, &speaker.name).await;
             let at_least = begin + STALL_PATIENCE + Duration::from_millis(came * 1000 / RATE_MIN);
             let next = next_pieces(frames, at_least).await;
             // Another node may lead by now.
@@ -195,9 +195,10 @@ impl Receiver {
     }
 }
 
-/// Tells the sender which bytes are here already, once that is known.
-async fn tell_needless(transfer: &mut Transfer, send: &mut SendStream, from: &str) {
-    let needless = transfer.take_needless().into_iter().take(NEEDLESS_RANGES_MAX);
+/// Tells the sender which bytes are here already. False if that is not known yet.
+async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
+    let Some(needless) = transfer.needless() else { return false };
+    let needless = needless.into_iter().take(NEEDLESS_RANGES_MAX);
     let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
     if !ranges.is_empty() {
         let here: u64 = ranges.iter().map(|(from, end)| end - from).sum();
@@ -208,6 +209,7 @@ async fn tell_needless(transfer: &mut Transfer, send: &mut SendStream, from: &st
             .write_all(&framed(FrameKind::SnapshotNeedless, &SnapshotNeedless { ranges }))
             .await;
     }
+    true
 }
 
 /// Removes the files of interrupted transfers.

@@ -14,6 +14,8 @@
 //!
 //! **Left out:** when it is time for one, which `node` knows.
 
+mod choice;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -95,17 +97,6 @@ pub enum Adoption {
 }
 
 impl Store {
-    /// Whether a compaction is likely to free enough for the store to move.
-    pub fn is_worth_compacting(&self) -> bool {
-        self.space.trees().iter().any(is_worth_compacting)
-    }
-
-    /// Whether a part has grown so large that it should be divided, or there are several where
-    /// there should be one.
-    pub fn has_unfit_parts(&self) -> bool {
-        self.large_part().is_some() || self.part_bytes_max() == u64::MAX && self.parts() > 1
-    }
-
     /// The number of compactions that have ended.
     pub fn compactions(&self) -> u64 {
         self.compactions
@@ -114,47 +105,6 @@ impl Store {
     /// The number of its parts.
     pub fn parts(&self) -> usize {
         self.space.trees().len()
-    }
-
-    fn large_part(&self) -> Option<usize> {
-        let (trees, max) = (self.space.trees(), self.part_bytes_max());
-        let room = self.options.division_bytes_max.saturating_sub(self.bytes());
-        let found = trees.iter().position(|tree| tree.is_large(max) && tree.bytes() <= room);
-        found.filter(|_| trees.len() < PARTS_MAX / 8 * 7)
-    }
-
-    /// A part is divided when it has grown beyond this.
-    fn part_bytes_max(&self) -> u64 {
-        let has_parts = self.level >= level::PARTS;
-        if has_parts { self.options.part_bytes.max(self.bytes() / PART_SHARE) } else { u64::MAX }
-    }
-
-    /// The compaction that is worth most, if any is, of those parts that were not compacted since
-    /// the first `compactions` ones. A full store is compacted for any room that it gets. One that
-    /// is nearly full `squeezes`: it copies more, to free more.
-    pub fn next_compaction(
-        &self,
-        is_full: bool,
-        squeezes: bool,
-        compactions: u64,
-    ) -> Option<Compaction> {
-        let trees = self.space.trees();
-        let piece_bytes = self.part_bytes_max() / PIECES;
-        if let Some(number) = self.large_part() {
-            let pieces_max = (PARTS_MAX - trees.len()) as u64;
-            let piece_bytes = piece_bytes.max(trees[number].bytes() / pieces_max + 1);
-            return Some(self.compaction(number..number + 1, Some(piece_bytes)));
-        }
-        let is_small = |pair: &[Tree]| pair[0].bytes() + pair[1].bytes() < piece_bytes;
-        if let Some(number) = trees.windows(2).position(is_small) {
-            return Some(self.compaction(number..number + 2, None));
-        }
-        let worth = trees.iter().enumerate().filter(|(_, tree)| {
-            tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
-        });
-        let (number, _) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
-        let compaction = self.compaction(number..number + 1, None);
-        Some(Compaction { squeezes, ..compaction })
     }
 
     /// A compaction of some neighbouring parts, as they are at the present revision. With
@@ -370,23 +320,11 @@ fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> Counts {
     trees.into_iter().map(Tree::counts).fold(Counts::default(), Counts::plus)
 }
 
-/// Whether it is likely to free enough for the store to move.
-fn is_worth_compacting(tree: &Tree) -> bool {
-    let dead = tree.compactable_bytes();
-    dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_SHARE
-}
-
-/// A part has at most this share of the store, if that is large ...
+/// A part has at most this share of the store, if that is large.
 const PART_SHARE: u64 = 8;
-/// ... and is divided into about so many.
-const PIECES: u64 = 3;
-/// As many as a snapshot can have sections for.
-const PARTS_MAX: usize = 48;
 /// Changes that are prefetched together.
 const CHANGES_PER_GROUP: usize = 64;
-/// A compaction is worth its work if this share of a part is dead ...
-const DEAD_SHARE: u64 = 16;
-/// ... and at least this much.
+/// Fewer dead bytes are not worth a compaction.
 pub(super) const DEAD_BYTES_MIN: u64 = 64 << 10;
 /// The store moves if that frees this share of the part. Less is enough here, because the copy is
 /// made, and a compaction may leave dead long values to the next one.

@@ -95,8 +95,8 @@ impl Image {
         let extents = self.frozen.extents().filter_map(|(extent, len)| {
             Some(Stored { bytes: len as u32, hash: extent.known_hash(len)? })
         });
-        let known: Vec<Stored> =
-            self.frozen.parts.iter().flat_map(pieces::bases).chain(extents).collect();
+        let bases = self.frozen.parts.iter().flat_map(|it| pieces::bases(it, self.piece_bytes));
+        let known: Vec<Stored> = bases.chain(extents).collect();
         let (group, index) = (own.group.clone(), self.header.meta.index);
         let set = group.dir.next_set(index)?;
         let reads = if self.reads_all { Reads::All } else { Reads::Some(index) };

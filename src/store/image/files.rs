@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::in_use::InUse;
-use crate::disk::{self, Disk, File, Lent, Reserve};
+use crate::disk::{self, Disk, File, Lent, Reserve, Space};
 use crate::lock::Mutex;
 use crate::raft::Index;
 use crate::store::Error;
@@ -75,14 +75,14 @@ impl Dir {
         Dir { reserve: Some(Arc::clone(reserve)), ..self }
     }
 
-    /// The same directory, whose new snapshots share files. All
-    /// clones of it know which files are in use, and other users of the place do not.
+    /// The same directory, whose new snapshots share files. All clones of it know which files are
+    /// in use, and other users of the place do not.
     #[must_use]
     pub fn sharing_files(self) -> Dir {
         Dir { in_use: Some(InUse::default()), ..self }
     }
 
-    /// The same directory for work beside a node's log, whose syncs wait for one step of it.
+    /// The same directory, read and written in short steps. A sync of the log waits for one step.
     pub(crate) fn giving_way(&self) -> Dir {
         Dir { gives_way: true, ..self.clone() }
     }
@@ -126,12 +126,14 @@ impl Dir {
         Ok(is_sound)
     }
 
-    /// Removes the files that were not completed. Complete ones that no snapshot names stay, since
-    /// an interrupted transfer may go on with them.
+    /// Removes the files that were not completed. An interrupted transfer may go on with complete
+    /// ones that no snapshot names. So those stay, unless the disk is short of room.
     pub(crate) fn remove_unfinished(&self) -> Result<(), Error> {
         let names = self.names()?;
         let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
-        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))
+        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))?;
+        let is_short = |space: Space| space.free_bytes < (space.size_bytes / 4).min(AMPLE_BYTES);
+        if self.disk.space(&self.path).is_ok_and(is_short) { self.remove_unused() } else { Ok(()) }
     }
 
     /// Removes all but the `count` newest snapshots. Returns the indexes of the others, newest
@@ -360,6 +362,8 @@ impl Source {
 
 /// The extension of a damaged snapshot.
 pub(super) const DAMAGED: &str = "damaged";
+/// Room for a whole log, which a repair writes anew.
+const AMPLE_BYTES: u64 = 8 << 30;
 /// The suffix of an unfinished file.
 const TEMPORARY: &str = ".tmp";
 /// A file is brought to the device in steps of this length ...

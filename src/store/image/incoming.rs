@@ -4,7 +4,7 @@
 //! of their own again, so that later snapshots need not write them.
 //!
 //! **In and out:** [`Incoming::write`] takes the bytes in their order. Once the list of files has
-//! arrived, [`Incoming::take_needless`] names the bytes of those that the directory has already.
+//! arrived, [`Incoming::needless`] names the bytes of those that the directory has already.
 //!
 //! **Always:** each shared file is synced and named when it is complete. It outlasts an
 //! interrupted transfer, and the next one does without it, whichever snapshot that is of. All bytes
@@ -30,7 +30,6 @@ pub struct Incoming {
     /// The offset of the next byte.
     offset: u64,
     stage: Stage,
-    needless: Vec<Range<u64>>,
 }
 
 enum Stage {
@@ -65,7 +64,7 @@ impl Incoming {
         dir.create()?;
         let own = NewFile::create(dir, "incoming", Pace::default())?;
         let stage = if dir.in_use.is_some() { Stage::Header(Vec::new()) } else { Stage::Whole };
-        Ok(Incoming { own, offset: 0, stage, needless: Vec::new() })
+        Ok(Incoming { own, offset: 0, stage })
     }
 
     /// Adds the next bytes.
@@ -110,9 +109,18 @@ impl Incoming {
         self.go_on()
     }
 
-    /// The bytes that need not be sent, ascending. They are returned once, when they are known.
-    pub fn take_needless(&mut self) -> Vec<Range<u64>> {
-        std::mem::take(&mut self.needless)
+    /// The bytes to come that need not be sent, ascending; `None` until the list of files is here.
+    pub fn needless(&self) -> Option<Vec<Range<u64>>> {
+        let Stage::Files(files) = &self.stage else { return None };
+        let mut ranges: Vec<Range<u64>> = Vec::new();
+        for &(stored, end, _) in files.next.iter().filter(|&&(.., is_present)| is_present) {
+            let begin = end - u64::from(stored.bytes);
+            match ranges.last_mut() {
+                Some(last) if last.end == begin => last.end = end,
+                Some(_) | None => ranges.push(begin..end),
+            }
+        }
+        Some(ranges)
     }
 
     /// Checks every byte, makes the files durable and gives the snapshot its name.
@@ -213,15 +221,10 @@ impl Incoming {
         self.own.group.dir.remove_unused()?;
         let (mut next, mut present, mut end) = (VecDeque::new(), Vec::new(), self.offset);
         for stored in list.files {
-            let (bytes, is_present) = (end..end + u64::from(stored.bytes), writer.has(&stored));
-            end = bytes.end;
+            let is_present = writer.has(&stored);
+            end += u64::from(stored.bytes);
             next.push_back((stored, end, is_present));
             present.extend(is_present.then_some(stored));
-            match self.needless.last_mut() {
-                _ if !is_present => {}
-                Some(last) if last.end == bytes.start => last.end = end,
-                Some(_) | None => self.needless.push(bytes),
-            }
         }
         Ok(Stage::Files(Box::new(Files {
             writer,
@@ -239,7 +242,7 @@ impl Files {
         Ok(self.begun.insert(file))
     }
 
-    /// Its name is not that of its hash, which a checkpoint may be writing.
+    /// The file that is arriving. A checkpoint may be writing the same one, under another name.
     fn take_begun(&mut self, own: &NewFile) -> Result<NewFile, Error> {
         self.begun.take().map_or_else(|| own.group.create("incoming.values"), Ok)
     }
@@ -276,8 +279,8 @@ impl Files {
     }
 }
 
-/// Where the shared files begin in a snapshot with this header, if it has its keys in them. Earlier
-/// versions write no such snapshot, and cannot leave out files.
+/// Where the shared files begin in a snapshot with this header, if it has its keys in them. Any
+/// other snapshot stays one file, because its sender may be too old to leave out bytes.
 fn files_offset(header: &[u8]) -> Option<u64> {
     let header = Header::of(header)?;
     let has = |tag| header.sections.iter().any(|section| section.tag == tag);

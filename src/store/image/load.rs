@@ -117,9 +117,11 @@ impl Content {
                     arenas.push(writer);
                 }
                 Tag::VALUES => {
+                    // Patches take no memory, and are a ninth of the files at most.
+                    let patches = if is_cut { bytes / 9 } else { 0 };
                     let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
                     let (all, needed) =
-                        (self.options.arena_bytes, bytes.saturating_add(keys.sum()));
+                        (self.options.arena_bytes, (bytes - patches).saturating_add(keys.sum()));
                     if needed > all {
                         return Err(Error::ArenaTooSmall { bytes: all, needed });
                     }

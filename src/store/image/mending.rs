@@ -1,15 +1,16 @@
 //! A snapshot with damaged parts, whose keys come from another node. Its other parts stay.
 //!
-//! Each node divides and compacts its keys in its own way, so no other node has the damaged files.
-//! But each has the same versions of the keys, as long as its history reaches back to the snapshot.
+//! Each node divides and compacts its keys in its own way, so other nodes rarely have the damaged
+//! files. But each has the same versions of the keys, as long as its history reaches back to the
+//! snapshot.
 //!
 //! **In and out:** [`Mending::wanted`] names the keys of a damaged part. [`Reader::export`] answers
 //! that on another node, and [`Mending::supply`] takes the answer. [`Mending::write`] makes the
 //! snapshot anew.
 //!
-//! **Always:** a part is taken only if it has as many keys and bytes as the snapshot says. History
-//! that the other node lacks is refused here, too. The log has ended that history, although this
-//! node has yet to apply the entry.
+//! **Always:** a part is taken only if it has as many keys and bytes as the snapshot says. The
+//! other node's history may begin later than the snapshot's. The mended store then refuses the
+//! earlier revisions. A committed entry has ended them, which this node has yet to apply.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -103,7 +104,10 @@ impl Mending {
     /// As [`Checkpoint::write`](crate::store::Checkpoint::write), or if a part is still damaged.
     pub fn write(self, dir: &Dir) -> Result<(), Error> {
         let (mut store, meta) = self.content.store()?;
-        store.checkpoint().write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
+        let mut checkpoint = store.checkpoint();
+        // A file of a mended part may have the name of a damaged one.
+        checkpoint.reads_all = true;
+        checkpoint.write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
     }
 
     fn first_damaged(&self) -> Option<usize> {

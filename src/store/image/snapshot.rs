@@ -12,7 +12,7 @@
 //! disk, before it got its name. Any changed, missing or added byte makes it damaged.
 //! [`Dir::load_newest`] never loads or removes damaged snapshots.
 //!
-//! **Left out:** transfer. The receiver writes the bytes to a file and calls [`Dir::verify`].
+//! **Left out:** the way to another node (`outgoing` and `incoming`).
 //!
 //! **More:** `load` makes a store of a file. `format` and `docs/format.md` have its bytes.
 

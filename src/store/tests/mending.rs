@@ -82,6 +82,28 @@ fn a_mended_store_tells_the_same_at_every_revision() {
 }
 
 #[test]
+fn each_file_is_mended_also_if_its_new_bytes_are_the_old_ones() {
+    let mut place = Place::new();
+    place.save();
+    place.put(0);
+    let (info, _) = place.save();
+    place.dir.retain(1).unwrap();
+    for name in place.names() {
+        if !place.names().contains(&name) {
+            continue;
+        }
+        place.damage(&name);
+        let mut mending = Mending::open(&place.dir, &info.path, OPTIONS).unwrap();
+        let answer = answer(&place.client.store, &mending);
+        supply(&mut mending, &answer).unwrap();
+        mending.write(&place.dir).unwrap();
+        place.dir.remove_unused().unwrap();
+        place.assert_loads(&place.dir, &info.path);
+        assert!(place.names().iter().all(|name| name.ends_with(".b.values")), "it keeps its set");
+    }
+}
+
+#[test]
 fn history_that_the_other_node_lacks_is_refused_for_good() {
     let mut random = Random(3);
     let (mut twins, place, path) = saved(&mut random);

@@ -181,6 +181,19 @@ fn what_cannot_be_divided_is_not_copied_again_and_again() {
 }
 
 #[test]
+fn a_large_part_without_room_is_divided_rather_than_copied_whole() {
+    let mut client = Client::of(newest(Options { division_bytes_max: 0, ..OPTIONS }));
+    for number in 0..20_000_u32 {
+        client.put(&(number % 10_000).to_be_bytes(), b"short");
+    }
+    assert!(!client.store.has_unfit_parts());
+    let now = client.store.revision();
+    compact(&mut client.store, now);
+    tidy(&mut client.store);
+    assert!(client.store.parts() > 4, "{} parts", client.store.parts());
+}
+
+#[test]
 fn small_neighbours_become_one_again() {
     let options = Options { part_bytes: 1 << 20, ..OPTIONS };
     let (mut client, value) = (Client::of(newest(options)), [7; 100]);

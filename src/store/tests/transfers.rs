@@ -59,6 +59,15 @@ fn a_transfer_does_without_what_an_earlier_one_of_an_older_snapshot_has_left() {
 }
 
 #[test]
+fn a_start_removes_what_a_transfer_has_left_only_if_the_disk_is_short_of_room() {
+    let receiver = interrupted(&mut Place::new());
+    assert!(!receiver.names().is_empty());
+    receiver.disk.set_capacity(Some(700_000));
+    receiver.dir.load_newest(OPTIONS).unwrap();
+    assert_eq!(receiver.names(), [""; 0]);
+}
+
+#[test]
 fn a_damaged_file_that_was_left_out_comes_with_the_next_try() {
     let mut place = Place::new();
     let receiver = interrupted(&mut place);

@@ -9,8 +9,8 @@
 //!
 //! **Always:** a file has the BLAKE3 hash of its bytes for its name. So a file with the right name
 //! has the right content, or is damaged. There are two sets of files, and a snapshot uses the one
-//! that the snapshot before it does not use. So the two newest snapshots share no file, and a
-//! damaged one can often be replaced by its twin.
+//! that the snapshot before it does not use. So two snapshots that complete the same log share
+//! no file, and a damaged one can often be replaced by its twin. A received one keeps its set.
 //!
 //! **Left out:** snapshots that leave their directory: they have these files inside.
 
@@ -108,11 +108,15 @@ impl Dir {
         self.in_use.clone().unwrap_or_default().keep(names.collect())
     }
 
-    /// The set that the newest sound snapshot does not use, but for the one at `index`.
+    /// The set that the newest sound snapshot does not use, but for the one at `index`. If that
+    /// is the only one, it keeps its set when it is written anew.
     pub(super) fn next_set(&self, index: Index) -> Result<Set, Error> {
-        for (_, path) in self.list()?.iter().filter(|(other, _)| *other != index) {
-            match self.file_list(path) {
+        let mut all = self.list()?;
+        all.sort_by_key(|(other, _)| *other == index);
+        for (other, path) in all {
+            match self.file_list(&path) {
                 Err(error) if error.is_lost() => {}
+                list if other == index => return Ok(list?.map_or(Set::A, |list| list.set)),
                 list => return Ok(list?.map_or(Set::A, |list| list.set.other())),
             }
         }

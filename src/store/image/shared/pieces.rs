@@ -49,9 +49,11 @@ pub(crate) struct CutArena {
 /// The base of a piece, and its patch.
 pub(crate) type PieceSource<'a> = (&'a FileSource, Option<&'a FileSource>);
 
-/// The bases that the next snapshot of this part may use again.
-pub(crate) fn bases(part: &FrozenPart) -> Vec<Stored> {
-    part.saved().bases.iter().map(|&(bytes, hash)| Stored { bytes, hash }).collect()
+/// The bases that a snapshot of this part uses again, if their files are sound.
+pub(crate) fn bases(part: &FrozenPart, piece_bytes: u32) -> Vec<Stored> {
+    let saved = part.saved();
+    let pieces = cut(part, piece_bytes).enumerate();
+    pieces.filter_map(|(number, units)| Some(patch_of(&saved, number, &units)?.0)).collect()
 }
 
 /// Writes what the part's files lack, and adds all of them to `files`.
@@ -62,14 +64,10 @@ pub(crate) fn write(
     meanwhile: &mut dyn FnMut(),
 ) -> Result<CutArena, Error> {
     let (mut saved, mut bytes, mut has_patch) = (part.saved(), Vec::new(), Vec::new());
-    let piece_units = piece_bytes / UNIT_BYTES as u32;
-    for (number, first) in (0..part.units()).step_by(piece_units as usize).enumerate() {
+    for (number, units) in cut(part, piece_bytes).enumerate() {
         meanwhile();
         bytes.clear();
-        let units = first..part.units().min(first.saturating_add(piece_units));
-        let base = saved.bases.get(number).map(|&(bytes, hash)| Stored { bytes, hash });
-        let patched = base.and_then(|base| Some((base, changed_lines(&saved, &base, &units)?)));
-        match patched {
+        match patch_of(&saved, number, &units) {
             Some((base, lines)) if writer.add_again(&base)? => {
                 files.push(base);
                 read_patch(part, &units, &lines, &mut bytes);
@@ -83,7 +81,7 @@ pub(crate) fn write(
                 let base = add(writer, &bytes)?;
                 files.push(base);
                 has_patch.push(false);
-                saved.changed.remove(first / LINE_UNITS..units.end.div_ceil(LINE_UNITS));
+                saved.changed.remove(units.start / LINE_UNITS..units.end.div_ceil(LINE_UNITS));
                 match saved.bases.get_mut(number) {
                     Some(old) => *old = (base.bytes, base.hash),
                     None => saved.bases.push((base.bytes, base.hash)),
@@ -95,14 +93,22 @@ pub(crate) fn write(
     Ok(CutArena { from: part.from.to_vec(), bytes: part.bytes(), has_patch })
 }
 
-/// The lines in which a piece differs from its base; `None` if they are too many for a patch.
-fn changed_lines(saved: &Saved, base: &Stored, units: &Range<u32>) -> Option<Vec<u32>> {
+/// The units of each piece.
+fn cut(part: &FrozenPart, piece_bytes: u32) -> impl Iterator<Item = Range<u32>> {
+    let (all, step) = (part.units(), piece_bytes / UNIT_BYTES as u32);
+    (0..all).step_by(step as usize).map(move |first| first..all.min(first.saturating_add(step)))
+}
+
+/// The base of a piece, and the lines that differ from it. `None` if it has no base, or the lines
+/// are too many for a patch.
+fn patch_of(saved: &Saved, number: usize, units: &Range<u32>) -> Option<(Stored, Vec<u32>)> {
+    let base = saved.bases.get(number).map(|&(bytes, hash)| Stored { bytes, hash })?;
     let (base_end, end) = (units.start + base.bytes / UNIT_BYTES as u32, units.end);
     let end_line = end.div_ceil(LINE_UNITS);
     let first_new = if base_end < end { base_end / LINE_UNITS } else { end_line };
     let mut lines = saved.changed.within(units.start / LINE_UNITS..first_new);
     lines.extend(first_new..end_line);
-    (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_SHARE).then_some(lines)
+    (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_SHARE).then_some((base, lines))
 }
 
 /// Adds the patch with these lines of a piece to `patch`.

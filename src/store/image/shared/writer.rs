@@ -1,8 +1,7 @@
 //! Makes the files of a new snapshot that its directory lacks.
 //!
 //! **Always:** a file was synced before it gets its name, and is read back before its snapshot gets
-//! one. Of the files that are used
-//! again, each snapshot reads some, and replaces the damaged ones.
+//! one. Each snapshot reads some of the files that it uses again, and replaces the damaged ones.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,0 +1,84 @@
+//! Which parts are compacted next: a large one is divided, two small neighbours become one, or the
+//! one with the most dead bytes is copied.
+
+use super::{Compaction, DEAD_BYTES_MIN, PART_SHARE};
+use crate::proto::level;
+use crate::store::Store;
+use crate::store::keys::tree::Tree;
+
+impl Store {
+    /// Whether a compaction is likely to free enough for the store to move.
+    pub fn is_worth_compacting(&self) -> bool {
+        self.space.trees().iter().any(is_worth_compacting)
+    }
+
+    /// Whether a part has grown so large that it should be divided, or there are several where
+    /// there should be one.
+    pub fn has_unfit_parts(&self) -> bool {
+        self.large_part().is_some() || self.part_bytes_max() == u64::MAX && self.parts() > 1
+    }
+
+    fn large_part(&self) -> Option<usize> {
+        let room = self.options.division_bytes_max.saturating_sub(self.bytes());
+        self.space.trees().iter().position(|tree| self.should_divide(tree) && tree.bytes() <= room)
+    }
+
+    fn should_divide(&self, tree: &Tree) -> bool {
+        tree.is_large(self.part_bytes_max()) && self.parts() < PARTS_MAX / 8 * 7
+    }
+
+    fn division(&self, number: usize) -> Compaction {
+        let (bytes, pieces_max) = (self.space.trees()[number].bytes(), PARTS_MAX - self.parts());
+        let piece_bytes = (self.part_bytes_max() / PIECES).max(bytes / pieces_max as u64 + 1);
+        self.compaction(number..number + 1, Some(piece_bytes))
+    }
+
+    /// A part is divided when it has grown beyond this.
+    fn part_bytes_max(&self) -> u64 {
+        let has_parts = self.level >= level::PARTS;
+        if has_parts { self.options.part_bytes.max(self.bytes() / PART_SHARE) } else { u64::MAX }
+    }
+
+    /// The compaction that is worth most, if any is, of those parts that were not compacted since
+    /// the first `compactions` ones. A full store is compacted for any room that it gets. One that
+    /// is nearly full `squeezes`: it copies more, to free more.
+    pub fn next_compaction(
+        &self,
+        is_full: bool,
+        squeezes: bool,
+        compactions: u64,
+    ) -> Option<Compaction> {
+        let trees = self.space.trees();
+        let piece_bytes = self.part_bytes_max() / PIECES;
+        if let Some(number) = self.large_part() {
+            return Some(self.division(number));
+        }
+        let is_small = |pair: &[Tree]| pair[0].bytes() + pair[1].bytes() < piece_bytes;
+        if let Some(number) = trees.windows(2).position(is_small) {
+            return Some(self.compaction(number..number + 2, None));
+        }
+        let worth = trees.iter().enumerate().filter(|(_, tree)| {
+            tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
+        });
+        let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
+        // There is no room for a division. But each compaction would take nearly as much.
+        if self.should_divide(tree) && tree.values().bytes() <= tree.bytes() / 4 {
+            return Some(self.division(number));
+        }
+        let compaction = self.compaction(number..number + 1, None);
+        Some(Compaction { squeezes, ..compaction })
+    }
+}
+
+/// Whether it is likely to free enough for the store to move.
+fn is_worth_compacting(tree: &Tree) -> bool {
+    let dead = tree.compactable_bytes();
+    dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_SHARE
+}
+
+/// A large part is divided into about so many.
+const PIECES: u64 = 3;
+/// As many as a snapshot can have sections for.
+const PARTS_MAX: usize = 48;
+/// A compaction is worth its work if this share of a part is dead.
+const DEAD_SHARE: u64 = 16;
