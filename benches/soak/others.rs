@@ -103,7 +103,8 @@ pub(crate) async fn watches(client: Client, seen: Seen) {
         match tokio::time::timeout(PAUSE, changes.next()).await {
             Ok(Ok(change)) => {
                 let version = change.now.map_or(0, |row| row.version);
-                let before = versions.insert(change.key.clone(), version);
+                // A copy, because the key shares the memory of its whole message.
+                let before = versions.insert(change.key.to_vec(), version);
                 if before.is_some_and(|before| version != before + 1) {
                     let after = format!("version {version} of {:?} after {before:?}", change.key);
                     seen.wrong(format!("a watch was told of {after}"));

@@ -60,9 +60,8 @@ async fn assert_all_there(mut cluster: Cluster, client: &Client, behind: usize) 
 async fn a_transfer_goes_on_where_its_connection_broke() {
     let (mut cluster, client, behind) = in_transfer().await;
     let sender = cluster.leader().await;
-    let given_up = || -> usize {
-        (0..3).map(|node| cluster.log(node).matches("did not arrive").count()).sum()
-    };
+    // The lost transfer is no sign, because a warning about an earlier one may stand for it.
+    let given_up = || cluster.log(sender).matches(&format!("lost n{}", behind + 1)).count();
     let before = given_up();
     cluster.halt(behind).await;
     until("the sender has given up", async || (given_up() > before).then_some(())).await;

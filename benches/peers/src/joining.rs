@@ -95,11 +95,11 @@ async fn until(mut is_done: impl AsyncFnMut() -> bool) -> Result<()> {
     let begun = Instant::now();
     while !is_done().await {
         if begun.elapsed() > PATIENCE {
-            bail!("the second server does not catch up");
+            bail!("not within {} s", PATIENCE.as_secs());
         }
         sleep(Duration::from_millis(100)).await;
     }
     Ok(())
 }
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_secs(300);

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use hdrhistogram::Histogram;
 use quicraft::client::TIMEOUT_MAX;
 use tokio::task::JoinSet;
@@ -34,8 +34,8 @@ struct Seen {
     quiet: Latencies,
     saving: Latencies,
     restart: Duration,
-    /// Until a second server has caught up, if there is memory for one, and the latencies.
-    joining: Option<(Duration, Latencies)>,
+    /// Until a second server has caught up, and the latencies meanwhile; or why none has.
+    joining: Result<(Duration, Latencies)>,
 }
 
 /// p50, p99 and p99.9 in milliseconds, of puts and gets.
@@ -80,9 +80,11 @@ pub async fn compare(
     line("during a save", &|(_, it)| ms(it.saving[1]));
     line("restart", &|(_, it)| format!("{:.2} s", it.restart.as_secs_f64()));
     let joining = |it: &Seen, cell: &dyn Fn(&(Duration, Latencies)) -> String| {
-        it.joining.as_ref().map_or("no memory for two".to_owned(), cell)
+        it.joining.as_ref().map_or_else(ToString::to_string, cell)
     };
-    line("a new member", &|(_, it)| joining(it, &|(took, _)| format!("{took:.1?}")));
+    line("a new member", &|(_, it)| {
+        joining(it, &|(took, _)| format!("{:.1} s", took.as_secs_f64()))
+    });
     line("puts meanwhile", &|(_, it)| joining(it, &|(_, latencies)| ms(latencies[0])));
     line("gets meanwhile", &|(_, it)| joining(it, &|(_, latencies)| ms(latencies[1])));
     Ok(text)
@@ -135,12 +137,12 @@ async fn measure(
     running = Running::spawn_all((peer, one), binaries, work, port)?;
     first_read(&running, &load::key(settings.keys / 2), begun).await?;
     let restart = begun.elapsed();
-    let mut joining = None;
+    let mut joining = Err(anyhow!("no memory for two"));
     if memory_mb("MemAvailable:")? > steady_mb * 1.05 {
         let (connection, begun) = (Connection::open(&running).await?, Instant::now());
         let joined = join(&mut running, connection.clone(), binaries, port + 390);
         let (joined, latencies) = steady_load(&connection, settings, joined).await?;
-        joining = Some(joined.map(|()| (begun.elapsed(), latencies))?);
+        joining = joined.map(|()| (begun.elapsed(), latencies));
     }
     Ok(Seen { steady_mb, peak_mb, save, written_mb, quiet, saving, restart, joining })
 }

@@ -50,7 +50,7 @@ fn store(level: Level) -> Store {
 
 fn add_keys(store: &mut Store) {
     let session = open(store);
-    for seq in 1..=100_u64 {
+    for seq in 1..=300_u64 {
         write(store, session, seq, seq, Op::Put { key: &seq.to_be_bytes(), value: b"" });
     }
 }
@@ -104,7 +104,7 @@ fn is_written_as_ever(level: Level) {
     store.compact_now().unwrap();
     let save = |store: &mut Store| {
         let meta = SnapshotMeta { index: store.applied_index(), ..meta() };
-        store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap()
+        store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap();
     };
     save(&mut store);
     // A later one has a patch.
@@ -112,8 +112,9 @@ fn is_written_as_ever(level: Level) {
         add_keys(&mut store);
         save(&mut store);
         patch(&mut store);
-        let info = save(&mut store);
-        assert!(info.new_bytes < info.bytes / 4, "{info:?}");
+        save(&mut store);
+        let is_patch = |file: &Vec<u8>| file.len().is_multiple_of(68) && file.len() < 2000;
+        assert!(content(place.path()).values().any(is_patch));
     }
     let (golden, written) = (golden(level), content(place.path()));
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !golden.exists() {
