@@ -3,7 +3,7 @@
 use quicraft::node::{self, Output, Sent, Transfer};
 use quicraft::proto::peer::{SnapshotHeader, StateHash};
 use quicraft::raft::{DataId, NodeId, Term};
-use quicraft::store::{Outgoing, Pace, Store};
+use quicraft::store::{self, Outgoing, Pace, Store};
 
 use crate::cell::{CLUSTER, Cell, STORE};
 use crate::coverage::Coverage;
@@ -85,7 +85,9 @@ impl World {
         let is_refused = meant != Some(self.cells[to].data());
         let dir = cell.snapshots();
         let newest = dir.list().ok().and_then(|all| all.into_iter().next());
-        let file = newest.and_then(|(index, _)| Outgoing::open(&dir, index).ok().flatten());
+        let opened = newest.map_or(Ok(None), |(index, _)| Outgoing::open(&dir, index));
+        let failure = opened.as_ref().err().map_or(Sent::Lost, unreadable);
+        let file = opened.ok().flatten();
         let (term, data) = (node.term(), cell.data());
         let pieces = self.rng.between(1, 4);
         let wait = self.rng.spread(50_000);
@@ -99,7 +101,7 @@ impl World {
                     Shipment { number, from, to, life, term, data, file, piece_bytes, skips };
                 self.schedule(wait, Event::Piece(Box::new(shipment)));
             }
-            None => self.report(wait, (from, life), to, Sent::Lost),
+            None => self.report(wait, (from, life), to, failure),
         }
     }
 
@@ -176,7 +178,10 @@ impl Cell {
             // The sender may learn late what it can leave out.
             let at = if shipment.skips { transfer.wanted() } else { transfer.offset() };
             let piece = shipment.file.read(at, shipment.piece_bytes);
-            let Ok(mut piece) = piece else { return Some(Sent::Lost) };
+            let mut piece = match piece {
+                Ok(piece) => piece,
+                Err(error) => return Some(unreadable(&error)),
+            };
             // The sender's disk returned other bytes than it holds.
             piece[0] ^= u8::from(is_changed);
             if transfer.add(at, &piece).is_err() {
@@ -198,6 +203,11 @@ impl Cell {
             Err(_) => Sent::Lost,
         })
     }
+}
+
+/// The end of a transfer whose sender cannot read its own snapshot. A damaged one is made anew.
+fn unreadable(error: &store::Error) -> Sent {
+    if matches!(error, store::Error::Corrupt { .. }) { Sent::Damaged } else { Sent::Lost }
 }
 
 /// A snapshot on its way from one node to another.
