@@ -264,7 +264,7 @@ fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
             Tag::VALUES if header.has_files => {
                 let sources = input.files(&header, &extents)?;
                 let read = sources.iter().filter(|_| with_files || input.has_files_inside);
-                in_parallel(read.collect(), FileSource::check)?;
+                in_parallel(read.collect(), section.bytes, FileSource::check)?;
             }
             _ => input.pass(section.bytes, |_| Ok(()))?,
         }

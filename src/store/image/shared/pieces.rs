@@ -158,8 +158,9 @@ pub(crate) fn restore(
     piece_bytes: u32,
     memory: &mut [u8],
 ) -> Result<Saved, Error> {
+    let bytes = memory.len() as u64;
     let work = pieces.iter().zip(memory.chunks_mut(piece_bytes as usize));
-    let patched = stored::in_parallel(work.collect(), |((base, patch), piece)| {
+    let patched = stored::in_parallel(work.collect(), bytes, |((base, patch), piece)| {
         base.fill(&mut piece[..base.stored.bytes as usize])?;
         let Some(patch) = patch else { return Ok(Vec::new()) };
         apply(&patch.bytes()?, piece).ok_or_else(|| patch.corrupt("a patch makes no sense"))

@@ -155,20 +155,24 @@ impl FileSource {
 
 /// Fills `memory` with the files, one after the other, on all processors.
 pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), Error> {
-    let mut work = Vec::with_capacity(sources.len());
+    let (mut work, bytes) = (Vec::with_capacity(sources.len()), memory.len() as u64);
     for source in sources {
         let next;
         (next, memory) = memory.split_at_mut(source.stored.bytes as usize);
         work.push((source, next));
     }
-    in_parallel(work, |(source, to)| source.fill(to)).map(drop)
+    in_parallel(work, bytes, |(source, to)| source.fill(to)).map(drop)
 }
 
-/// Does the work on all processors. Returns the results in its order, or the first error.
+/// Does work of so many bytes on all processors. Returns its results in order, or the first error.
 pub(crate) fn in_parallel<W: Send, T: Send>(
     work: Vec<W>,
+    bytes: u64,
     each: impl Fn(W) -> Result<T, Error> + Sync,
 ) -> Result<Vec<T>, Error> {
+    if bytes < PARALLEL_BYTES_MIN {
+        return work.into_iter().map(each).collect();
+    }
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(work.len());
     let mut results: Vec<_> = work.iter().map(|_| None).collect();
     let work = Mutex::new(work.into_iter().zip(&mut results));
@@ -189,5 +193,7 @@ pub(crate) fn in_parallel<W: Send, T: Send>(
     results.into_iter().flatten().collect()
 }
 
+/// Fewer bytes are not worth a thread.
+const PARALLEL_BYTES_MIN: u64 = 4 << 20;
 /// The last part of a file's name, for each set.
 pub(super) const SUFFIXES: [&str; 2] = [".a.values", ".b.values"];
