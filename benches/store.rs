@@ -9,8 +9,9 @@
 //! - Ten million overwrites of a thousand keys, and the history of one key: memory.
 //!
 //! Arguments choose parts: `others`, `restart`, `checkpoint`, `overwrite`. `STORE_BENCH_KEYS`
-//! (1000000) and `STORE_BENCH_MANY_KEYS` (10000000) change how much. `STORE_BENCH_LEVEL` is the
-//! feature level; before 4 a compaction copies long values too.
+//! (1000000) and `STORE_BENCH_MANY_KEYS` (10000000) change how much, and `STORE_BENCH_GB` (1) the
+//! data of a checkpoint. `STORE_BENCH_LEVEL` is the feature level; before 4 a compaction copies
+//! long values too.
 
 #![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
 
@@ -52,7 +53,7 @@ fn main() {
     }
     if is_chosen("checkpoint") {
         for value_bytes in [100, 1000, 10_000, 100_000] {
-            checkpoint::beside_puts(value_bytes);
+            checkpoint::beside_puts(setting("STORE_BENCH_GB", 1) << 30, value_bytes);
         }
     }
     if is_chosen("overwrite") {

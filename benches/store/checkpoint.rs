@@ -12,8 +12,6 @@ use quicraft::store::{Adoption, Pace, Reader, Unread};
 
 use super::load::{Loaded, key, resident_bytes, shuffled};
 
-/// Live data: about 1 GB, whatever the length of the values.
-const LIVE_BYTES: usize = 1 << 30;
 /// The most that is written meanwhile.
 const PUT_BYTES_PER_SECOND: usize = 16 << 20;
 const PUTS_PER_SECOND: u64 = 50_000;
@@ -86,10 +84,11 @@ fn meta(index: quicraft::raft::Index) -> SnapshotMeta {
     SnapshotMeta { cluster: [1; 16], index, term: Term(1), membership: Vec::new() }
 }
 
-pub(crate) fn beside_puts(value_bytes: usize) {
+/// A checkpoint of a store with about so many live bytes, and half as many dead ones.
+pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
     let mut loaded = Loaded::new();
     let value = vec![7; value_bytes];
-    let count = LIVE_BYTES / (value_bytes + KEY_BYTES);
+    let count = live_bytes / (value_bytes + KEY_BYTES);
     let puts_per_second = PUTS_PER_SECOND.min((PUT_BYTES_PER_SECOND / value_bytes) as u64);
     let lot = (LOT_BYTES / value_bytes as u64).clamp(1, LOT);
     let keys: Vec<u64> = shuffled(count).collect();

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use memmap2::MmapRaw;
 
+use super::process;
 use super::system::is_alone;
 use crate::lock::Mutex;
 
@@ -97,7 +98,7 @@ impl<T: Close> Drop for Handle<T> {
     }
 }
 
-/// What waits to be closed, and whether a thread does that. The limit of open files bounds it.
+/// What waits to be closed, and whether a thread does that.
 struct Waiting {
     open: Vec<Box<dyn Close>>,
     /// The bytes that they will free.
@@ -105,12 +106,20 @@ struct Waiting {
     is_closed_by_thread: bool,
 }
 
+impl Waiting {
+    /// What waits holds room on the disk, and descriptors. A large snapshot has thousands of files.
+    fn has_room(&self, bytes: u64, free_bytes: u64, files_max: Option<u64>) -> bool {
+        self.bytes + bytes <= free_bytes / AMPLE
+            && files_max.is_none_or(|max| (self.open.len() as u64) < max / AMPLE)
+    }
+}
+
 static WAITING: Mutex<Waiting> =
     Mutex::new(Waiting { open: Vec::new(), bytes: 0, is_closed_by_thread: false });
 
-/// Bytes that are not free yet, though their files were removed.
-pub(super) fn waiting_bytes() -> u64 {
-    WAITING.lock().bytes
+/// Whether one more removed file, of so many bytes, may wait to be freed.
+pub(super) fn may_wait(bytes: u64, free_bytes: u64) -> bool {
+    WAITING.lock().has_room(bytes, free_bytes, process::files_max())
 }
 
 fn close_later(open: Box<dyn Close>) {
@@ -144,6 +153,8 @@ fn close_all() {
 
 /// A shorter file is freed at once.
 pub(super) const LONG_BYTES: u64 = 1 << 20;
+/// Removed files hold at most one in so many of the free bytes, and of the descriptors.
+const AMPLE: u64 = 16;
 /// Bytes that are freed in one step.
 const STEP_BYTES: u64 = 16 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -184,6 +195,16 @@ mod tests {
         drop(reader);
         file.free();
         assert_eq!(file.bytes(), 0);
+    }
+
+    #[test]
+    fn removed_files_leave_most_of_the_disk_and_of_the_descriptors() {
+        let open = (0..64).map(|_| Box::new(tempfile::tempfile().unwrap()) as Box<dyn Close>);
+        let waiting = Waiting { open: open.collect(), bytes: 90, is_closed_by_thread: true };
+        assert!(waiting.has_room(10, 1600, None));
+        assert!(!waiting.has_room(11, 1600, None));
+        assert!(waiting.has_room(10, 1600, Some(2048)));
+        assert!(!waiting.has_room(10, 1600, Some(1024)));
     }
 
     #[test]

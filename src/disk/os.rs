@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use rustix::fs::{Advice, FallocateFlags, IFlags, OFlags};
 
 use super::counted::{CountedDisk, Work};
-use super::handle::{Handle, LONG_BYTES, Removed, waiting_bytes};
+use super::handle::{Handle, LONG_BYTES, Removed, may_wait};
 use super::map::OsMap;
 use super::process::{self, Space};
 use super::system::write_back;
@@ -26,18 +26,15 @@ pub(super) trait Machine: Debug + Send + Sync {
     fn count(&self) -> Option<&Arc<Work>>;
 
     /// Opens a long file that will be removed, so that another thread frees its blocks. Where room
-    /// is short, they must be free at once.
+    /// or descriptors are short, they must be free at once.
     fn open_to_free(&self, path: &Path) -> Option<Handle<Removed>> {
         let bytes = fs::metadata(path).ok()?.len();
         let free_bytes = process::space(path).ok()?.free_bytes;
-        let is_wanted = bytes >= LONG_BYTES && free_bytes / AMPLE >= bytes + waiting_bytes();
+        let is_wanted = bytes >= LONG_BYTES && may_wait(bytes, free_bytes);
         let open = || system_open(path, fs::OpenOptions::new().read(true).write(true)).ok();
         is_wanted.then(open).flatten().map(|file| Handle::new(Removed(file)))
     }
 }
-
-/// A file's blocks are freed by another thread if there is room for so many such files.
-const AMPLE: u64 = 16;
 
 impl Machine for OsDisk {
     fn count(&self) -> Option<&Arc<Work>> {

@@ -80,9 +80,14 @@ pub fn process_usage() -> Option<ProcessUsage> {
         load: stat.load()?,
         virtual_bytes: stat.field(23)?,
         open_files: fs::read_dir("/proc/self/fd").ok()?.count() as u64,
-        files_max: rustix::process::getrlimit(rustix::process::Resource::Nofile).current,
+        files_max: files_max(),
         started: Duration::try_from_secs_f64(boot + seconds(stat.field(22)?)).ok()?,
     })
+}
+
+/// How many files this process may have open; none if there is no limit.
+pub(super) fn files_max() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
 /// The room of the file system that has this path. One that tells no size has no known limit.

@@ -185,6 +185,8 @@ impl Running {
         if self.setup.rdb {
             // Saves when it is stopped.
             command.args(["--save", "3600 1"]);
+            // With the usual limit a replica of gigabytes begins again and again.
+            command.args(["--client-output-buffer-limit", "replica 0 0 0"]);
         } else {
             command.args(["--save", "", "--appendonly", "yes", "--appendfsync", "always"]);
         }
