@@ -249,7 +249,12 @@ impl NewFile {
         self.offset += bytes.len() as u64;
         let pending = self.offset - self.written_back;
         if pending >= self.group.dir.step_bytes() as u64 {
-            self.file.write_back(self.written_back, pending)?;
+            let is_sync_due = self.written_back / SYNC_BYTES != self.offset / SYNC_BYTES;
+            if self.group.dir.gives_way && is_sync_due {
+                self.file.sync()?;
+            } else {
+                self.file.write_back(self.written_back, pending)?;
+            }
             self.written_back = self.offset;
             if self.group.pace.is_short_lived {
                 self.file.forget_cache()?;
@@ -370,5 +375,7 @@ const TEMPORARY: &str = ".tmp";
 const STEP_BYTES: usize = 1 << 20;
 /// ... or of this one, which takes about as long as a sync of the log.
 const SHORT_STEP_BYTES: usize = 128 << 10;
+/// A sync of the log empties the device's cache of all files. Short steps leave so much there.
+const SYNC_BYTES: u64 = 256 << 10;
 /// A file that stays out of the system's cache is dropped from it this often while it is read.
 const FORGET_BYTES: u64 = 8 << 20;
