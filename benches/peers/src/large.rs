@@ -246,9 +246,10 @@ async fn steady_load<T>(
     Ok((done, latencies))
 }
 
-/// The memory of the machine that no other program can have.
+/// The memory of all programs, with what a forked one has copied. Free memory would not do: it
+/// jumps by hundreds of megabytes while the system drops its cache.
 fn used_mb() -> Result<f64> {
-    Ok(memory_mb("MemTotal:")? - memory_mb("MemAvailable:")?)
+    Ok(memory_mb("AnonPages:")? + memory_mb("PageTables:")?)
 }
 
 fn memory_mb(name: &str) -> Result<f64> {
