@@ -62,8 +62,8 @@ impl Transfer {
         self.incoming.wanted()
     }
 
-    /// The bytes to come that need not be sent, once that is known.
-    pub fn needless(&self) -> Option<Vec<Range<u64>>> {
+    /// The bytes that need not be sent, once that is known.
+    pub fn needless(&self) -> Option<&[Range<u64>]> {
         self.incoming.needless()
     }
 

@@ -198,7 +198,7 @@ impl Receiver {
 /// Tells the sender which bytes are here already. False if that is not known yet.
 async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
     let Some(needless) = transfer.needless() else { return false };
-    let needless = needless.into_iter().take(NEEDLESS_RANGES_MAX);
+    let needless = needless.iter().take(NEEDLESS_RANGES_MAX);
     let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
     if !ranges.is_empty() {
         let here: u64 = ranges.iter().map(|(from, end)| end - from).sum();

@@ -375,7 +375,8 @@ const TEMPORARY: &str = ".tmp";
 const STEP_BYTES: usize = 1 << 20;
 /// ... or of this one, which takes about as long as a sync of the log.
 const SHORT_STEP_BYTES: usize = 128 << 10;
-/// A sync of the log empties the device's cache of all files. Short steps leave so much there.
+/// Short steps are synced this often. A sync of the log waits for all that is in the device's
+/// cache, of any file.
 const SYNC_BYTES: u64 = 256 << 10;
 /// A file that stays out of the system's cache is dropped from it this often while it is read.
 const FORGET_BYTES: u64 = 8 << 20;

@@ -52,6 +52,8 @@ struct Files {
     /// All that the directory had, and all that have arrived.
     present: Vec<Stored>,
     arrived: Vec<Stored>,
+    /// The places of those that the directory had.
+    needless: Vec<Range<u64>>,
 }
 
 impl Incoming {
@@ -109,18 +111,11 @@ impl Incoming {
         self.go_on()
     }
 
-    /// The bytes to come that need not be sent, ascending; `None` until the list of files is here.
-    pub fn needless(&self) -> Option<Vec<Range<u64>>> {
+    /// The bytes that need not be sent, ascending; `None` until the list of files is here. Some may
+    /// have come together with the list.
+    pub fn needless(&self) -> Option<&[Range<u64>]> {
         let Stage::Files(files) = &self.stage else { return None };
-        let mut ranges: Vec<Range<u64>> = Vec::new();
-        for &(stored, end, _) in files.next.iter().filter(|&&(.., is_present)| is_present) {
-            let begin = end - u64::from(stored.bytes);
-            match ranges.last_mut() {
-                Some(last) if last.end == begin => last.end = end,
-                Some(_) | None => ranges.push(begin..end),
-            }
-        }
-        Some(ranges)
+        Some(&files.needless)
     }
 
     /// Checks every byte, makes the files durable and gives the snapshot its name.
@@ -219,24 +214,30 @@ impl Incoming {
         let writer = Writer::new(self.own.group.clone(), list.set, Reads::None, &list.files)?;
         // What earlier transfers have left, and this one does not need.
         self.own.group.dir.remove_unused()?;
-        let (mut next, mut present, mut end) = (VecDeque::new(), Vec::new(), self.offset);
-        for stored in list.files {
-            let is_present = writer.has(&stored);
-            end += u64::from(stored.bytes);
-            next.push_back((stored, end, is_present));
-            present.extend(is_present.then_some(stored));
-        }
-        Ok(Stage::Files(Box::new(Files {
-            writer,
-            next,
-            begun: None,
-            present,
-            arrived: Vec::new(),
-        })))
+        Ok(Stage::Files(Box::new(Files::new(writer, list.files, self.offset))))
     }
 }
 
 impl Files {
+    /// These files, of which the first begins at `offset`.
+    fn new(writer: Writer, all: Vec<Stored>, mut offset: u64) -> Files {
+        let (mut next, mut present) = (VecDeque::new(), Vec::new());
+        let mut needless: Vec<Range<u64>> = Vec::new();
+        for stored in all {
+            let (is_present, end) = (writer.has(&stored), offset + u64::from(stored.bytes));
+            next.push_back((stored, end, is_present));
+            if is_present {
+                present.push(stored);
+                match needless.last_mut() {
+                    Some(last) if last.end == offset => last.end = end,
+                    Some(_) | None => needless.push(offset..end),
+                }
+            }
+            offset = end;
+        }
+        Files { writer, next, begun: None, present, arrived: Vec::new(), needless }
+    }
+
     fn begun(&mut self, own: &NewFile) -> Result<&mut NewFile, Error> {
         let file = self.take_begun(own)?;
         Ok(self.begun.insert(file))

@@ -37,8 +37,8 @@ fn interrupted(place: &mut Place) -> Place {
     let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
     let mut incoming = Incoming::create(&receiver.dir).unwrap();
     send(&outgoing, &mut incoming, info.bytes / 4 * 3);
-    std::mem::forget(incoming);
-    let receiver = Place { dir: dir_on(&receiver.disk), ..receiver };
+    let disk = receiver.disk.fork();
+    let receiver = Place { dir: dir_on(&disk), disk, ..receiver };
     assert!(receiver.dir.load_newest(OPTIONS).unwrap().loaded.is_none());
     receiver
 }
@@ -56,6 +56,18 @@ fn a_transfer_does_without_what_an_earlier_one_of_an_older_snapshot_has_left() {
     receiver.dir.remove_unused().unwrap();
     place.dir.retain(1).unwrap();
     assert_eq!(receiver.names(), place.names());
+}
+
+#[test]
+fn what_was_there_is_named_even_if_it_has_come_again() {
+    let mut place = Place::new();
+    let receiver = interrupted(&mut place);
+    let outgoing = Outgoing::open(&place.dir, place.client.store.applied_index()).unwrap().unwrap();
+    let mut incoming = Incoming::create(&receiver.dir).unwrap();
+    assert_eq!(incoming.needless(), None);
+    send(&outgoing, &mut incoming, u64::MAX);
+    let [there] = incoming.needless().unwrap() else { panic!("the first files are in one place") };
+    assert!((outgoing.bytes() / 2..outgoing.bytes()).contains(&(there.end - there.start)));
 }
 
 #[test]
