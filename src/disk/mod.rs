@@ -48,7 +48,7 @@ pub use blocks::Blocks;
 pub use bus::{BUS_ERROR, EXIT_BUS, explain_bus_errors, survive_file_limits};
 pub use counted::{CountedDisk, Work};
 pub use memory::{Fate, MemDisk};
-pub use new_file::{NewFile, behind_links, parent, write_new};
+pub use new_file::{NewFile, Steady, behind_links, parent, write_new};
 pub use os::OsDisk;
 pub use process::{
     ProcessLoad, ProcessUsage, Space, disk_bytes, is_read_only, process_load, process_usage,

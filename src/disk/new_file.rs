@@ -5,6 +5,9 @@
 //! the old file stays in place. Errors are the system's, and the caller adds the purpose of the
 //! file.
 //!
+//! A backup is often saved to the disk of a node, whose syncs wait for all else that the device
+//! does. So long files are written in steps ([`Steady`]), and a replaced one is freed in steps.
+//!
 //! **Left out:** the log and the snapshots of a node, which tests run on other disks
 //! ([`Disk`](super::Disk)).
 
@@ -16,6 +19,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, OFlags};
 use tempfile::TempPath;
+
+use super::handle::{Close, LONG_BYTES, Removed};
+use super::system::write_back;
 
 /// A file without a name. It gets its name in [`NewFile::publish`].
 #[derive(Debug)]
@@ -80,13 +86,53 @@ impl NewFile {
                 temporary_names().make_in(dir, link)?.into_temp_path()
             }
         };
+        let replaced = self.replaces.then(|| open_long(&self.at)).flatten();
         match self.replaces {
             true => temporary.persist(&self.at),
             false => temporary.persist_noclobber(&self.at),
         }?;
         // A directory that accepts files need not be readable. It is synced if it is.
-        File::open(dir).map_or(Ok(()), |dir| dir.sync_all())
+        File::open(dir).map_or(Ok(()), |dir| dir.sync_all())?;
+        replaced.iter().for_each(Removed::free);
+        Ok(())
     }
+}
+
+/// Writes a plain file, and brings it to the device as it grows. The system would collect hundreds
+/// of megabytes, and then keep the device busy for longer than an election timeout.
+#[derive(Debug)]
+pub struct Steady {
+    file: File,
+    pending_bytes: usize,
+}
+
+impl Steady {
+    pub fn new(file: File) -> Steady {
+        Steady { file, pending_bytes: 0 }
+    }
+}
+
+impl Write for Steady {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.pending_bytes == STEP_BYTES {
+            // A length of 0 means the whole file.
+            write_back(&self.file, 0, 0)?;
+            self.pending_bytes = 0;
+        }
+        let step = &bytes[..bytes.len().min(STEP_BYTES - self.pending_bytes)];
+        self.file.write(step).inspect(|written| self.pending_bytes += written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+/// The file that is about to lose this name, if it is a long one.
+fn open_long(at: &Path) -> Option<Removed> {
+    fs::symlink_metadata(at).ok().filter(|about| about.is_file() && about.len() >= LONG_BYTES)?;
+    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
+    OpenOptions::new().write(true).custom_flags(flags).open(at).ok().map(Removed)
 }
 
 /// Writes a whole file, and follows links.
@@ -129,6 +175,8 @@ fn temporary_names() -> tempfile::Builder<'static, 'static> {
 
 /// The system's own limit.
 const LINKS_MAX: usize = 40;
+/// Bytes that go to the device at once.
+const STEP_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -156,6 +204,34 @@ mod tests {
         new(true).publish().unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"");
         assert_eq!(names(dir.path()), ["x"]);
+    }
+
+    #[test]
+    fn a_replaced_file_stays_whole_for_its_readers_and_under_its_other_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("x"), dir.path().join("y"));
+        let long = vec![7; LONG_BYTES as usize];
+        write_new(&path, 0o600, false, &long).unwrap();
+        let reader = File::open(&path).unwrap();
+        write_new(&path, 0o600, true, &long).unwrap();
+        assert_eq!(reader.metadata().unwrap().len(), LONG_BYTES);
+        fs::hard_link(&path, &other).unwrap();
+        write_new(&path, 0o600, true, &long).unwrap();
+        assert!(fs::read(&other).unwrap() == long);
+        write_new(&path, 0o600, true, b"short").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"short");
+    }
+
+    #[test]
+    fn a_steady_file_gets_all_bytes_and_a_step_at_most_at_once() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let bytes: Vec<u8> = (0..3 * STEP_BYTES + 5).map(|at| (at % 251) as u8).collect();
+        let mut steady = Steady::new(file.reopen().unwrap());
+        steady.write_all(&bytes[..9]).unwrap();
+        assert_eq!(steady.write(&bytes[9..]).unwrap(), STEP_BYTES - 9);
+        steady.write_all(&bytes[STEP_BYTES..]).unwrap();
+        assert_eq!(steady.pending_bytes, 5);
+        assert!(fs::read(file.path()).unwrap() == bytes);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::failure::{Failure, Result};
 use super::output::print_line;
 use super::stderr::say;
 use super::writer::Writer;
-use crate::disk::{NewFile, behind_links, write_new};
+use crate::disk::{NewFile, Steady, behind_links, write_new};
 
 /// The place of a command's output.
 #[derive(Debug)]
@@ -89,7 +89,7 @@ impl Target {
             }
             Place::New(new) => {
                 let file = new.file().try_clone()?;
-                Writer::start(move || Ok(file))
+                Writer::start(move || Ok(Steady::new(file)))
             }
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::cli::tools::{Failure, Format, Result, Target, counted, human_bytes, keys};
-use crate::disk::ReadDisk;
+use crate::disk::{ReadDisk, Steady};
 use crate::migration::{self, Found, Snapshot};
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::store::snapshot::{Description, Dir};
@@ -58,7 +58,8 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
     let users = Arc::clone(store.users());
     let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), users);
     let whole = target.whole()?;
-    snapshot.write(&whole).map_err(|error| target.whole_failure(Failure::Output(error)))?;
+    let written = snapshot.write(Steady::new(whole.try_clone()?));
+    written.map_err(|error| target.whole_failure(Failure::Output(error)))?;
     let text = format!(
         "{}: {} at revision {}, for `etcdutl snapshot restore`",
         to.display(),
