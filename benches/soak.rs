@@ -10,7 +10,7 @@
 //! |---|---|---|
 //! | `SOAK_SECONDS` | 60 | how long |
 //! | `SOAK_CLIENTS` | 64 | clients with keys of their own; 4000 are an overload |
-//! | `SOAK_RATE` | 0 | operations a second that they begin; 0: each begins its next one after the last answer |
+//! | `SOAK_RATE` | 0 | operations a second that they begin; 0: each begins its next one after the last answer, and so do those with transactions |
 //! | `SOAK_KEYS` | 100000 | their keys; all are written before the time begins |
 //! | `SOAK_VALUE` | 256 | bytes of a value |
 //! | `SOAK_KILL` | 20 | seconds from kill to kill; 0: none |
@@ -75,8 +75,8 @@ async fn main() {
     let mut cluster = Cluster::start_with(3, SETTINGS).await;
     let (seen, tasks) = start(&cluster, load).await;
     println!(
-        "{:>6} {:>8} {:>8} {:>8} {:>8}  each node's memory (MiB), descriptors, disk (MiB)",
-        "s", "op/s", "p50 ms", "p99 ms", "errors"
+        "{:>6} {:>8} {:>8} {:>8} {:>8} {:>8}  each node's memory (MiB), descriptors, disk (MiB)",
+        "s", "op/s", "p50 ms", "p99 ms", "p99.9 ms", "errors"
     );
     let (begun, step) = (Instant::now(), Duration::from_secs(number("SOAK_SECONDS", 60)) / LINES);
     let (mut kill, mut backup) = (Due::new("SOAK_KILL", 20), Due::new("SOAK_BACKUP", 15));
@@ -126,7 +126,7 @@ async fn start(cluster: &Cluster, load: Load) -> (Seen, JoinSet<()>) {
     others::open_accounts(&connections[0]).await;
     let newest_lock = Arc::default();
     for (number, client) in (0..).zip(connections) {
-        tasks.spawn(others::transfers(client.clone(), number, seen.clone()));
+        tasks.spawn(others::transfers(client.clone(), number, load.every, seen.clone()));
         match number {
             0 => tasks.spawn(others::audits(client, seen.clone())),
             1 | 2 => tasks.spawn(others::watches(client, seen.clone())),
@@ -141,11 +141,12 @@ fn report(seen: &Seen, at: Duration, step: Duration, nodes: &Nodes) {
     let mut counts = seen.counts();
     let ms = |quantile| counts.latencies.value_at_quantile(quantile) as f64 / 1000.0;
     println!(
-        "{:>6.0} {:>8.0} {:>8.2} {:>8.2} {:>8}  {:?} {:?} {:?}",
+        "{:>6.0} {:>8.0} {:>8.2} {:>8.2} {:>8.2} {:>8}  {:?} {:?} {:?}",
         at.as_secs_f64(),
         counts.latencies.len() as f64 / step.as_secs_f64(),
         ms(0.5),
         ms(0.99),
+        ms(0.999),
         counts.errors.len(),
         nodes.memory_mib,
         nodes.descriptors,

@@ -11,11 +11,14 @@ use quicraft::client::{Client, Error, ScanRequest, key, prefix};
 use crate::registers;
 use crate::seen::Seen;
 
-/// Moves money between accounts. Their sum stays.
-pub(crate) async fn transfers(client: Client, number: u64, seen: Seen) {
+/// Moves money between accounts, with this pause if there is one. Their sum stays.
+pub(crate) async fn transfers(client: Client, number: u64, pause: Option<Duration>, seen: Seen) {
     for turn in 1_u64.. {
         if seen.is_over() {
             return;
+        }
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
         }
         let (from, to) = ((turn * 7 + number) % ACCOUNTS, (turn * 13 + number * 3 + 1) % ACCOUNTS);
         if from != to

@@ -50,7 +50,9 @@ pub(crate) async fn fill(client: Client, number: u64, load: Load) {
 /// One client: half reads, half writes. Latencies count from the time when an operation was due.
 pub(crate) async fn work(client: Client, number: u64, load: Load, seen: Seen) {
     let mut registers: BTreeMap<u64, Register> = BTreeMap::new();
-    let start = Instant::now();
+    // The clients take turns, and do not all begin at once.
+    let start =
+        Instant::now() + load.every.unwrap_or_default() * number as u32 / load.clients as u32;
     let mut value = vec![number as u8; load.value_bytes.max(8)];
     for turn in 1_u64.. {
         if seen.is_over() {
