@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use harness::workload::{self, Workload};
 use harness::{Cluster, PATIENCE, until};
 use mounts::{EXT4, EXT4_PACKED, EXT4_STRUCTURES, Mount, TMPFS, fill, run};
-use quicraft::client::Error;
+use quicraft::client::{Client, Error};
 
 /// Kills of nodes, and power cuts, for each way of writing the log.
 const KILLS: usize = 200;
@@ -131,7 +131,6 @@ async fn power_cuts(way: &str) -> Result<String, Skipped> {
 /// Fills the leader's disk, and frees it again.
 async fn full_disk(way: &str) -> Result<String, Skipped> {
     let mut cluster = Cluster::prepare(3, &format!("segment = \"1MiB\"\n{way}"));
-    let data = |i: usize| format!("data/n{}", i + 1);
     let mut disks = Vec::new();
     for i in 0..3 {
         disks.push(Mount::under(&cluster, i, &EXT4)?);
@@ -139,45 +138,44 @@ async fn full_disk(way: &str) -> Result<String, Skipped> {
     (0..3).for_each(|i| cluster.spawn(i));
     let leader = cluster.leader().await;
     let client = cluster.client().await;
-    let mut written = 0;
-    let mut put = async || {
-        written += 1;
-        client.put(format!("key{written}"), vec![b'v'; 100_000]).await.map(|_| written)
+    let mut keys = (1..).map(|number| format!("key{number}"));
+    let mut acknowledged = Vec::new();
+    let mut put = async |client: &Client| {
+        let key = keys.next().unwrap();
+        client.put(&key, vec![b'v'; 100_000]).await.map(|_| acknowledged.push(key))
     };
-    put().await.unwrap();
+    put(&client).await.unwrap();
     // The others go on when the leader's disk is full.
-    let ballast = |i: usize| cluster.path(&format!("{}/ballast", data(i)));
-    fill(&ballast(leader));
-    let mut last = 0;
+    let other_file = |i: usize| disks[i].at.join("of-another-program");
+    fill(&other_file(leader));
     for _ in 0..40 {
-        last = put().await.unwrap();
+        put(&client).await.unwrap();
     }
     assert_ne!(cluster.leader().await, leader, "a leader without room leads on");
     // All disks are full: reads go on, growth is refused, and no node ends.
-    for i in (0..3).filter(|i| *i != leader) {
-        fill(&cluster.path(&format!("{}/ballast", data(i))));
-    }
-    let refused = loop {
-        match put().await {
-            Ok(done) => last = done,
-            Err(error) => break error,
-        }
-    };
-    assert!(matches!(refused, Error::NoSpace), "{refused}");
+    (0..3).filter(|i| *i != leader).for_each(|i| fill(&other_file(i)));
+    // A snapshot may give one node some room back. If that one leads, writes wait for the others
+    // until they have used it up.
+    let endpoints = (0..3).map(|i| cluster.endpoint(i)).collect();
+    let hasty = cluster.client_of(endpoints, Duration::from_millis(300)).await;
+    until("a refusal", async || match put(&hasty).await {
+        Ok(()) | Err(Error::Timeout { .. }) => None,
+        Err(Error::NoSpace) => Some(()),
+        Err(error) => panic!("{error}"),
+    })
+    .await;
     assert!(client.get("key1").await.unwrap().is_some());
     assert!((0..3).all(|i| cluster.is_running(i)), "a full disk ended a node");
     // There is room again, and the nodes go on by themselves.
-    for i in 0..3 {
-        fs::remove_file(cluster.path(&format!("{}/ballast", data(i)))).unwrap();
-    }
+    (0..3).for_each(|i| fs::remove_file(other_file(i)).unwrap());
     until("growth", async || client.put("after", "1").await.ok()).await;
-    for key in 1..=last {
-        assert!(client.get(format!("key{key}")).await.unwrap().is_some(), "key{key} is lost");
+    for key in &acknowledged {
+        assert!(client.get(key).await.unwrap().is_some(), "{key} is lost");
     }
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
     drop(disks);
-    Ok(format!("{last} acknowledged writes, none lost"))
+    Ok(format!("{} acknowledged writes, none lost", acknowledged.len()))
 }
 
 /// The device under the only node's file system fails behind the page cache.
