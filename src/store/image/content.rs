@@ -100,7 +100,7 @@ impl Image {
         let (group, index) = (own.group.clone(), self.header.meta.index);
         let set = group.dir.next_set(index)?;
         let reads = if self.reads_all { Reads::All } else { Reads::Some(index) };
-        Writer::new(group, set, reads, &known)
+        Writer::new(group, set, "checkpoint.values", reads, &known)
     }
 
     /// Writes the snapshot's own file, and the long values. If it has shared files, they are these

@@ -6,9 +6,9 @@
 //! **In and out:** [`Incoming::write`] takes the bytes in their order. Once the list of files has
 //! arrived, [`Incoming::needless`] names the bytes of those that the directory has already.
 //!
-//! **Always:** each shared file is synced and named when it is complete. It outlasts an
-//! interrupted transfer, and the next one does without it, whichever snapshot that is of. All bytes
-//! are read back and checked before the snapshot gets its name.
+//! **Always:** each shared file is synced and named when it has arrived with the right hash. It
+//! outlasts an interrupted transfer, and the next one does without it, whichever snapshot that is
+//! of. All bytes are read back and checked before the snapshot gets its name.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -47,8 +47,9 @@ struct Files {
     writer: Writer,
     /// The files to come, each with its end, and whether the directory has it.
     next: VecDeque<(Stored, u64, bool)>,
-    /// The first of them, as far as it has arrived.
+    /// The first of them, as far as it has arrived, and the hash of that.
     begun: Option<NewFile>,
+    hasher: blake3::Hasher,
     /// All that the directory had, and all that have arrived.
     present: Vec<Stored>,
     arrived: Vec<Stored>,
@@ -180,7 +181,7 @@ impl Incoming {
             Stage::Header(header) => header.extend_from_slice(bytes),
             Stage::Files(files) => match files.next.front() {
                 Some((.., true)) => return Ok(()),
-                Some((.., false)) => return files.begun(&self.own)?.write(bytes),
+                Some((.., false)) => return files.add(bytes),
                 None => {}
             },
             Stage::Sections(_) | Stage::Whole => {}
@@ -196,7 +197,7 @@ impl Incoming {
                     self.stage = files_offset(header).map_or(Stage::Whole, Stage::Sections);
                 }
                 Stage::Sections(_) => self.stage = self.begin_files()?,
-                Stage::Files(files) => files.end_file(&self.own)?,
+                Stage::Files(files) => files.end_file()?,
                 Stage::Whole => break,
             }
         }
@@ -211,7 +212,8 @@ impl Incoming {
             Err(error @ Error::Disk(_)) => return Err(error),
             Ok(None) | Err(_) => return Ok(Stage::Whole),
         };
-        let writer = Writer::new(self.own.group.clone(), list.set, Reads::None, &list.files)?;
+        let group = self.own.group.clone();
+        let writer = Writer::new(group, list.set, "incoming.values", Reads::None, &list.files)?;
         // What earlier transfers have left, and this one does not need.
         self.own.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(Files::new(writer, list.files, self.offset))))
@@ -235,24 +237,30 @@ impl Files {
             }
             offset = end;
         }
-        Files { writer, next, begun: None, present, arrived: Vec::new(), needless }
+        let hasher = blake3::Hasher::new();
+        Files { writer, next, begun: None, hasher, present, arrived: Vec::new(), needless }
     }
 
-    fn begun(&mut self, own: &NewFile) -> Result<&mut NewFile, Error> {
-        let file = self.take_begun(own)?;
-        Ok(self.begun.insert(file))
+    /// Adds to the file that is arriving.
+    fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        let file = self.take_begun()?;
+        self.hasher.update(bytes);
+        self.begun.insert(file).write(bytes)
     }
 
-    /// The file that is arriving. A checkpoint may be writing the same one, under another name.
-    fn take_begun(&mut self, own: &NewFile) -> Result<NewFile, Error> {
-        self.begun.take().map_or_else(|| own.group.create("incoming.values"), Ok)
+    fn take_begun(&mut self) -> Result<NewFile, Error> {
+        self.begun.take().map_or_else(|| self.writer.create(), Ok)
     }
 
-    fn end_file(&mut self, own: &NewFile) -> Result<(), Error> {
+    /// A file with wrong bytes is dropped, and the reading in the end misses it.
+    fn end_file(&mut self) -> Result<(), Error> {
         let Some((stored, _, false)) = self.next.pop_front() else { return Ok(()) };
-        let mut file = self.take_begun(own)?;
-        file.sync()?;
+        let mut file = self.take_begun()?;
         self.arrived.push(stored);
+        if std::mem::take(&mut self.hasher).finalize() != stored.hash {
+            return Ok(());
+        }
+        file.sync()?;
         self.writer.name(file, &stored)
     }
 

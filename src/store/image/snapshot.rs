@@ -220,7 +220,7 @@ impl Dir {
     }
 
     /// Renames the damaged files that [`Dir::load_newest`] found, so that they no longer count as
-    /// snapshots.
+    /// snapshots. Their damaged shared files are removed.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -228,6 +228,7 @@ impl Dir {
         for error in damaged {
             // The state of unreadable files is unknown.
             if let Error::Corrupt { path, .. } = error {
+                self.remove_damaged_files(path)?;
                 self.rename(path, &path.with_extension(DAMAGED))?;
             }
         }

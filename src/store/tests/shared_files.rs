@@ -193,6 +193,24 @@ fn after_damage_a_snapshot_reads_all_that_it_uses_again() {
 }
 
 #[test]
+fn a_file_that_made_a_start_fall_back_is_not_used_again() {
+    for number in 0..4 {
+        let mut place = Place::of(Client::new());
+        place.put(0);
+        place.save();
+        (1..KEYS).for_each(|key| place.put(key));
+        let (_, new) = place.save();
+        place.damage(&new[number]);
+        let damaged = place.dir.load_newest(OPTIONS).unwrap().damaged;
+        assert_eq!(damaged.len(), 1);
+        place.dir.set_aside(&damaged).unwrap();
+        place.put(1);
+        let (info, _) = place.save();
+        place.assert_loads(&place.dir, &info.path);
+    }
+}
+
+#[test]
 fn no_changed_shortened_or_lengthened_file_is_loaded() {
     let mut place = Place::new();
     place.client = Client::new();

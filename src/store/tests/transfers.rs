@@ -94,6 +94,20 @@ fn a_damaged_file_that_was_left_out_comes_with_the_next_try() {
 }
 
 #[test]
+fn a_file_that_arrives_with_wrong_bytes_gets_no_name() {
+    let mut place = Place::new();
+    let (info, ..) = place.save();
+    let receiver = Place::of(Client::new());
+    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+    let mut incoming = Incoming::create(&receiver.dir).unwrap();
+    send(&outgoing, &mut incoming, info.bytes / 2);
+    incoming.write(&[!outgoing.read(incoming.bytes(), 1).unwrap()[0]]).unwrap();
+    send(&outgoing, &mut incoming, u64::MAX);
+    assert_eq!(receiver.names().len(), place.names().len() - 1);
+    assert!(matches!(incoming.finish(&CLUSTER), Err(Error::Corrupt { .. })));
+}
+
+#[test]
 fn no_snapshot_that_changes_on_its_way_is_taken() {
     let mut place = Place::of(Client::new());
     place.put(1);

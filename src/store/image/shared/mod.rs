@@ -132,6 +132,15 @@ impl Dir {
         Ok(Some((list, used)))
     }
 
+    /// Removes the damaged ones among a snapshot's files, durably. A later snapshot would take them
+    /// for sound by their names.
+    pub(super) fn remove_damaged_files(&self, path: &Path) -> Result<(), Error> {
+        let Ok(Some(FileList { set, files, .. })) = self.file_list(path) else { return Ok(()) };
+        let mut lost = files.iter().filter(|stored| stored.is_lost(self, set));
+        lost.try_for_each(|stored| stored.remove(self, set))?;
+        Ok(self.disk.sync_dir(&self.path)?)
+    }
+
     /// Removes the files that no snapshot names and nobody uses, durably.
     ///
     /// # Errors

@@ -90,6 +90,20 @@ impl Stored {
         }
     }
 
+    /// Whether the set lacks the file, or has it damaged.
+    pub(super) fn is_lost(&self, dir: &Dir, set: Set) -> bool {
+        let checked = self.open(dir, set).and_then(|mut source| self.check(&mut source));
+        checked.is_err_and(|error| error.is_lost())
+    }
+
+    /// Removes the file from the set, if it is there.
+    pub(super) fn remove(&self, dir: &Dir, set: Set) -> Result<(), Error> {
+        match dir.disk.remove(&dir.path.join(self.name(set))) {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
     pub(super) fn open(&self, dir: &Dir, set: Set) -> Result<Source, Error> {
         Source::open(dir, &dir.path.join(self.name(set)))
     }

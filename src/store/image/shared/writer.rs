@@ -16,6 +16,9 @@ use crate::store::image::in_use::Used;
 pub(crate) struct Writer {
     group: FileGroup,
     pub(crate) set: Set,
+    /// The name of the file in the making. A checkpoint and a transfer may make the same file at
+    /// the same time, so each has its own.
+    unfinished: &'static str,
     reads: Reads,
     /// The names in the directory.
     there: BTreeSet<String>,
@@ -39,12 +42,13 @@ impl Writer {
     pub(crate) fn new(
         group: FileGroup,
         set: Set,
+        unfinished: &'static str,
         reads: Reads,
         known: &[Stored],
     ) -> Result<Writer, Error> {
         let used = vec![group.dir.keep(known)];
         let there = group.dir.names()?.into_iter().collect();
-        Ok(Writer { group, set, reads, there, used, new_bytes: 0 })
+        Ok(Writer { group, set, unfinished, reads, there, used, new_bytes: 0 })
     }
 
     /// Whether a known file is there in any set, unchecked.
@@ -72,6 +76,11 @@ impl Writer {
         }
     }
 
+    /// Begins a file, of which there is one at a time.
+    pub(crate) fn create(&self) -> Result<NewFile, Error> {
+        self.group.create(self.unfinished)
+    }
+
     /// Gives its name to a file that was written from these bytes, and synced.
     pub(crate) fn name(&mut self, file: NewFile, stored: &Stored) -> Result<(), Error> {
         let name = stored.name(self.set);
@@ -84,19 +93,11 @@ impl Writer {
     /// Removes a file from both sets if neither has it sound. Returns its path in this one then.
     pub(crate) fn remove_damaged(&self, stored: &Stored) -> Result<Option<PathBuf>, Error> {
         let dir = &self.group.dir;
-        let is_lost = |set| {
-            let checked = stored.open(dir, set).and_then(|mut source| stored.check(&mut source));
-            checked.is_err_and(|error| error.is_lost())
-        };
-        if !is_lost(self.set) || !is_lost(self.set.other()) {
+        let sets = [self.set, self.set.other()];
+        if !sets.iter().all(|&set| stored.is_lost(dir, set)) {
             return Ok(None);
         }
-        for set in [Set::A, Set::B] {
-            match dir.disk.remove(&dir.path.join(stored.name(set))) {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
-                Ok(()) | Err(_) => {}
-            }
-        }
+        sets.iter().try_for_each(|&set| stored.remove(dir, set))?;
         Ok(Some(dir.path.join(stored.name(self.set))))
     }
 
@@ -107,7 +108,7 @@ impl Writer {
     }
 
     fn write(&mut self, stored: &Stored, bytes: &[u8]) -> Result<(), Error> {
-        let mut file = self.group.create(&stored.name(self.set))?;
+        let mut file = self.create()?;
         file.write(bytes)?;
         stored.check(&mut file.sync()?).map_err(|error| match error {
             Error::Corrupt { path, .. } if blake3::hash(bytes) != stored.hash => {
