@@ -91,9 +91,12 @@ impl NewFile {
             true => temporary.persist(&self.at),
             false => temporary.persist_noclobber(&self.at),
         }?;
-        // A directory that accepts files need not be readable. It is synced if it is.
-        File::open(dir).map_or(Ok(()), |dir| dir.sync_all())?;
-        replaced.iter().for_each(Removed::free);
+        // A directory that accepts files need not be readable. It is synced if it is. Until then a
+        // power cut may bring the replaced file back, which must be whole.
+        if let Ok(dir) = File::open(dir) {
+            dir.sync_all()?;
+            replaced.iter().for_each(Removed::free);
+        }
         Ok(())
     }
 }
