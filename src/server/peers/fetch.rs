@@ -79,10 +79,11 @@ pub(crate) async fn receive_keys(
     service: &Service,
 ) {
     let Some(want) = question::<WantKeys>(frame, from, service) else { return };
-    let Some(ticket) = service.published().ticket.clone() else { return };
+    let reader = service.published().ticket.as_ref().map(|ticket| ticket.reader.clone());
+    let Some(reader) = reader else { return };
     let (pages, mut next) = mpsc::channel(1);
     task::spawn_blocking(move || {
-        ticket.reader.export(&want, |page| {
+        reader.export(&want, |page| {
             pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok()
         });
     });

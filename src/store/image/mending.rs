@@ -171,17 +171,19 @@ impl Filling {
 
 impl Reader {
     /// Passes the answer to another node's question on, message by message. It ends early if `send`
-    /// returns false. There is none if this store has not reached the revision yet.
-    pub fn export(&self, want: &WantKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
-        let oldest = want.oldest.max(self.held_from().0);
-        if want.newest > self.latest().0 {
+    /// returns false. There is none if this store has not reached the revision yet. This takes
+    /// long, so it keeps only the memory of the wanted keys.
+    pub fn export(self, want: &WantKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
+        let reader = self.narrow(&want.from, want.before.as_deref());
+        let oldest = want.oldest.max(reader.held_from().0);
+        if want.newest > reader.latest().0 {
             return;
         }
         if oldest > want.newest {
             send(&FetchedKeys::Lack);
             return;
         }
-        let mut versions = self.versions(want, oldest).peekable();
+        let mut versions = reader.versions(want, oldest).peekable();
         let mut goes_on = send(&FetchedKeys::Begin { oldest });
         while goes_on && versions.peek().is_some() {
             let mut bytes = 0;

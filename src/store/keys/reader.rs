@@ -86,6 +86,17 @@ impl Reader {
         &self.parts
     }
 
+    /// A reader of the keys from `first` on and before `end`, up to the present revision. It lets
+    /// go of the memory of other parts.
+    pub(crate) fn narrow(self, first: &[u8], end: Option<&[u8]>) -> Reader {
+        let all = &self.parts.all()[self.parts.number(first)..];
+        let more = all[1..].partition_point(|part| end.is_none_or(|end| *part.from < *end));
+        let parts = Parts::new(all[..=more].into(), self.held_from());
+        parts.set_oldest(self.oldest());
+        parts.publish(self.latest());
+        Reader::new(Arc::new(parts))
+    }
+
     /// The newest revision that can be read.
     pub fn latest(&self) -> Revision {
         Revision(self.parts.published())

@@ -140,6 +140,22 @@ fn a_node_that_is_behind_is_silent_and_one_without_the_history_says_so() {
 }
 
 #[test]
+fn an_answer_under_way_keeps_the_memory_of_its_own_part_only() {
+    let (twins, place, path) = saved(&mut Random(7));
+    place.damage(&place.names()[0]);
+    let want = Mending::open(&place.dir, &path, OPTIONS).unwrap().wanted().unwrap();
+    let mut store = twins.divided.store;
+    store.take_unread();
+    let (parts, mut freed) = (store.parts(), 0);
+    store.reader().export(&want, |_| {
+        store.replace(Client::new().store);
+        freed = store.take_unread().len();
+        false
+    });
+    assert_eq!(freed, parts - 1);
+}
+
+#[test]
 fn an_answer_with_versions_out_of_place_is_refused() {
     let (twins, place, path) = saved(&mut Random(5));
     place.damage(&place.names()[0]);
