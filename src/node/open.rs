@@ -132,7 +132,7 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
             match covers(&options.dir, reached, &found.damaged, log_base) {
                 Err(gap) => {
                     drop(found);
-                    repair::begin_snapshot(options, log_base, gap)
+                    repair::begin_snapshot(options, &opened, gap)
                 }
                 Ok(()) => {
                     ready(options, *opened, found).map(|opened| Opening::Ready(Box::new(opened)))

@@ -5,7 +5,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use crate::harness::joiner::Joiner;
 use crate::harness::{Cluster, until};
+use crate::members::wait_for;
 use quicraft::client::{Client, RoleName};
 
 const KEYS: usize = 300;
@@ -287,22 +289,33 @@ async fn a_file_that_is_cut_off_under_a_map_ends_the_node_with_a_word() {
 /// Three nodes with snapshots and a log that begins after their first entries. The third one is
 /// killed, and all files with its keys and values are damaged.
 async fn without_keys(extra: &str) -> (Cluster, Client) {
+    let (mut cluster, client) = with_cut_log(3, extra).await;
+    cluster.converge().await;
+    cluster.kill9(2);
+    spoil_keys(&cluster, "n3");
+    (cluster, client)
+}
+
+/// So many nodes, of which the last has removed the beginning of its log.
+async fn with_cut_log(nodes: usize, extra: &str) -> (Cluster, Client) {
     let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
-    let mut cluster = Cluster::start_with(3, &extra).await;
+    let cluster = Cluster::start_with(nodes, &extra).await;
     let client = cluster.client().await;
-    let first = files(&cluster, 2, "wal").remove(0);
+    let first = files(&cluster, nodes - 1, "wal").remove(0);
     until("the beginning of the log is gone", async || {
         fill(&client, 1).await;
         (!first.exists()).then_some(())
     })
     .await;
-    cluster.converge().await;
-    cluster.kill9(2);
-    let all = fs::read_dir(cluster.path("data/n3/snapshots")).unwrap();
+    (cluster, client)
+}
+
+/// Damages all shared files of a node's snapshots.
+fn spoil_keys(cluster: &Cluster, name: &str) {
+    let all = fs::read_dir(cluster.path(&format!("data/{name}/snapshots"))).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
     all.filter(|path| path.extension().is_some_and(|it| it == "values"))
         .for_each(|path| spoil(&path, 0, 8));
-    (cluster, client)
 }
 
 #[tokio::test]
@@ -324,11 +337,29 @@ async fn a_part_that_is_damaged_in_all_snapshots_comes_from_another_node() {
 }
 
 #[tokio::test]
+async fn a_damaged_part_comes_from_a_member_that_is_newer_than_its_snapshot() {
+    let (cluster, _client) = with_cut_log(1, "").await;
+    let (mut n2, mut n3) = (Joiner::prepare(&cluster, "n2"), Joiner::prepare(&cluster, "n3"));
+    n2.spawn(&["--join", &cluster.endpoint(0)]);
+    wait_for(&cluster, "n2", 2, "voter").await;
+    n3.spawn(&["--join", &cluster.endpoint(0)]);
+    wait_for(&cluster, "n3", 3, "voter").await;
+    assert!(cluster.cli(&["member", "remove", "n1"]).status.success());
+    n2.kill9();
+    spoil_keys(&cluster, "n2");
+    n2.spawn(&[]);
+    let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
+    until("it is mended", async || log().contains("snapshot is mended").then_some(())).await;
+}
+
+#[tokio::test]
 async fn a_node_becomes_a_new_member_if_the_history_of_its_damaged_part_is_gone() {
     let (mut cluster, client) = without_keys("history_revisions = 1\n").await;
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
     until("the others have compacted their stores", async || {
         fill(&client, 2).await;
+        // The node's own compactions come once a second only.
+        client.compact(client.put("k", "v").await.ok()?).await.ok()?;
         let statuses = cluster.statuses().await;
         let is_past = |index| index > killed_at + 20 * KEYS as u64;
         statuses.iter().all(|status| is_past(status.snapshot_index)).then_some(())

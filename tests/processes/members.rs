@@ -25,7 +25,7 @@ fn members(cluster: &Cluster) -> Vec<(String, u64, String)> {
     json["members"].as_array().unwrap().iter().map(member).collect()
 }
 
-async fn wait_for(cluster: &Cluster, name: &str, id: u64, kind: &str) {
+pub(crate) async fn wait_for(cluster: &Cluster, name: &str, id: u64, kind: &str) {
     let wanted = (name.to_owned(), id, kind.to_owned());
     until(&format!("{wanted:?}"), async || members(cluster).contains(&wanted).then_some(())).await;
 }

@@ -12,14 +12,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Error, OpenOptions, Opening, covered, load_newest, open, snapshot_membership, snapshots_dir,
+    Error, OpenOptions, Opening, covered, load_newest, memberships, open, snapshot_membership,
+    snapshots_dir,
 };
 use crate::node::{Admission, Peer, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchedKeys, Want, WantKeys};
-use crate::raft::{Contact, Founding, Index, Membership, NodeId};
+use crate::raft::{Contact, Founding, Membership, NodeId, Payload};
 use crate::store::Mending;
-use crate::wal::{Batch, Damaged};
+use crate::wal::{self, Batch, Damaged};
 
 /// A node in repair; nothing on its disk was changed.
 pub struct Repair {
@@ -30,7 +31,7 @@ pub struct Repair {
     snapshot: Option<Mending>,
     /// Why the log cannot be repaired, if that is known already.
     lost: Option<String>,
-    /// The members, from the newest snapshot or else from the configuration.
+    /// The members, from a sound log, or else the newest snapshot, or else the configuration.
     membership: Membership,
     /// The members' addresses.
     contacts: BTreeMap<NodeId, Contact>,
@@ -97,17 +98,18 @@ pub(super) fn begin(
     Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
 }
 
-/// Decides how a node is repaired whose log is sound. It begins after `log_base`, and no sound
-/// snapshot reaches that far.
+/// Decides how a node is repaired whose log is sound, if no sound snapshot reaches the log's
+/// beginning.
 ///
 /// # Errors
 /// The `gap`, if no other node can help; errors of the disk.
 pub(super) fn begin_snapshot(
     options: OpenOptions,
-    log_base: Index,
+    opened: &wal::Opened,
     gap: Error,
 ) -> Result<Opening, Error> {
-    let dir = snapshots_dir(&options.disk, &options.dir);
+    let (dir, log_base) = (snapshots_dir(&options.disk, &options.dir), opened.recovered.base.0);
+    let logged = memberships(&options.dir, &opened.log, &opened.recovered)?.pop_last();
     // A directory that cannot be listed was refused before, unless it is missing.
     let all = dir.list().unwrap_or_default();
     for (_, path) in all.iter().filter(|(index, _)| *index >= log_base) {
@@ -115,7 +117,10 @@ pub(super) fn begin_snapshot(
             Err(error) if error.is_lost() => continue,
             snapshot => snapshot?,
         };
-        let membership = snapshot_membership(&options, snapshot.meta())?;
+        let membership = match &logged {
+            Some((at, Payload::Membership(newer))) if *at > snapshot.meta().index => newer.clone(),
+            _ => snapshot_membership(&options, snapshot.meta())?,
+        };
         if membership.members().len() > 1 && snapshot.wanted().is_some() {
             let repair = Repair::new(options, None, None, &membership);
             return Ok(Opening::Repair(Box::new(Repair { snapshot: Some(snapshot), ..repair })));
@@ -316,7 +321,7 @@ impl Repair {
         let Some(snapshot) = &mut self.snapshot else { return false };
         let is_taken = snapshot.supply(fetched).is_ok();
         if !is_taken {
-            // The others may not have been connected yet, so they are asked once more.
+            // A silent node may have been behind, so the others are asked once more.
             if self.lacking.is_empty() {
                 self.tried.clear();
             }

@@ -46,11 +46,9 @@ pub(crate) async fn run(
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     ask: &Ask<'_>,
 ) -> Result<Ended, Error> {
-    for damage in repair.damages() {
-        tracing::warn!("{damage}");
-    }
+    repair.damages().iter().for_each(|damage| tracing::warn!("{damage}"));
     links.follow(repair.peers());
-    let mut ticker = interval(TICK);
+    let (begun, mut ticker) = (Instant::now(), interval(TICK));
     let mut asked: Option<(NodeId, Receiver<Found>)> = None;
     let mut successor: Option<Successor> = None;
     let (mut next_word, mut told) = (Instant::now(), BTreeSet::new());
@@ -92,6 +90,8 @@ pub(crate) async fn run(
         }
         match outcome {
             Outcome::Mendable => return mend(repair),
+            // The answer under way may still mend it. Once a successor is asked for, nothing may.
+            Outcome::Lost(_) if asked.is_some() => {}
             Outcome::Lost(why) => {
                 if told.insert(why.clone()) {
                     tracing::warn!("{why}: a new member shall take this node's place");
@@ -101,7 +101,7 @@ pub(crate) async fn run(
                     successor = Some(joining::succeed(settings, others, ask)?);
                 }
             }
-            Outcome::Wanting if asked.is_none() => {
+            Outcome::Wanting if asked.is_none() && may_ask(&repair, &links, begun) => {
                 if let Some((to, want)) = repair.ask()
                     && let Some(connection) = links.connection(to)
                 {
@@ -113,6 +113,13 @@ pub(crate) async fn run(
             Outcome::Wanting => {}
         }
     }
+}
+
+/// One node that lacks the keys is enough to give them up, if the others are silent. So those get
+/// some time to connect.
+fn may_ask(repair: &Repair, links: &Links, begun: Instant) -> bool {
+    let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
+    !repair.is_of_snapshot() || begun.elapsed() >= CONNECTING || are_connected()
 }
 
 /// Takes what a node has sent. Returns whether more of its answer is wanted.
@@ -202,5 +209,7 @@ fn answer(repair: &Repair, inbox: &Inbox) {
 }
 
 const TICK: Duration = Duration::from_millis(50);
+/// A node that runs is connected after this time.
+const CONNECTING: Duration = Duration::from_secs(3);
 /// How often the progress is logged.
 const WORD_EVERY: Duration = Duration::from_secs(10);
