@@ -52,7 +52,7 @@ persistence:
   storageClass: ""
   annotations: {}
 
-# All data is in memory: a node keeps up to 60 % of its memory limit as data, unless store_max says otherwise.
+# All data is in memory: a node keeps 60 to 80 % of its memory limit as data, unless store_max says otherwise.
 resources: {}
 
 # hard: pods never share a machine. soft: only if there are too few machines. "": they may.
