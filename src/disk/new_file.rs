@@ -91,8 +91,8 @@ impl NewFile {
             true => temporary.persist(&self.at),
             false => temporary.persist_noclobber(&self.at),
         }?;
-        // A directory that accepts files need not be readable. It is synced if it is. Until then a
-        // power cut may bring the replaced file back, which must be whole.
+        // A directory that accepts files need not be readable. Without its sync a power cut may
+        // bring the replaced file back, so that file is not cut then.
         if let Ok(dir) = File::open(dir) {
             dir.sync_all()?;
             replaced.iter().for_each(Removed::free);

@@ -90,7 +90,7 @@ pub(crate) async fn run(
         }
         match outcome {
             Outcome::Mendable => return mend(repair),
-            // The answer under way may still mend it. Once a successor is asked for, nothing may.
+            // The answer under way may still bring what is missing.
             Outcome::Lost(_) if asked.is_some() => {}
             Outcome::Lost(why) => {
                 if told.insert(why.clone()) {
@@ -115,8 +115,8 @@ pub(crate) async fn run(
     }
 }
 
-/// One node that lacks the keys is enough to give them up, if the others are silent. So those get
-/// some time to connect.
+/// Whether the questions may begin. Keys count as lost once one node lacks them and the others are
+/// silent. So all nodes get some time to connect first.
 fn may_ask(repair: &Repair, links: &Links, begun: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
     !repair.is_of_snapshot() || begun.elapsed() >= CONNECTING || are_connected()

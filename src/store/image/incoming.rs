@@ -252,7 +252,7 @@ impl Files {
         self.begun.take().map_or_else(|| self.writer.create(), Ok)
     }
 
-    /// A file with wrong bytes is dropped, and the reading in the end misses it.
+    /// A file with wrong bytes is dropped. The final check then refuses the snapshot.
     fn end_file(&mut self) -> Result<(), Error> {
         let Some((stored, _, false)) = self.next.pop_front() else { return Ok(()) };
         let mut file = self.take_begun()?;
