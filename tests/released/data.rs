@@ -34,6 +34,39 @@ pub(crate) fn fill(node: &Node, part: &str) {
     node.run(&format!("compact {}", oldest + 1));
 }
 
+/// Enough keys for a snapshot with several shards. Some values are long enough for shared files.
+pub(crate) fn add_bulk_keys(node: &Node) {
+    let row = |number: usize| {
+        let value = format!("{number:05}").repeat(if number.is_multiple_of(20) { 60 } else { 16 });
+        format!("{}\n", json!({"key": format!("bulk/{number:05}"), "value": value}))
+    };
+    fs::write(node.cluster.path("bulk.jsonl"), (0..2400).map(row).collect::<String>()).unwrap();
+    node.run("import bulk.jsonl");
+}
+
+/// Enrolls the clients `app-GROUP` and `revoked-GROUP` with tokens, revokes the second client, and
+/// leaves one join token unused.
+pub(crate) fn add_clients(node: &Node, group: &str) {
+    for name in ["app", "revoked"] {
+        let issued: Json =
+            serde_json::from_str(&node.run(&format!("token client {name}-{group}"))).unwrap();
+        let token = issued["token"].as_str().unwrap();
+        node.run_plain(&format!("login {} --token {token}", node.cluster.endpoint(0)));
+    }
+    node.run_plain(&format!("cert revoke revoked-{group}"));
+    node.run("token node");
+}
+
+/// Checks that the enrolled clients of a release are still accepted, and the revoked ones are not.
+pub(crate) fn check_clients(node: &Node) {
+    for group in ["one", "two"] {
+        node.run(&format!("get one/ann --name app-{group}"));
+        let output = node.cluster.cli(&["get", "one/ann", "--name", &format!("revoked-{group}")]);
+        let message = String::from_utf8_lossy(&output.stderr).replace("revoked-", "");
+        assert!(!output.status.success() && message.contains("revoked"), "{message}");
+    }
+}
+
 /// A user for everything, and one with rights to some keys. Requests need a user from now on.
 pub(crate) fn add_users(node: &Node) {
     for (path, body) in [
@@ -67,6 +100,14 @@ impl Expected {
         Expected([state].into_iter().chain(run).chain(asked).collect())
     }
 
+    /// Adds the number of tokens in a stopped node's data, which no command reports.
+    pub(crate) fn record_tokens(&mut self, data: &Path) {
+        let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+        let store = salvage(&disk, data).unwrap().store;
+        assert!(store.parts() > 1, "the snapshot has only one shard");
+        self.0[0]["tokens"] = store.users().newcomers.invitations.len().into();
+    }
+
     pub(crate) fn read(path: &Path) -> Expected {
         let text = fs::read_to_string(path).unwrap();
         Expected(text.lines().map(|line| serde_json::from_str(line).unwrap()).collect())
@@ -83,8 +124,9 @@ impl Expected {
         let found = salvage(&disk, data).unwrap();
         let now = json!({
             "index": found.last.0.0, "state_hash": format!("{:016x}", found.store.state_hash()),
+            "tokens": found.store.users().newcomers.invitations.len(),
         });
-        assert_eq!(now, self.0[0], "the state of {}", data.display());
+        assert!(holds(&self.0[0], &now), "{}: {now}, expected {}", data.display(), self.0[0]);
     }
 
     /// Asks again. After a restore there is no history.
@@ -133,12 +175,12 @@ fn holds(then: &Json, now: &Json) -> bool {
 /// Commands whose output depends on the data alone.
 const RUN: &[&str] = &[
     "export - --leased",
-    "scan",
+    "scan --count",
     "scan --rev 4",
     "scan --rev 9",
     "scan --rev 18",
     "get one/ann --rev 3",
-    "get two/ann --rev 18",
+    "scan --prefix two/ --rev 2425",
 ];
 /// Requests of etcd's clients, with their bodies.
 const ASKED: &[(&str, &str)] = &[

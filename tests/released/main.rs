@@ -5,6 +5,7 @@
 //! | file | content |
 //! |---|---|
 //! | `data`, `certs` | the directories of a node that was killed |
+//! | `node.toml` | the configuration that `quicraft node --new` generated, if it created the node |
 //! | `backup.snap` | a file of `quicraft snapshot save` |
 //! | `expected.jsonl` | what the node told about its data |
 //! | `surface.txt` | commands, flags, settings, fields of JSON, metrics, items of the library … |
@@ -13,8 +14,10 @@
 //!
 //! The certificates end in December 2036.
 //!
-//! `cargo test --release --test released -- --ignored freeze` writes that of the present version. A
-//! line of `surface.txt` or `protocol.txt` that shall not hold any more takes a line in
+//! `cargo test --test released -- --ignored freeze` records the current version, in a directory
+//! named after the version or after the variable `RELEASE`.
+//!
+//! A line of `surface.txt` or `protocol.txt` that shall not hold any more takes a line in
 //! `breaks.txt`: the old line, ` => `, and what its users do instead.
 
 #![allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
@@ -34,7 +37,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use data::{Expected, add_users, fill};
+use data::{Expected, add_bulk_keys, add_clients, add_users, check_clients, fill};
 use node::{Node, copy};
 
 /// The folder of each release that has this file.
@@ -56,7 +59,15 @@ fn successor(release: &Path) -> Node {
         copy(&certs, &node.cluster.path("certs"));
         fs::write(endpoints, text).unwrap();
     }
+    if is_bootstrapped(release) {
+        node.configure_from(&release.join("node.toml"));
+    }
     node
+}
+
+/// Whether `quicraft node --new` created the node of a release, which then has enrolled clients.
+fn is_bootstrapped(release: &Path) -> bool {
+    release.join("node.toml").exists()
 }
 
 /// Nodes of these went on to no later release. Their data and backups are restored instead.
@@ -88,6 +99,9 @@ async fn data_of_each_release_is_gone_on_with() {
         }
         node.start().await;
         expected.check(&node, is_restored(&release));
+        if is_bootstrapped(&release) {
+            check_clients(&node);
+        }
     }
 }
 
@@ -166,17 +180,17 @@ fn digest(folder: &Path) -> String {
 
 /// A running node with data of each kind, on which nothing was asked yet.
 async fn filled() -> Node {
-    let mut node = Node::prepare();
-    for args in [&["node", "n1", "--host", "127.0.0.1"][..], &["client", "--role", "admin"]] {
-        let args = [&["cert"], args, &["--days", "3650", "--overwrite"]].concat();
-        assert!(node.cluster.cli(&args).status.success(), "{args:?}");
-    }
-    assert!(node.cluster.node_command(0).arg("--init").status().unwrap().success());
-    node.start().await;
+    let node = Node::bootstrap().await;
     fill(&node, "one");
-    // Its node keeps a snapshot, too. What follows lies in the log.
+    add_clients(&node, "one");
+    add_bulk_keys(&node);
+    // The node keeps these snapshots, and purges the WAL that the older one covers. Later changes
+    // are only in the WAL.
     node.run("snapshot save first.snap");
+    node.run("put bulk/00001 changed");
+    node.run("snapshot save second.snap");
     fill(&node, "two");
+    add_clients(&node, "two");
     add_users(&node);
     node
 }
@@ -185,15 +199,18 @@ async fn filled() -> Node {
 #[tokio::test]
 #[ignore = "it writes into the project"]
 async fn freeze() {
-    let release = Path::new(ROOT).join(env!("CARGO_PKG_VERSION"));
+    let name = std::env::var("RELEASE").unwrap_or(env!("CARGO_PKG_VERSION").to_owned());
+    let release = Path::new(ROOT).join(name);
     fs::create_dir(&release).expect("a release is written once");
     let mut node = filled().await;
-    let expected = Expected::of(&node);
+    let mut expected = Expected::of(&node);
     node.cluster.kill9(0);
     expected.check_state(&node.cluster.path("data/n1"));
+    expected.record_tokens(&node.cluster.path("data/n1"));
     expected.write(&release.join("expected.jsonl"));
     copy(&node.cluster.path("data/n1"), &release.join("data"));
     copy(&node.cluster.path("certs"), &release.join("certs"));
+    fs::copy(node.cluster.path("node.toml"), release.join("node.toml")).unwrap();
 
     node.start().await;
     node.run("snapshot save backup.snap");

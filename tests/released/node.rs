@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 use crate::harness::programs::{Running, first_line};
 use crate::harness::web::{self, Answer, free_address};
-use crate::harness::{Cluster, QUICRAFT, without_variables};
+use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 
 /// A cluster of one node, with a port for each protocol.
 pub(crate) struct Node {
@@ -32,6 +32,41 @@ impl Node {
         Node { cluster, etcd, http }
     }
 
+    /// Bootstraps a cluster with `quicraft node --new`, which generates the CA, the certificates and
+    /// `node.toml`. The low `store_max` makes the node split even a small store into shards.
+    pub(crate) async fn bootstrap() -> Node {
+        let mut node = Node::prepare();
+        let cluster = &mut node.cluster;
+        fs::remove_dir_all(cluster.path("certs")).unwrap();
+        let flags = format!(
+            "node --new --name n1 --host 127.0.0.1 --client-listen {} --peer-listen {} \
+             --etcd-listen {} --etcd-tls off --http-listen {} --segment 64KiB --store-max 2MiB \
+             --certificate-life 10years",
+            cluster.endpoint(0),
+            cluster.peer_endpoint(0),
+            node.etcd,
+            node.http,
+        );
+        let mut command = Command::new(QUICRAFT);
+        without_variables(&mut command);
+        command.args(flags.split(' ')).current_dir(cluster.path(""));
+        let log = File::create(cluster.path("n1.log")).unwrap();
+        let child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
+        cluster.adopt(0, child);
+        until("the join command", async || cluster.log(0).contains("--token").then_some(())).await;
+        fs::copy(cluster.path("node.toml"), cluster.path("n1.toml")).unwrap();
+        node
+    }
+
+    /// Uses the settings of a generated `node.toml`, except for the addresses.
+    pub(crate) fn configure_from(&self, file: &Path) {
+        let read = |path: &Path| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
+        let path = self.cluster.path("n1.toml");
+        let mut settings = read(file);
+        settings.extend(read(&path));
+        fs::write(path, settings.to_string()).unwrap();
+    }
+
     /// Starts it, and waits until it leads.
     pub(crate) async fn start(&mut self) {
         self.cluster.spawn(0);
@@ -46,8 +81,12 @@ impl Node {
 
     /// What a command prints as JSON. It must succeed.
     pub(crate) fn run(&self, command: &str) -> String {
-        let words: Vec<&str> = ["--output", "json"].into_iter().chain(command.split(' ')).collect();
-        printed(command, &self.cluster.cli(&words))
+        self.run_plain(&format!("--output json {command}"))
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    pub(crate) fn run_plain(&self, command: &str) -> String {
+        printed(command, &self.cluster.cli(&command.split(' ').collect::<Vec<_>>()))
     }
 
     /// The first line that a command prints as JSON. It may go on until it is ended.

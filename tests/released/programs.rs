@@ -25,20 +25,26 @@ fn frozen(example: &Path) -> String {
     format!("#![allow(warnings)]\n#![cfg_attr(rustfmt, rustfmt_skip)]\n{text}")
 }
 
-/// What Cargo builds for a program of a release: the present example as long as it is the same, and
-/// after that `hello-0-1-0` for the program `hello` of 0.1.0.
+/// The Cargo example that builds a program of a release: the current example if it differs only in
+/// comments, or else one that `Cargo.toml` declares with the same code, such as `errors-0-1-0`.
 fn target_of(program: &Path) -> String {
     let stem = program.file_stem().unwrap().display();
-    let example = Path::new("examples").join(program.file_name().unwrap());
-    if fs::read_to_string(program).unwrap() == frozen(&example) {
+    let current = Path::new("examples").join(program.file_name().unwrap());
+    if code(&current) == code(program) {
         return stem.to_string();
     }
-    let version = program.ancestors().nth(2).unwrap().file_name().unwrap().to_str().unwrap();
-    let name = format!("{stem}-{}", version.replace('.', "-"));
-    let wanted = format!("[[example]]\nname = \"{name}\"\npath = \"{}\"\n", program.display());
-    let is_known = fs::read_to_string("Cargo.toml").unwrap().contains(&wanted);
-    assert!(is_known, "{} is another program now: add to Cargo.toml\n{wanted}", example.display());
-    name
+    let manifest: toml::Table = fs::read_to_string("Cargo.toml").unwrap().parse().unwrap();
+    let mut examples = manifest["example"].as_array().unwrap().iter();
+    let same = examples.find(|it| code(Path::new(it["path"].as_str().unwrap())) == code(program));
+    let same = same.unwrap_or_else(|| panic!("add an [[example]] for {program:?} to Cargo.toml"));
+    same["name"].as_str().unwrap().to_owned()
+}
+
+/// The lines of a program without comments and crate attributes.
+fn code(program: &Path) -> Vec<String> {
+    let text = fs::read_to_string(program).unwrap_or_default();
+    let lines = text.lines().map(str::trim);
+    lines.filter(|it| !it.starts_with("//") && !it.starts_with("#![")).map(str::to_owned).collect()
 }
 
 /// What is frozen with a release is all that it offers.
@@ -68,10 +74,14 @@ async fn programs_of_each_release_compile_and_run() {
     assert!(node.cluster.node_command(0).arg("--init").status().unwrap().success());
     node.start().await;
     let dir = node.cluster.path("");
+    let mut seen = BTreeSet::new();
     for release in releases("programs") {
         for entry in fs::read_dir(release.join("programs")).unwrap() {
             let path = entry.unwrap().path();
             let name = target_of(&path);
+            if !seen.insert(name.clone()) {
+                continue;
+            }
             let mut program = program(&name, &dir);
             // These two belong together.
             if path.ends_with("provider.rs") {

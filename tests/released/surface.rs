@@ -5,13 +5,16 @@
 //! today ([`lines`]). [`missing`] compares them with those of a release.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::Path;
 
 use clap::{Arg, Command};
 use quicraft::cli::{EXIT_CODES, definition};
 use quicraft::config::{Config, KEYS};
+use quicraft::health::Name;
 use serde_json::Value as Json;
 
+use crate::house::{files, module};
 use crate::library;
 use crate::node::{Node, copy};
 
@@ -22,6 +25,8 @@ pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
     definition.build();
     commands(&definition, "quicraft", &mut lines);
     lines.extend(EXIT_CODES.iter().map(|(code, _)| format!("exit code {code}")));
+    lines.extend(Name::all().map(|name| format!("finding {}", name.as_str())));
+    lines.extend(log_targets().map(|target| format!("log target {target}")));
     let defaults = Config::gather(None, |_| None, &[], None).unwrap().to_toml();
     lines.extend(defaults.lines().filter_map(|line| {
         let (setting, _) = line.split_once(" # ").filter(|(setting, _)| setting.contains('='))?;
@@ -51,6 +56,19 @@ pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
         }
     }
     lines
+}
+
+/// The targets of all log messages: the paths of the modules that log.
+fn log_targets() -> impl Iterator<Item = String> {
+    files(Path::new("src"), "rs").into_iter().filter_map(|path| {
+        let text = fs::read_to_string(&path).unwrap();
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        let macros = ["error!(", "warn!(", "info!(", "debug!(", "trace!("];
+        let logs = code.contains("tracing::") && macros.iter().any(|name| code.contains(name));
+        let module = module(path.strip_prefix("src").unwrap().to_str().unwrap());
+        let is_test = module.iter().any(|name| name == "tests");
+        (logs && !is_test).then(|| format!("quicraft::{}", module.join("::")))
+    })
 }
 
 /// The lines of a release that do not hold any more.
@@ -154,6 +172,8 @@ const ANSWERS: &[&str] = &[
     "health",
     "ui",
     "member list",
+    "token node",
+    "token client app",
     "lease list",
     "log dump stopped --bodies",
     "log verify stopped",

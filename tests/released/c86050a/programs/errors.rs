@@ -1,0 +1,173 @@
+#![allow(warnings)]
+#![cfg_attr(rustfmt, rustfmt_skip)]
+//! What a program can learn from an error, and what it can do then.
+//!
+//! `cargo run --example errors`, beside a running cluster.
+
+use std::net::UdpSocket;
+use std::sync::Arc;
+
+use quicraft::client::{Client, Error};
+use quicraft::{pki, quic};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Error> {
+    let endpoint = std::env::args().nth(1).unwrap_or("127.0.0.1:7001".into());
+    let builder = Client::builder().certs("certs", "client");
+    let client = builder.clone().endpoints([endpoint]).connect().await?;
+    let errors = [
+        client.put("", "1").await.err(),
+        client.get_at("a", u64::MAX >> 1).await.err(),
+        client.status(99).await.err(),
+        client.write("errors").if_exists().put("1").await.err(),
+        builder.clone().endpoints(["no port:x"]).connect().await.err(),
+        builder.certs("nowhere", "client").connect().await.err(),
+    ];
+    for error in errors.into_iter().flatten() {
+        println!("{error}: {}", advice(&error));
+        assert!(error.outcome_known() && !error.may_have_happened() && !error.is_retryable());
+    }
+    client.close().await;
+    own_service().map_err(|error| Error::Local(error.to_string()))
+}
+
+/// A service of one's own finds its port taken, and misses a certificate.
+fn own_service() -> Result<(), Box<dyn std::error::Error>> {
+    let credentials = pki::Credentials::load("certs".as_ref(), "client")?;
+    let taken = UdpSocket::bind("127.0.0.1:0")?;
+    let (kind, address) = (quic::PortKind::Client, taken.local_addr()?);
+    let opened = quic::server_endpoint(kind, address, &credentials, None, &Arc::default());
+    println!("{:?}", opened.map_err(|error| of_a_connection(&error)).err());
+    let missing = pki::Credentials::load("certs".as_ref(), "nobody");
+    println!("{:?}", missing.map_err(|error| of_files(&error)).err());
+    Ok(())
+}
+
+fn advice(error: &Error) -> String {
+    match error {
+        Error::Invalid { reason } | Error::ScanBroken { reason } => format!("because: {reason}"),
+        Error::KeyInvalid { bytes } => format!("{bytes} bytes are none or too many"),
+        Error::TooLarge { limit } => format!("at most {limit} bytes"),
+        Error::KeyMissing | Error::LeaseUnknown => "write it again".into(),
+        Error::ConditionFailed { found } => format!("read again: it is {found:?}"),
+        Error::Compacted { oldest } => format!("read from {oldest} on"),
+        Error::BeforeHistory { oldest, ago } => format!("the oldest, {oldest}, is {ago:?} old"),
+        Error::FutureRevision { newest } => format!("the newest is {newest}"),
+        Error::LeaseExists | Error::TooManyLeases => "take another, or end some".into(),
+        Error::LevelTooLow { level, needed } => format!("upgrade all nodes: {level} to {needed}"),
+        Error::NoSpace => "free some space".into(),
+        Error::Denied { role } => format!("{role} may not do it"),
+        Error::Timeout { may_have_happened, last } => format!("{may_have_happened}, {last:?}"),
+        Error::Unknown => "look whether the write happened".into(),
+        Error::ResultsLost { revision } => format!("read what was written at {revision}"),
+        Error::Lost | Error::Closed => "begin again".into(),
+        other => of_the_way(other),
+    }
+}
+
+/// Errors of the way to a cluster.
+fn of_the_way(error: &Error) -> String {
+    match error {
+        Error::Endpoint { endpoint, reason } => format!("{endpoint} is none: {reason}"),
+        Error::Credentials(reason) | Error::Local(reason) => reason.clone(),
+        Error::Unreachable { tried } => format!("{} addresses do not answer", tried.len()),
+        Error::Rejected { address, reason } => format!("{address} refuses: {reason}"),
+        Error::OtherVersions { address, theirs } => {
+            format!("{address} speaks up to {}", theirs.max)
+        }
+        Error::OtherCluster { address, found, known } => format!("{address}: {found}, not {known}"),
+        Error::WrongNode { address, asked, found } => format!("{address}: {found}, not {asked}"),
+        Error::NoSuchNode { node_id } => format!("there is no {node_id}"),
+        Error::Protocol { node_id, what } => format!("{node_id} misunderstands: {what}"),
+        _ => "a later version says more".into(),
+    }
+}
+
+/// Errors of [`quic`], for a service of one's own.
+fn of_a_connection(error: &quic::Error) -> String {
+    use quic::Error as E;
+    match error {
+        E::AddressInUse { addr } | E::NothingListening { addr } | E::TimedOut { addr } => {
+            addr.to_string()
+        }
+        E::Bind { addr, source } | E::NoRoute { addr, source } => format!("{addr}: {source}"),
+        E::Unresolved { address, source } => format!("{address}: {source}"),
+        E::OtherFamily { addr, local } => format!("{addr} from {local}"),
+        E::Dial { addr, reason } => format!("{addr}: {reason}"),
+        E::Identity { addr, problem } => format!("{addr}: {}", of_a_certificate(problem)),
+        E::Rejected { addr, rejection } => format!("{addr}: {}", of_a_rejection(rejection)),
+        E::Disconnected { addr, disconnect } => format!("{addr}: {}", of_an_end(disconnect)),
+        E::Lost(disconnect) => of_an_end(disconnect),
+        E::Nowhere(tried) => tried.iter().map(of_a_connection).collect(),
+        E::OtherVersions(theirs) => format!("{} to {}", theirs.min, theirs.max),
+        E::Malformed(malformed) => malformed.to_string(),
+        E::StreamEnded { code } => code.to_string(),
+        E::Tls(reason) => reason.clone(),
+        E::Truncated => "the other side has ended".into(),
+        _ => "a later version says more".into(),
+    }
+}
+
+fn of_a_rejection(rejection: &quic::Rejection) -> String {
+    use quic::Rejection as R;
+    match rejection {
+        R::ForeignAuthority | R::OutOfTime | R::Revoked => "take another certificate".into(),
+        R::Invalid(reason) => reason.clone(),
+        R::NotANode { found } | R::OtherCluster { found } => found.clone(),
+        R::WrongNode { expected, found } => format!("{found}, not {expected}"),
+        R::Problem(problem) => of_a_certificate(problem),
+        _ => "a later version says more".into(),
+    }
+}
+
+fn of_an_end(end: &quic::Disconnect) -> String {
+    use quic::Disconnect as D;
+    match end {
+        D::Busy | D::Restarted | D::TimedOut | D::ClosedHere => "connect again".into(),
+        D::CertificateMissing | D::CertificateExpired | D::CertificateForeign => "renew it".into(),
+        D::CertificateNotAllowed | D::WrongPort => "that port is for others".into(),
+        D::CertificateRevoked => "ask for another one".into(),
+        D::CertificateBad { alert } => alert.to_string(),
+        D::RefusedHere { reason, alert } => format!("{reason}, {alert}"),
+        D::Closed { code, reason } => format!("{reason}, {code}"),
+        D::OtherVersions(theirs) => theirs.to_string(),
+        D::Protocol(reason) => reason.clone(),
+        _ => "a later version says more".into(),
+    }
+}
+
+fn of_a_certificate(problem: &pki::Problem) -> String {
+    use pki::Problem as P;
+    match problem {
+        P::Name(text) | P::Role(text) | P::Uri(text) => text.clone(),
+        P::Uris(count) => count.to_string(),
+        P::Encoding => "it is damaged".into(),
+        P::Usage(usage) => (*usage).to_owned(),
+        P::Kind { expected, found } => format!("{found}, not {expected}"),
+        _ => "a later version says more".into(),
+    }
+}
+
+/// Errors of [`pki`], for a program that makes certificates.
+fn of_files(error: &pki::Error) -> String {
+    use pki::Error as E;
+    match error {
+        _ if error.may_pass() => "try again".into(),
+        E::Input(problem) => of_a_certificate(problem),
+        E::Host(text) | E::Make(text) => text.clone(),
+        E::Days(days) => days.to_string(),
+        E::Exists { path, hint } => format!("{}{hint}", path.display()),
+        E::Missing { path, hint } => format!("{}{hint}", path.display()),
+        E::Io { op, path, source } => format!("{op} {}: {source}", path.display()),
+        E::Exposed { path, mode } => format!("{}: {mode:o}", path.display()),
+        E::Pem { path, what } => format!("{}: no {what}", path.display()),
+        E::Token { path } => path.display().to_string(),
+        E::Certificate { path, problem } => format!("{}: {problem}", path.display()),
+        E::KeyMismatch { certificate, key } => format!("{certificate:?} and {key:?}"),
+        E::Foreign { path, authority, left_out } => format!("{path:?}{authority:?}{left_out}"),
+        E::Revoked { path } => format!("{path:?} was revoked"),
+        E::Expired { path, not_after } => format!("{path:?} ended {not_after}"),
+        E::NotYetValid { path, not_before } => format!("{path:?} begins {not_before}"),
+        _ => "a later version says more".into(),
+    }
+}
