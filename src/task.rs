@@ -10,6 +10,10 @@ use tokio::task::JoinHandle;
 /// function is compiled again in each crate that calls it.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// Like [`Boxed`], for the commands of the CLI, which never move between threads.
+#[cfg(feature = "server")]
+pub(crate) type LocalBoxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
+
 /// Begins a task of the present runtime.
 pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,

@@ -17,6 +17,7 @@ use super::keys::{delete, lease, lines, local, put, scan, txn, undelete, watch};
 use super::tools::{Failure, Format, Output, Result, read_value, say, terminal_text};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
+use crate::task::LocalBoxed;
 
 /// One command on data.
 #[derive(Clone, Debug, Subcommand)]
@@ -228,31 +229,33 @@ impl DataCommand {
         }
     }
 
-    async fn do_it(self, client: &Client, output: &Output) -> Result {
-        match self {
-            DataCommand::Put(args) => put::run(args, client, output).await,
-            DataCommand::Append(AppendArgs { key, value }) => {
-                let value = read_value(&value, !output.in_shell)?;
-                output.revision(client.append(key.into_vec(), value).await?)
+    fn do_it<'a>(self, client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
+        Box::pin(async move {
+            match self {
+                DataCommand::Put(args) => put::run(args, client, output).await,
+                DataCommand::Append(AppendArgs { key, value }) => {
+                    let value = read_value(&value, !output.in_shell)?;
+                    output.revision(client.append(key.into_vec(), value).await?)
+                }
+                DataCommand::Get(args) => get(args, client, output).await,
+                DataCommand::Del(args) => delete::run(args, client, output).await,
+                DataCommand::Txn(args) => txn::run(args, client, output).await,
+                DataCommand::Lease(command) => lease::run(command, client, output).await,
+                DataCommand::Compact { revision } => compact(revision, client, output).await,
+                DataCommand::Undelete(args) => undelete::run(args, client, output).await,
+                DataCommand::Scan(scan) => scan::run(scan, client, output).await,
+                DataCommand::Watch(args) => watch::run(args, client, output).await,
+                DataCommand::Member(command) => member::run(&command, client, output).await,
+                DataCommand::Token(command) => token::run(&command, client, output).await,
+                DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
+                DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
+                DataCommand::Export(args) => lines::export(args, client, output).await,
+                DataCommand::Import(args) => lines::import(args, client, output).await,
+                DataCommand::Status(status) => status::run(&status, client, output).await,
+                DataCommand::Health { local } => probe::run(local, client, output).await,
+                DataCommand::Ui { open } => ui::run(open, client, output).await,
             }
-            DataCommand::Get(args) => get(args, client, output).await,
-            DataCommand::Del(args) => delete::run(args, client, output).await,
-            DataCommand::Txn(args) => txn::run(args, client, output).await,
-            DataCommand::Lease(command) => lease::run(command, client, output).await,
-            DataCommand::Compact { revision } => compact(revision, client, output).await,
-            DataCommand::Undelete(args) => undelete::run(args, client, output).await,
-            DataCommand::Scan(scan) => scan::run(scan, client, output).await,
-            DataCommand::Watch(args) => watch::run(args, client, output).await,
-            DataCommand::Member(command) => member::run(&command, client, output).await,
-            DataCommand::Token(command) => token::run(&command, client, output).await,
-            DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
-            DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
-            DataCommand::Export(args) => lines::export(args, client, output).await,
-            DataCommand::Import(args) => lines::import(args, client, output).await,
-            DataCommand::Status(status) => status::run(&status, client, output).await,
-            DataCommand::Health { local } => probe::run(local, client, output).await,
-            DataCommand::Ui { open } => ui::run(open, client, output).await,
-        }
+        })
     }
 }
 

@@ -26,6 +26,7 @@ use crate::cli::tools::{
 };
 use crate::client::{Client, Error, Lock};
 use crate::config::LEASE_TIME;
+use crate::task::LocalBoxed;
 
 /// A lock, and what to do under it.
 #[derive(Clone, Debug, Args)]
@@ -94,36 +95,38 @@ pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
 
 /// Waits until this process leads, and says for whom if it takes long. Does what is to be done
 /// then, and gives the leadership back. With `now` it does not wait.
-async fn lead(
-    name: &OsString,
-    value: &[u8],
+fn lead<'a>(
+    name: &'a OsString,
+    value: &'a [u8],
     now: bool,
-    under: &UnderArgs,
-    client: &Client,
-    output: &Output,
-) -> Result<u8> {
-    let client = client.with_lock_ttl(under.ttl);
-    let mut signals = Signals::new()?;
-    let bytes = name.as_bytes();
-    let taken = async {
-        match now {
-            true => client.try_elect(bytes, value).await,
-            false => client.elect(bytes, value).await.map(Some),
+    under: &'a UnderArgs,
+    client: &'a Client,
+    output: &'a Output,
+) -> LocalBoxed<'a, Result<u8>> {
+    Box::pin(async move {
+        let client = client.with_lock_ttl(under.ttl);
+        let mut signals = Signals::new()?;
+        let bytes = name.as_bytes();
+        let taken = async {
+            match now {
+                true => client.try_elect(bytes, value).await,
+                false => client.elect(bytes, value).await.map(Some),
+            }
+        };
+        let taken = tokio::select! {
+            taken = taken => taken?,
+            () = signals.next() => return Err(Failure::interrupted()),
+            never = holder::tell(&client, bytes) => match never {},
+        };
+        let Some(lock) = taken else {
+            return Err(Failure::new(8, holder::refusal(&client, bytes).await));
+        };
+        let done = hold(&lock, (name, under), &mut signals, output).await;
+        if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
+            say(format_args!("others wait until the lock's time is up: {error}"));
         }
-    };
-    let taken = tokio::select! {
-        taken = taken => taken?,
-        () = signals.next() => return Err(Failure::interrupted()),
-        never = holder::tell(&client, bytes) => match never {},
-    };
-    let Some(lock) = taken else {
-        return Err(Failure::new(8, holder::refusal(&client, bytes).await));
-    };
-    let done = hold(&lock, (name, under), &mut signals, output).await;
-    if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
-        say(format_args!("others wait until the lock's time is up: {error}"));
-    }
-    done
+        done
+    })
 }
 
 async fn observe(election: &OsString, client: &Client, output: &Output) -> Result<u8> {
@@ -148,23 +151,25 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
 }
 
 /// Holds the lock until a signal comes, or while the command runs.
-async fn hold(
-    lock: &Lock,
-    (name, under): (&OsString, &UnderArgs),
-    signals: &mut Signals,
-    output: &Output,
-) -> Result<u8> {
-    let revision = lock.fencing_revision();
-    if !under.command.is_empty() {
-        say(format_args!("{}: fencing revision {revision}", terminal_text(name.as_bytes())));
-        return run(lock, (name, under), signals).await;
-    }
-    let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
-    output.line(|| revision.to_string(), json)?;
-    tokio::select! {
-        () = lock.lost() => Err(Error::Lost.into()),
-        () = signals.next() => Ok(0),
-    }
+fn hold<'a>(
+    lock: &'a Lock,
+    (name, under): (&'a OsString, &'a UnderArgs),
+    signals: &'a mut Signals,
+    output: &'a Output,
+) -> LocalBoxed<'a, Result<u8>> {
+    Box::pin(async move {
+        let revision = lock.fencing_revision();
+        if !under.command.is_empty() {
+            say(format_args!("{}: fencing revision {revision}", terminal_text(name.as_bytes())));
+            return run(lock, (name, under), signals).await;
+        }
+        let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
+        output.line(|| revision.to_string(), json)?;
+        tokio::select! {
+            () = lock.lost() => Err(Error::Lost.into()),
+            () = signals.next() => Ok(0),
+        }
+    })
 }
 
 /// Runs the command under the lock. The reason of its end decides the result, whatever its exit

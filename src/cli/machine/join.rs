@@ -17,48 +17,55 @@ use crate::node;
 use crate::proto::address::check_address;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
 use crate::server::{self, Admitted, Asked, Known, Member, Overview, Phase, Settings, Waiting};
+use crate::task::LocalBoxed;
 
 /// Makes the data directory of a new member, unless it is there; `via` is a node of the cluster.
-pub(crate) async fn join(settings: &Settings, via: Option<String>, rejoins: bool) -> Result {
-    let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
-    let is_foreign = has_foreign_data(settings, &endpoints).await?;
-    if is_foreign && !rejoins {
-        let at = endpoints.concat();
-        let text = format!(
-            "{} holds data that has no place in the cluster at {at}: it is of another cluster, or \
+pub(crate) fn join(
+    settings: &Settings,
+    via: Option<String>,
+    rejoins: bool,
+) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
+        let is_foreign = has_foreign_data(settings, &endpoints).await?;
+        if is_foreign && !rejoins {
+            let at = endpoints.concat();
+            let text = format!(
+                "{} holds data that has no place in the cluster at {at}: it is of another cluster, or \
              of this node's former life. `quicraft node --join {at} --rejoin` joins and keeps that \
              data beside. Did clients write to it? Then save their keys first: `quicraft export`",
-            settings.data.display()
-        );
-        return Err(Failure::new(EXIT_NO_PLACE, text));
-    }
-    let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
-        info!("{} is a member already: it starts with the data that it has", settings.name);
-        return Ok(());
-    };
-    if endpoints.is_empty() {
-        return Err(Failure::usage(
-            "--rejoin needs --join HOST:PORT, or the other members in [[members]]",
-        ));
-    }
-    for own in settings.members.iter().filter(|member| member.name == settings.name) {
-        for address in [&own.peer_address, &own.client_address] {
-            if check_address(address).is_err() {
-                return Err(Failure::usage(format!(
-                    "cannot join with {address} as its address: other nodes cannot reach that; \
-                     give this node's own entry in [[members]] the address where they can"
-                )));
-            }
+                settings.data.display()
+            );
+            return Err(Failure::new(EXIT_NO_PLACE, text));
         }
-        try_addresses(settings, own, &endpoints).await?;
-    }
-    let give_up = Instant::now() + PATIENCE;
-    let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
-    let admitted = admitted.map_err(refused)?;
-    let id = admitted.id;
-    server::init_joined(settings, &node, admitted)?;
-    info!("joined the cluster as member {id}");
-    Ok(())
+        let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
+            info!("{} is a member already: it starts with the data that it has", settings.name);
+            return Ok(());
+        };
+        if endpoints.is_empty() {
+            return Err(Failure::usage(
+                "--rejoin needs --join HOST:PORT, or the other members in [[members]]",
+            ));
+        }
+        for own in settings.members.iter().filter(|member| member.name == settings.name) {
+            for address in [&own.peer_address, &own.client_address] {
+                if check_address(address).is_err() {
+                    return Err(Failure::usage(format!(
+                        "cannot join with {address} as its address: other nodes cannot reach that; \
+                     give this node's own entry in [[members]] the address where they can"
+                    )));
+                }
+            }
+            try_addresses(settings, own, &endpoints).await?;
+        }
+        let give_up = Instant::now() + PATIENCE;
+        let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
+        let admitted = admitted.map_err(refused)?;
+        let id = admitted.id;
+        server::init_joined(settings, &node, admitted)?;
+        info!("joined the cluster as member {id}");
+        Ok(())
+    })
 }
 
 fn refused(error: ClientError) -> Failure {
@@ -156,45 +163,47 @@ pub(crate) async fn check_single(settings: &Settings) -> Result {
 
 /// Checks that no cluster runs already that this node shall be a member of. Its clients would write
 /// to two clusters.
-pub(crate) async fn may_found(settings: &Settings) -> Result {
-    if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
-        // Nothing will be founded.
-        return Ok(());
-    }
-    check_alone(settings)?;
-    let others = others(settings);
-    if others.is_empty() {
-        return Ok(());
-    }
-    let client = match look(settings, others).await {
-        Ok(client) => client,
-        Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
-        Err(_) => return Ok(()),
-    };
-    let (members, leader) = (client.members(), client.leader());
-    let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
-    client.close().await;
-    let others = members.iter().filter(|member| member.name != settings.name);
-    match others.max_by_key(|member| leader == Some(member.id)) {
-        Some(member) if is_founded => {
-            let at = &member.client_address;
-            let is_member = members.iter().any(|member| member.name == settings.name);
-            let next = match is_member {
-                true => format!(
-                    "it has a member {}; if that is this node and has lost its data, start it with \
-                     `quicraft node --rejoin`",
-                    settings.name
-                ),
-                false => format!("this node joins it with `quicraft node --join {at}`"),
-            };
-            Err(Failure::refused(format!(
-                "no new cluster is founded, because {} answers at {at} as a member of a running \
-                 one: {next}",
-                member.name
-            )))
+pub(crate) fn may_found(settings: &Settings) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+            // Nothing will be founded.
+            return Ok(());
         }
-        Some(_) | None => Ok(()),
-    }
+        check_alone(settings)?;
+        let others = others(settings);
+        if others.is_empty() {
+            return Ok(());
+        }
+        let client = match look(settings, others).await {
+            Ok(client) => client,
+            Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
+            Err(_) => return Ok(()),
+        };
+        let (members, leader) = (client.members(), client.leader());
+        let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
+        client.close().await;
+        let others = members.iter().filter(|member| member.name != settings.name);
+        match others.max_by_key(|member| leader == Some(member.id)) {
+            Some(member) if is_founded => {
+                let at = &member.client_address;
+                let is_member = members.iter().any(|member| member.name == settings.name);
+                let next = match is_member {
+                    true => format!(
+                        "it has a member {}; if that is this node and has lost its data, start it with \
+                     `quicraft node --rejoin`",
+                        settings.name
+                    ),
+                    false => format!("this node joins it with `quicraft node --join {at}`"),
+                };
+                Err(Failure::refused(format!(
+                    "no new cluster is founded, because {} answers at {at} as a member of a running \
+                 one: {next}",
+                    member.name
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    })
 }
 
 /// The first node of a cluster may begin alone. Another one would split the data of its clients.
@@ -212,21 +221,23 @@ fn check_alone(settings: &Settings) -> Result {
 /// Makes the data directory of a node without data: as a member if one of the others has a leader,
 /// and as a founder otherwise. A founder that comes too late is refused by the others, and
 /// [`join_late`] makes it a member.
-pub(crate) async fn init_or_join(settings: &Settings) -> Result {
-    if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
-        return Ok(());
-    }
-    check_alone(settings)?;
-    if has_leader(settings).await {
-        return join(settings, None, true).await;
-    }
-    match server::init(settings) {
-        // It has asked a cluster for a place before, and that cluster may be back soon.
-        Err(server::Error::Joining(_)) => return join(settings, None, true).await,
-        made => made?,
-    }
-    info!("no node has a leader: {} is a founder of a new cluster", settings.name);
-    Ok(())
+pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+            return Ok(());
+        }
+        check_alone(settings)?;
+        if has_leader(settings).await {
+            return join(settings, None, true).await;
+        }
+        match server::init(settings) {
+            // It has asked a cluster for a place before, and that cluster may be back soon.
+            Err(server::Error::Joining(_)) => return join(settings, None, true).await,
+            made => made?,
+        }
+        info!("no node has a leader: {} is a founder of a new cluster", settings.name);
+        Ok(())
+    })
 }
 
 /// Makes a place for a node whose run ended like this: the others have refused it, or an
@@ -313,22 +324,24 @@ fn options(settings: &Settings, endpoints: Vec<String>) -> Options {
 }
 
 /// Asks for a change of the members until it is made, the answer is final, or the time is up.
-async fn ask_until(
+fn ask_until(
     options: Options,
     question: &Manage,
     give_up: Option<Instant>,
-) -> Result<Admitted, ClientError> {
-    // The same request again is the same join.
-    repeat(options, give_up, async |client: &Client| {
-        let id = client.manage(question).await?;
-        let members = client.members().into_iter().map(|member| Known {
-            name: member.name,
-            peer: member.peer_address,
-            client: member.client_address,
-        });
-        Ok(Admitted { id, members: members.collect() })
+) -> LocalBoxed<'_, Result<Admitted, ClientError>> {
+    Box::pin(async move {
+        // The same request again is the same join.
+        repeat(options, give_up, async |client: &Client| {
+            let id = client.manage(question).await?;
+            let members = client.members().into_iter().map(|member| Known {
+                name: member.name,
+                peer: member.peer_address,
+                client: member.client_address,
+            });
+            Ok(Admitted { id, members: members.collect() })
+        })
+        .await
     })
-    .await
 }
 
 /// Repeats a request until it succeeds, until the answer is final, or until the time is up.

@@ -15,6 +15,7 @@ use super::stderr;
 use super::tasks::runtime;
 use crate::client::{Builder, Client, Options};
 use crate::config::WAIT;
+use crate::task::LocalBoxed;
 
 /// How to reach the cluster.
 #[derive(Clone, Debug, Args)]
@@ -63,21 +64,25 @@ impl ClientFlags {
     ) -> Result<T> {
         runtime()?.block_on(async {
             let client = self.connect(pinned).await?;
-            let done = work(&client, &Output::stdout(self.output)).await;
+            let output = Output::stdout(self.output);
+            let work: LocalBoxed<'_, _> = Box::pin(work(&client, &output));
+            let done = work.await;
             client.close().await;
             done
         })
     }
 
-    async fn connect(&self, pinned: bool) -> Result<Client> {
-        stderr::show_warnings();
-        let builder = Builder::from(self.options()?);
-        let builder = if pinned { builder.pinned() } else { builder };
-        let client = builder.connect().await?;
-        if self.given().next().is_none() {
-            client_file::follow(&self.certs, &client.members());
-        }
-        Ok(client)
+    fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
+        Box::pin(async move {
+            stderr::show_warnings();
+            let builder = Builder::from(self.options()?);
+            let builder = if pinned { builder.pinned() } else { builder };
+            let client = builder.connect().await?;
+            if self.given().next().is_none() {
+                client_file::follow(&self.certs, &client.members());
+            }
+            Ok(client)
+        })
     }
 
     /// The client's options from the flags.

@@ -17,6 +17,7 @@ use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
 use crate::proto::greeting::Hello;
 use crate::proto::inspect::Inspect;
+use crate::task::Boxed;
 
 impl Client {
     /// The members as the leader has them. Those of [`Client::members`] may be older.
@@ -48,21 +49,27 @@ impl Client {
     /// a certificate without the role `admin`. [`Error::Unknown`] or [`Error::Timeout`] if the
     /// change may or may not have been made.
     pub async fn manage(&self, manage: &Manage) -> Result<u64, Error> {
-        let deadline = Instant::now() + self.timeout;
-        let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
-        let request =
-            Request { kind: FrameKind::Manage, to: To::Leader, bytes: 0, encode: &encode };
-        let mut attempts = Attempts::default();
-        let asked = retry::ask(&self.inner.routes, &request, &mut attempts);
-        match timeout_at(deadline, asked).await {
-            Ok(Ok(answered)) => match answered.first {
-                Answer::Managed(id) => Ok(id),
-                _ => Err(unexpected(answered.node_id, "a change of the cluster")),
-            },
-            Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(attempts.timeout()),
-        }
+        self.send_change(manage).await
+    }
+
+    fn send_change<'a>(&'a self, manage: &'a Manage) -> Boxed<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.timeout;
+            let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
+            let request =
+                Request { kind: FrameKind::Manage, to: To::Leader, bytes: 0, encode: &encode };
+            let mut attempts = Attempts::default();
+            let asked = retry::ask(&self.inner.routes, &request, &mut attempts);
+            match timeout_at(deadline, asked).await {
+                Ok(Ok(answered)) => match answered.first {
+                    Answer::Managed(id) => Ok(id),
+                    _ => Err(unexpected(answered.node_id, "a change of the cluster")),
+                },
+                Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
+                Ok(Err(error)) => Err(error),
+                Err(_) => Err(attempts.timeout()),
+            }
+        })
     }
 
     /// Lets a node log messages up to another level for a while: all, or those whose target begins

@@ -16,6 +16,7 @@ use crate::client::connections::routes::Routes;
 use crate::client::{Client, Error, MemberInfo, Status, unexpected};
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::{Finding, Inspect, Pass};
+use crate::task::Boxed;
 
 /// One member of the cluster with its status.
 #[derive(Clone, Debug)]
@@ -69,13 +70,15 @@ impl Client {
         self.status_of(To::Any).await
     }
 
-    async fn status_of(&self, to: To) -> Result<Status, Error> {
-        let is_asked = |status: &Status| !matches!(to, To::Node(id) if id != status.node_id);
-        let status = |answer| match answer {
-            Answer::Status(status) if is_asked(&status) => Some(*status),
-            _ => None,
-        };
-        self.question(FrameKind::Status, to, &(), STATUS, status).await
+    fn status_of(&self, to: To) -> Boxed<'_, Result<Status, Error>> {
+        Box::pin(async move {
+            let is_asked = |status: &Status| !matches!(to, To::Node(id) if id != status.node_id);
+            let status = |answer| match answer {
+                Answer::Status(status) if is_asked(&status) => Some(*status),
+                _ => None,
+            };
+            self.question(FrameKind::Status, to, &(), STATUS, status).await
+        })
     }
 
     /// The status of all nodes, in the order of their ids. Each is asked once, and has at most a
@@ -105,24 +108,26 @@ impl Client {
         looks.into_iter().map(newest).collect()
     }
 
-    async fn look_within(&self, limit: Duration, wants_facts: bool) -> Vec<Look> {
-        let deadline = Instant::now() + limit;
-        let mut asked = JoinSet::new();
-        for member in self.members() {
-            let routes = Arc::clone(&self.inner.routes);
-            asked.spawn(async move {
-                let asked = timeout_at(deadline, look(&routes, &member, wants_facts)).await;
-                let late = Error::Timeout { may_have_happened: false, last: None };
-                let (status, facts, is_closed) = match asked.unwrap_or(Err((late, false))) {
-                    Ok((status, facts)) => (Ok(status), facts, false),
-                    Err((error, is_closed)) => (Err(error), None, is_closed),
-                };
-                Look { status: NodeStatus { member, status }, facts, is_closed }
-            });
-        }
-        let mut all = asked.join_all().await;
-        all.sort_by_key(|one| one.status.member.id);
-        all
+    fn look_within(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<Look>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + limit;
+            let mut asked = JoinSet::new();
+            for member in self.members() {
+                let routes = Arc::clone(&self.inner.routes);
+                asked.spawn(async move {
+                    let asked = timeout_at(deadline, look(&routes, &member, wants_facts)).await;
+                    let late = Error::Timeout { may_have_happened: false, last: None };
+                    let (status, facts, is_closed) = match asked.unwrap_or(Err((late, false))) {
+                        Ok((status, facts)) => (Ok(status), facts, false),
+                        Err((error, is_closed)) => (Err(error), None, is_closed),
+                    };
+                    Look { status: NodeStatus { member, status }, facts, is_closed }
+                });
+            }
+            let mut all = asked.join_all().await;
+            all.sort_by_key(|one| one.status.member.id);
+            all
+        })
     }
 
     /// Asks the node at each endpoint whether clients may come to it.

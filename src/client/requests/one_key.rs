@@ -21,6 +21,7 @@ use crate::client::data::rows::{Row, Value};
 use crate::client::data::steps::{Action, Put, Txn, attached, own};
 use crate::client::{Client, Condition, Error, Keys, LeaseId, Revision, check_key, key};
 use crate::proto::txn::NewLease;
+use crate::task::Boxed;
 
 /// A write of one key on its way to the cluster; made by [`Client::write`].
 #[derive(Clone, Debug)]
@@ -75,7 +76,7 @@ impl Client {
     }
 }
 
-impl Write<'_> {
+impl<'a> Write<'a> {
     /// Only if the key is not there.
     pub fn if_absent(self) -> Self {
         self.when(Keys::is_missing)
@@ -171,20 +172,22 @@ impl Write<'_> {
     }
 
     /// Does the action if the conditions hold.
-    async fn commit(self, action: Action) -> Result<(Transacted, Vec<LeaseId>), Error> {
-        check_key(&self.key)?;
-        let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
-        if !txn.conditions.is_empty() {
-            txn = txn.otherwise(key(self.key).get());
-        }
-        let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
-        match done.succeeded {
-            true => Ok((done, leases)),
-            false => {
-                let found = done.rows(0).first().cloned().map(Value::from);
-                Err(Error::ConditionFailed { found })
+    fn commit(self, action: Action) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
+        Box::pin(async move {
+            check_key(&self.key)?;
+            let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
+            if !txn.conditions.is_empty() {
+                txn = txn.otherwise(key(self.key).get());
             }
-        }
+            let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
+            match done.succeeded {
+                true => Ok((done, leases)),
+                false => {
+                    let found = done.rows(0).first().cloned().map(Value::from);
+                    Err(Error::ConditionFailed { found })
+                }
+            }
+        })
     }
 }
 

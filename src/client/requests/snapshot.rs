@@ -17,6 +17,7 @@ use crate::client::Error;
 use crate::client::connections::answer::Answer;
 use crate::client::connections::replies::Replies;
 use crate::client::connections::retry::Answered;
+use crate::task::Boxed;
 
 /// The bytes of a snapshot as they arrive. Dropping it stops the transfer.
 #[derive(Debug)]
@@ -73,16 +74,18 @@ impl SnapshotStream {
         }
     }
 
-    async fn answer(&mut self) -> Result<Answer, Error> {
-        if let Some(first) = self.first.take() {
-            return Ok(first);
-        }
-        match timeout(self.patience, self.rest.next()).await {
-            Ok(Ok(Some(answer))) => Ok(answer),
-            Ok(Ok(None)) => Err(broken("the snapshot is cut off")),
-            Ok(Err(failure)) => Err(broken(&failure.to_string())),
-            Err(_) => Err(broken("no more of the snapshot came in time")),
-        }
+    fn answer(&mut self) -> Boxed<'_, Result<Answer, Error>> {
+        Box::pin(async move {
+            if let Some(first) = self.first.take() {
+                return Ok(first);
+            }
+            match timeout(self.patience, self.rest.next()).await {
+                Ok(Ok(Some(answer))) => Ok(answer),
+                Ok(Ok(None)) => Err(broken("the snapshot is cut off")),
+                Ok(Err(failure)) => Err(broken(&failure.to_string())),
+                Err(_) => Err(broken("no more of the snapshot came in time")),
+            }
+        })
     }
 
     fn unexpected(&self, answer: &Answer) -> Error {

@@ -17,6 +17,7 @@ use crate::client::data::rows::Change;
 use crate::client::{Error, Revision, unexpected};
 use crate::proto::client::Watch as WireWatch;
 use crate::proto::frame::FrameKind;
+use crate::task::Boxed;
 
 /// The way to the changes; see the module.
 #[derive(Debug)]
@@ -48,33 +49,35 @@ impl Source {
     ///
     /// # Errors
     /// If no node serves the watch, within the client's time.
-    pub(super) async fn begin(watch: Watch) -> Result<Source, Error> {
-        let span = debug_span!("quicraft_watch", since = watch.since);
-        let mut source = Source {
-            next: watch.since.unwrap_or_default(),
-            told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
-            watch,
-            arrived: 0,
-            again: 0,
-            replies: None,
-            found: None,
-            failed: None,
-            gap: None,
-            backoff: Backoff::default(),
-            is_told: false,
-            span: span.clone(),
-        };
-        let begun = async {
-            if source.watch.has_present {
-                source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
+    pub(super) fn begin(watch: Watch) -> Boxed<'static, Result<Source, Error>> {
+        Box::pin(async move {
+            let span = debug_span!("quicraft_watch", since = watch.since);
+            let mut source = Source {
+                next: watch.since.unwrap_or_default(),
+                told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
+                watch,
+                arrived: 0,
+                again: 0,
+                replies: None,
+                found: None,
+                failed: None,
+                gap: None,
+                backoff: Backoff::default(),
+                is_told: false,
+                span: span.clone(),
+            };
+            let begun = async {
+                if source.watch.has_present {
+                    source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
+                }
+                source.ask().await
+            };
+            match begun.instrument(span).await {
+                Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
+                begun => begun?,
             }
-            source.ask().await
-        };
-        match begun.instrument(span).await {
-            Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
-            begun => begun?,
-        }
-        Ok(source)
+            Ok(source)
+        })
     }
 
     /// All changes before this revision have arrived.
