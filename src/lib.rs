@@ -41,6 +41,12 @@
 //! RUSTDOCFLAGS="--cfg interior" cargo doc --no-deps --document-private-items --open
 //! ```
 
+#[cfg(all(feature = "server", not(target_os = "linux")))]
+compile_error!(
+    "the Quicraft server and CLI run only on Linux; for the client library alone, disable the \
+     default features"
+);
+
 pub mod client;
 pub mod pki;
 pub mod quic;

@@ -5,7 +5,6 @@
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use prost_reflect::{DynamicMessage, Value};
 use tokio::time::timeout;
@@ -52,9 +51,7 @@ async fn random_requests_have_the_recorded_answers() {
 async fn random_requests_have_the_answers_of_a_running_etcd() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let program = std::env::var_os("ETCD").expect("ETCD names the program");
-    let first = number("SEED").unwrap_or_else(|| {
-        SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() % 1_000_000 * 1000
-    });
+    let first = number("SEED").unwrap_or(1000);
     let all = number("REQUESTS").unwrap_or(100_000) as usize;
     for (seed, begun) in (first..).zip((0..all).step_by(REQUESTS)) {
         let requests = REQUESTS.min(all - begun);

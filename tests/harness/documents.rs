@@ -14,14 +14,13 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness;
-use crate::harness::{PATIENCE, QUICRAFT};
+use super::{PATIENCE, QUICRAFT, without_variables};
 
-pub(crate) const START: &str = "cargo run --release -- cluster";
+pub const START: &str = "cargo run --release -- cluster";
 const NODES: u16 = 3;
 
 /// The contents of all fenced blocks of a language.
-pub(crate) fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
+pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
     let mut blocks = Vec::new();
     let mut lines = document.lines();
     let fence = format!("```{language}");
@@ -32,23 +31,23 @@ pub(crate) fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>>
 }
 
 /// A supervisor that stops gracefully when the test ends, however it ends.
-pub(crate) struct Supervisor(Child);
+pub struct Supervisor(Child);
 
 impl Supervisor {
     /// Starts the cluster for the first time, on free ports.
-    pub(crate) fn start(dir: &Path) -> Self {
+    pub fn start(dir: &Path) -> Self {
         Self::spawn(dir, Some(base_port()))
     }
 
     /// Starts it again with the data in its directory.
-    pub(crate) fn start_again(dir: &Path) -> Self {
+    pub fn start_again(dir: &Path) -> Self {
         Self::spawn(dir, None)
     }
 
     fn spawn(dir: &Path, base_port: Option<u16>) -> Self {
         let words: Vec<_> = START.split(' ').skip_while(|word| *word != "--").skip(1).collect();
         let mut command = Command::new(QUICRAFT);
-        harness::without_variables(&mut command);
+        without_variables(&mut command);
         command.args(words);
         if let Some(port) = base_port {
             command.env("QUICRAFT_BASE_PORT", port.to_string());
@@ -58,7 +57,7 @@ impl Supervisor {
         Self(command.current_dir(dir).stdin(Stdio::null()).stdout(out).stderr(err).spawn().unwrap())
     }
 
-    pub(crate) fn stop(&mut self) -> Option<i32> {
+    pub fn stop(&mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_child(&self.0);
         rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
         self.0.wait().unwrap().code()
@@ -88,24 +87,24 @@ fn base_port() -> u16 {
 }
 
 /// A command that finds `quicraft` by its name, in a directory.
-pub(crate) fn shell(dir: &Path, line: &str) -> Command {
+pub fn shell(dir: &Path, line: &str) -> Command {
     let bin = Path::new(QUICRAFT).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new("sh");
-    harness::without_variables(&mut command);
+    without_variables(&mut command);
     command.args(["-c", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
     command
 }
 
 /// Runs a line of a document. Returns whether it succeeded, and its output.
-pub(crate) fn run(dir: &Path, line: &str) -> (bool, String) {
+pub fn run(dir: &Path, line: &str) -> (bool, String) {
     // Messages come between the results, as on a terminal.
     let output = shell(dir, &format!("exec 2>&1\n{line}")).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Runs a line until it succeeds, and returns its output.
-pub(crate) fn run_until(dir: &Path, line: &str, fits: impl Fn(&str) -> bool) -> String {
+pub fn run_until(dir: &Path, line: &str, fits: impl Fn(&str) -> bool) -> String {
     // Several events may be needed, and each has its own time limit.
     let deadline = Instant::now() + 2 * PATIENCE;
     loop {
@@ -119,7 +118,7 @@ pub(crate) fn run_until(dir: &Path, line: &str, fits: impl Fn(&str) -> bool) -> 
 }
 
 /// The line with `#` for each number. Digits of a name, such as `n1`, are no number.
-fn without_numbers(line: &str) -> String {
+pub fn without_numbers(line: &str) -> String {
     let mut text = String::new();
     let mut last = ' ';
     for c in line.chars() {
@@ -171,7 +170,7 @@ fn steps<'a>(transcript: &[&'a str]) -> Vec<Step<'a>> {
 }
 
 /// Runs one transcript.
-pub(crate) fn follow(dir: &Path, transcript: &[&str]) {
+pub fn follow(dir: &Path, transcript: &[&str]) {
     for Step { command, shown } in steps(transcript) {
         let (done, output) = run(dir, &command);
         assert!(done, "{command}: {output}");
@@ -184,7 +183,7 @@ pub(crate) fn follow(dir: &Path, transcript: &[&str]) {
 }
 
 /// Runs one transcript of a cluster in trouble.
-pub(crate) fn follow_sample(dir: &Path, transcript: &[&str]) {
+pub fn follow_sample(dir: &Path, transcript: &[&str]) {
     for Step { command, shown } in steps(transcript) {
         let (_, output) = run(dir, &command);
         let words = |line: Option<&str>| -> Vec<String> {
@@ -192,14 +191,5 @@ pub(crate) fn follow_sample(dir: &Path, transcript: &[&str]) {
         };
         let (is, said) = (words(output.lines().next()), words(shown.first().copied()));
         assert_eq!(is, said, "{command}: the first line in the document is another one: {output}");
-    }
-}
-
-#[test]
-fn numbers_are_compared_loosely_and_names_are_not() {
-    for (line, same) in
-        [("a\t1 is 23", "a\t# is #"), ("n1 killed", "n1 killed"), ("x12-7", "x12-#")]
-    {
-        assert_eq!(without_numbers(line), same);
     }
 }

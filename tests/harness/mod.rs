@@ -5,9 +5,11 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses another part")]
 
+pub mod documents;
 pub mod floods;
 pub mod held;
 pub mod joiner;
+pub mod partition;
 pub mod ports;
 pub mod programs;
 pub mod relay;
@@ -22,14 +24,18 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
 pub use ports::free_ports;
-use quicraft::client::{Builder, Client, RoleName, Status};
+use quicraft::client::{Builder, Client, PeerStatus, RoleName, Status};
 use quicraft::pki::{Authority, Issue, Role};
 use relay::Relay;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-/// The built binary.
-pub const QUICRAFT: &str = env!("CARGO_BIN_EXE_quicraft");
+/// The binary under test. `TEST_BINARY`, an absolute path, lets unoptimized tests run the release
+/// binary; its file name must be `quicraft`.
+pub const QUICRAFT: &str = match option_env!("TEST_BINARY") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_quicraft"),
+};
 /// The time limit for every expected event, also on a slow and busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
@@ -322,6 +328,16 @@ impl Cluster {
             assert!(Instant::now() < deadline, "no leader within {PATIENCE:?}");
             tokio::time::sleep(POLL).await;
         }
+    }
+
+    /// Waits until a leader considers node `i` inactive, and so stops retaining log entries for it.
+    pub async fn until_inactive(&mut self, i: usize) {
+        let is_inactive = |peer: &PeerStatus| peer.id == i as u64 + 1 && !peer.alive;
+        until("an inactive follower", async || {
+            let all = self.statuses().await;
+            all.iter().flat_map(|status| &status.peers).any(is_inactive).then_some(())
+        })
+        .await;
     }
 
     /// Waits until all nodes have applied the same entries, and checks that their states are equal.

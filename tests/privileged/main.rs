@@ -1,8 +1,8 @@
 //! Faults of the real machine: kills under load, power cuts of a file system, a full disk, a device
 //! that fails behind the page cache. No acknowledged write may be lost.
 //!
-//! File systems are made in files and mounted through loop devices, which needs root. Where that is
-//! not possible, the test says so, and the summary counts it.
+//! File systems are made in files and mounted through loop devices, which needs root. A test whose
+//! file system cannot be mounted is reported as ignored.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -12,80 +12,67 @@ mod mounts;
 mod room;
 
 use std::fs;
+use std::pin::Pin;
 use std::process::{Command, ExitCode};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::workload::{self, Workload};
 use harness::{Cluster, PATIENCE, until};
-use mounts::{EXT4, EXT4_PACKED, EXT4_STRUCTURES, Mount, TMPFS, fill, run};
+use libtest_mimic::{Arguments, Completion, Trial};
+use mounts::{
+    BTRFS, EXT4, EXT4_PACKED, EXT4_STRUCTURES, LARGE_BLOCKS, Mount, System, TMPFS, XFS, fill, run,
+};
 use quicraft::client::{Client, Error};
+use room::{filled_by_others, filled_by_the_log, large_blocks, without_room};
 
 /// Kills of nodes, and power cuts, for each way of writing the log.
 const KILLS: usize = 200;
 const POWER_CUTS: usize = 50;
-const WAYS: [&str; 2] = ["log_io = \"write\"\n", "log_io = \"map\"\n"];
-
-/// Why a test could not run.
-type Skipped = String;
+const LOG_IO: [(&str, &str); 2] =
+    [("write", "log_io = \"write\"\n"), ("map", "log_io = \"map\"\n")];
 
 fn main() -> ExitCode {
-    if std::env::args().any(|argument| argument == "--list") {
-        return ExitCode::SUCCESS;
-    }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let (mut passed, mut skipped) = (0, Vec::new());
-    let mut take = |name: &str, outcome: Result<String, Skipped>, begin: Instant| {
-        let seconds = begin.elapsed().as_secs_f64();
-        match outcome {
-            Ok(what) => {
-                println!("{name}: ok, {what} ({seconds:.0} s)");
-                passed += 1;
-            }
-            Err(why) => {
-                println!("{name}: SKIPPED, {why}");
-                skipped.push(why);
-            }
+    let mut trials = Vec::new();
+    let mut add = |name: &str, needs: Option<&'static System>, test: fn(&'static str) -> Test| {
+        for (mode, setting) in LOG_IO {
+            trials.push(trial(format!("{name}::{mode}"), needs, move || test(setting)));
         }
     };
-    // `cargo test --test real_faults -- slow` runs those with this word in their names.
-    let word = std::env::args().nth(1).filter(|word| !word.starts_with('-')).unwrap_or_default();
-    let begin = |name: &str| name.contains(&word).then(Instant::now);
-    runtime.block_on(async {
-        for way in WAYS {
-            let name = "kill -9 under load";
-            if let Some(begin) = begin(name) {
-                take(name, kills(way).await, begin);
-            }
-            let name = "power cuts of ext4";
-            if let Some(begin) = begin(name) {
-                take(name, power_cuts(way).await, begin);
-            }
-            let name = "a full disk of a leader, freed again";
-            if let Some(begin) = begin(name) {
-                take(name, full_disk(way).await, begin);
-            }
-            for (name, test) in room::TESTS {
-                if let Some(begin) = begin(name) {
-                    take(name, test(way).await, begin);
-                }
-            }
-            let name = "errors of writeback";
-            if let Some(begin) = begin(name) {
-                take(name, writeback_errors(way).await, begin);
-            }
-            let name = "a slow disk";
-            if let Some(begin) = begin(name) {
-                take(name, slow_disk(way).await, begin);
-            }
+    add("kills_under_load", None, |way| Box::pin(kills(way)));
+    add("power_cuts", Some(&EXT4), |way| Box::pin(power_cuts(way)));
+    add("full_disk_of_the_leader", Some(&EXT4), |way| Box::pin(full_disk(way)));
+    add("writeback_errors", Some(&EXT4), |way| Box::pin(writeback_errors(way)));
+    add("slow_disk", Some(&EXT4), |way| Box::pin(slow_disk(way)));
+    add("filled_by_the_wal", Some(&EXT4), |way| Box::pin(filled_by_the_log(way)));
+    add("no_space_for_a_snapshot", Some(&EXT4), |way| Box::pin(without_room(way)));
+    add("large_blocks", Some(&LARGE_BLOCKS), |way| Box::pin(large_blocks(way)));
+    add("filled_ext4", Some(&EXT4), |way| Box::pin(filled_by_others(&EXT4, way)));
+    add("filled_xfs", Some(&XFS), |way| Box::pin(filled_by_others(&XFS, way)));
+    add("filled_btrfs", Some(&BTRFS), |way| Box::pin(filled_by_others(&BTRFS, way)));
+    add("filled_tmpfs", Some(&TMPFS), |way| Box::pin(filled_by_others(&TMPFS, way)));
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+}
+
+type Test = Pin<Box<dyn Future<Output = ()>>>;
+
+/// A test that is reported as ignored if the file system that it needs cannot be mounted.
+fn trial(
+    name: String,
+    needs: Option<&'static System>,
+    test: impl FnOnce() -> Test + Send + 'static,
+) -> Trial {
+    Trial::ignorable_test(name, move || {
+        if let Some(Err(reason)) = needs.map(System::probe) {
+            return Ok(Completion::ignored_with(reason));
         }
-    });
-    println!("real faults: {passed} passed, {} skipped", skipped.len());
-    ExitCode::SUCCESS
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(test());
+        Ok(Completion::Completed)
+    })
 }
 
 /// Kills nodes under load, and starts them again.
-async fn kills(way: &str) -> Result<String, Skipped> {
-    let mut acknowledged = 0;
+async fn kills(way: &str) {
     for nodes in [1, 3] {
         let mut cluster = Cluster::start_with(
             nodes,
@@ -99,16 +86,15 @@ async fn kills(way: &str) -> Result<String, Skipped> {
             cluster.spawn(kill % nodes);
         }
         load.stop();
-        acknowledged += workload::check(&mut cluster, &load.finish().await).await;
+        workload::check(&mut cluster, &load.finish().await).await;
     }
-    Ok(format!("{KILLS} kills, {acknowledged} acknowledged writes, none lost"))
 }
 
 /// Cuts the power of the only node's file system under load.
-async fn power_cuts(way: &str) -> Result<String, Skipped> {
+async fn power_cuts(way: &str) {
     let mut cluster =
         Cluster::prepare(1, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"));
-    let disk = Mount::under(&cluster, 0, &EXT4)?;
+    let disk = Mount::under(&cluster, 0, &EXT4);
     cluster.spawn(0);
     cluster.leader().await;
     let load = Workload::start(&cluster, 4, 1 << 30, PATIENCE).await;
@@ -119,21 +105,20 @@ async fn power_cuts(way: &str) -> Result<String, Skipped> {
             cluster.kill9(0);
         }
         disk.unmount();
-        disk.mount()?;
+        disk.mount();
         cluster.spawn(0);
     }
     load.stop();
-    let acknowledged = workload::check(&mut cluster, &load.finish().await).await;
+    workload::check(&mut cluster, &load.finish().await).await;
     cluster.kill9(0);
-    Ok(format!("{POWER_CUTS} cuts, {acknowledged} acknowledged writes, none lost"))
 }
 
 /// Fills the leader's disk, and frees it again.
-async fn full_disk(way: &str) -> Result<String, Skipped> {
+async fn full_disk(way: &str) {
     let mut cluster = Cluster::prepare(3, &format!("segment = \"1MiB\"\n{way}"));
     let mut disks = Vec::new();
     for i in 0..3 {
-        disks.push(Mount::under(&cluster, i, &EXT4)?);
+        disks.push(Mount::under(&cluster, i, &EXT4));
     }
     (0..3).for_each(|i| cluster.spawn(i));
     let leader = cluster.leader().await;
@@ -175,25 +160,24 @@ async fn full_disk(way: &str) -> Result<String, Skipped> {
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
     drop(disks);
-    Ok(format!("{} acknowledged writes, none lost", acknowledged.len()))
 }
 
 /// The device under the only node's file system fails behind the page cache.
-async fn writeback_errors(way: &str) -> Result<String, Skipped> {
+async fn writeback_errors(way: &str) {
     let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{way}"));
     let backing = cluster.path("backing");
     fs::create_dir(&backing).unwrap();
     let resize = |size| {
-        run(Command::new("mount").args(["-o", &format!("remount,size={size}M")]).arg(&backing))
+        run(Command::new("mount").args(["-o", &format!("remount,size={size}M")]).arg(&backing));
     };
-    let _tmpfs = Mount::make(&TMPFS, &backing, &backing)?;
-    resize(24)?;
+    let _tmpfs = Mount::make(&TMPFS, &backing, &backing).unwrap();
+    resize(24);
     // The image is longer than the file system below it. At some point the device has no room for
     // its promised blocks. Those of ext4's own structures get theirs now: ext4 may lose them
     // without an error, and whole files with them.
     let image = backing.join("disk");
-    let disk = Mount::with_image(&cluster, 0, &EXT4_PACKED, &image)?;
-    run(Command::new("fallocate").args(["--length", EXT4_STRUCTURES]).arg(&image))?;
+    let disk = Mount::with_image(&cluster, 0, &EXT4_PACKED, &image);
+    run(Command::new("fallocate").args(["--length", EXT4_STRUCTURES]).arg(&image));
     cluster.spawn(0);
     cluster.leader().await;
     let client = cluster.client_of(vec![cluster.endpoint(0)], Duration::from_secs(5)).await;
@@ -203,18 +187,16 @@ async fn writeback_errors(way: &str) -> Result<String, Skipped> {
         assert!(acknowledged < 1000, "the device did not fail");
     }
     // The file system may take the error for a lack of room, or for the end of the device.
-    let end = if cluster.is_running(0) {
+    if cluster.is_running(0) {
         let is_told = async || cluster.log(0).contains("is full: ").then_some(());
         until("a word about the full disk", is_told).await;
         cluster.kill9(0);
-        "the node waited for room"
     } else {
         assert!(cluster.log(0).contains("the log failed, the node stops"), "{}", cluster.log(0));
-        "the node ended"
-    };
+    }
     disk.unmount();
-    resize(128)?;
-    disk.mount()?;
+    resize(128);
+    disk.mount();
     cluster.spawn(0);
     cluster.leader().await;
     let client = cluster.client().await;
@@ -223,13 +205,12 @@ async fn writeback_errors(way: &str) -> Result<String, Skipped> {
     }
     cluster.kill9(0);
     drop(disk);
-    Ok(format!("{end}; {acknowledged} acknowledged writes, none lost"))
 }
 
 /// Writes to the only node's disk hang for a third of each second. The log must name the cause.
-async fn slow_disk(way: &str) -> Result<String, Skipped> {
+async fn slow_disk(way: &str) {
     let mut cluster = Cluster::prepare(1, way);
-    let disk = Mount::under(&cluster, 0, &EXT4)?;
+    let disk = Mount::under(&cluster, 0, &EXT4);
     cluster.spawn(0);
     cluster.leader().await;
     let client = cluster.client().await;
@@ -237,11 +218,11 @@ async fn slow_disk(way: &str) -> Result<String, Skipped> {
     let mut slow = 0;
     while !cluster.log(0).contains("the disk of n1 is slow: syncs take up to") {
         assert!(slow < 100, "no line about the disk");
-        disk.freeze(true)?;
+        disk.freeze(true);
         let writer = client.clone();
         let put = tokio::spawn(async move { writer.put("key", "1").await });
         tokio::time::sleep(Duration::from_millis(330)).await;
-        disk.freeze(false)?;
+        disk.freeze(false);
         put.await.unwrap().unwrap();
         slow += 1;
         tokio::time::sleep(Duration::from_millis(670)).await;
@@ -254,5 +235,4 @@ async fn slow_disk(way: &str) -> Result<String, Skipped> {
     assert!(named >= slow - 1, "{slow} slow writes, and {named} lines name the disk: {log}");
     cluster.kill9(0);
     drop(disk);
-    Ok(format!("{named} of {slow} slow writes were logged with their cause"))
 }

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::Skipped;
 use crate::harness::{Cluster, PATIENCE};
 
 /// A kind of file system, and its size here.
@@ -48,6 +47,16 @@ pub(crate) const LARGE_BLOCKS: System = System {
     ..system("XFS", &["mkfs.xfs", "-q", "-b", "size=16384", "-s", "size=16384"], 300)
 };
 
+impl System {
+    /// Checks that this machine can create and mount the file system.
+    pub(crate) fn probe(&self) -> Result<(), String> {
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path().join("mount");
+        fs::create_dir(&at).unwrap();
+        Mount::make(self, &dir.path().join("image"), &at).map(drop)
+    }
+}
+
 /// A file system that is mounted until this is dropped.
 pub(crate) struct Mount {
     pub(crate) at: PathBuf,
@@ -57,7 +66,7 @@ pub(crate) struct Mount {
 
 impl Mount {
     /// Makes a file system and mounts it at a node's data directory, with the data that is there.
-    pub(crate) fn under(cluster: &Cluster, node: usize, system: &System) -> Result<Mount, Skipped> {
+    pub(crate) fn under(cluster: &Cluster, node: usize, system: &System) -> Mount {
         Mount::with_image(cluster, node, system, &cluster.path(&format!("disk{node}")))
     }
 
@@ -67,40 +76,42 @@ impl Mount {
         node: usize,
         system: &System,
         image: &Path,
-    ) -> Result<Mount, Skipped> {
+    ) -> Mount {
         let data = cluster.path(&format!("data/n{}", node + 1));
         let aside = data.with_extension("aside");
         fs::rename(&data, &aside).unwrap();
         fs::create_dir(&data).unwrap();
-        let mount = Mount::make(system, image, &data).inspect_err(|_| {
-            fs::remove_dir(&data).unwrap();
-            fs::rename(&aside, &data).unwrap();
-        })?;
-        run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(data))?;
-        run(&mut Command::new("sync"))?;
-        Ok(mount)
+        let mount = Mount::make(system, image, &data).unwrap();
+        run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(data));
+        run(Command::new("sync").arg("--file-system").arg(&mount.at));
+        mount
     }
 
     /// A new file system at an empty directory.
-    pub(crate) fn make(system: &System, image: &Path, at: &Path) -> Result<Mount, Skipped> {
+    pub(crate) fn make(system: &System, image: &Path, at: &Path) -> Result<Mount, String> {
         let mount = match system.make {
             [] => Mount { at: at.to_owned(), device: Err(system.mebibytes) },
             [program, flags @ ..] => {
                 let file = fs::File::create(image).unwrap();
                 file.set_len(system.mebibytes << 20).unwrap();
                 let sectors = format!("--sector-size={}", system.block_bytes);
-                let device =
-                    run(Command::new("losetup").args(["--find", "--show", &sectors]).arg(image))?;
+                let device = try_run(
+                    Command::new("losetup").args(["--find", "--show", &sectors]).arg(image),
+                )?;
                 let mount = Mount { at: at.to_owned(), device: Ok(device.trim().to_owned()) };
-                run(Command::new(program).args(flags).arg(device.trim()))?;
+                try_run(Command::new(program).args(flags).arg(device.trim()))?;
                 mount
             }
         };
-        mount.mount()?;
+        mount.try_mount()?;
         Ok(mount)
     }
 
-    pub(crate) fn mount(&self) -> Result<(), Skipped> {
+    pub(crate) fn mount(&self) {
+        self.try_mount().unwrap();
+    }
+
+    fn try_mount(&self) -> Result<(), String> {
         let mut command = Command::new("mount");
         match &self.device {
             Ok(device) => command.arg(device),
@@ -108,22 +119,22 @@ impl Mount {
                 command.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}M"), "none"])
             }
         };
-        run(command.arg(&self.at)).map(drop)
+        try_run(command.arg(&self.at)).map(drop)
     }
 
     /// Unmounts it as soon as no process uses it.
     pub(crate) fn unmount(&self) {
         let deadline = Instant::now() + PATIENCE;
-        while let Err(why) = run(Command::new("umount").arg(&self.at)) {
+        while let Err(why) = try_run(Command::new("umount").arg(&self.at)) {
             assert!(Instant::now() < deadline, "{why}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Lets no write through, or all that have waited.
-    pub(crate) fn freeze(&self, is_frozen: bool) -> Result<(), Skipped> {
+    pub(crate) fn freeze(&self, is_frozen: bool) {
         let how = if is_frozen { "--freeze" } else { "--unfreeze" };
-        run(Command::new("fsfreeze").arg(how).arg(&self.at)).map(drop)
+        run(Command::new("fsfreeze").arg(how).arg(&self.at));
     }
 
     /// Power cut: everything that the file system did not write to its device is lost, its own
@@ -150,8 +161,13 @@ impl Drop for Mount {
     }
 }
 
+/// Runs a command that must succeed.
+pub(crate) fn run(command: &mut Command) {
+    try_run(command).unwrap();
+}
+
 /// Runs a command and returns its output.
-pub(crate) fn run(command: &mut Command) -> Result<String, Skipped> {
+fn try_run(command: &mut Command) -> Result<String, String> {
     match command.output() {
         Ok(output) if output.status.success() => {
             Ok(String::from_utf8_lossy(&output.stdout).into_owned())

@@ -3,26 +3,13 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::pin::Pin;
 use std::process::Command;
 use std::time::Duration;
 
 use quicraft::client::{Client, Error};
 
-use crate::Skipped;
 use crate::harness::{Cluster, until};
-use crate::mounts::{BTRFS, EXT4, LARGE_BLOCKS, Mount, System, TMPFS, XFS, fill, run};
-
-type Outcome<'a> = Pin<Box<dyn Future<Output = Result<String, Skipped>> + 'a>>;
-type Test = fn(&str) -> Outcome<'_>;
-
-/// The tests of this file, for a way of writing the log.
-pub(crate) const TESTS: [(&str, Test); 4] = [
-    ("file systems filled by another program", |way| Box::pin(filled_by_others(way))),
-    ("a small disk that the log has filled", |way| Box::pin(filled_by_the_log(way))),
-    ("a follower without room for the snapshot", |way| Box::pin(without_room(way))),
-    ("a disk with large blocks", |way| Box::pin(large_blocks(way))),
-];
+use crate::mounts::{BTRFS, EXT4, LARGE_BLOCKS, Mount, System, fill, run};
 
 /// One node on a file system of its own.
 struct Single {
@@ -34,14 +21,14 @@ struct Single {
 }
 
 impl Single {
-    async fn start(system: &System, way: &str) -> Result<Single, Skipped> {
+    async fn start(system: &System, way: &str) -> Single {
         let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{way}"));
-        let disk = Mount::under(&cluster, 0, system)?;
+        let disk = Mount::under(&cluster, 0, system);
         cluster.spawn(0);
         cluster.leader().await;
         let endpoints = vec![cluster.endpoint(0)];
         let client = cluster.client_of(endpoints, Duration::from_secs(2)).await;
-        Ok(Single { cluster, disk, client, keys: Vec::new() })
+        Single { cluster, disk, client, keys: Vec::new() }
     }
 
     async fn put(&mut self) -> Result<(), Error> {
@@ -86,40 +73,35 @@ impl Single {
     }
 }
 
-/// Fills each file system below a node, and frees it again.
-async fn filled_by_others(way: &str) -> Result<String, Skipped> {
-    let mut done = Vec::new();
-    for system in [EXT4, XFS, BTRFS, TMPFS] {
-        // A snapshot of the volume shares all blocks of the log, so each is copied once more.
-        let is_shared = [false, true].into_iter().filter(|it| !it || system.name == BTRFS.name);
-        for is_shared in is_shared {
-            let mut single = Single::start(&system, way).await?;
-            for _ in 0..10 {
-                single.put().await.unwrap();
-            }
-            if is_shared {
-                let at = &single.disk.at;
-                let mut command = Command::new("btrfs");
-                run(command.args(["subvolume", "snapshot", "-r"]).arg(at).arg(at.join("copy")))?;
-            }
-            fill(&single.other_file());
-            let refused = single.fill().await;
-            assert!(single.cluster.is_running(0), "{}: {refused}", system.name);
-            single.expect_all_keys().await;
-            fs::remove_file(single.other_file()).unwrap();
-            until("growth", async || single.put().await.ok()).await;
-            single.restart().await;
-            single.expect_all_keys().await;
-            single.cluster.kill9(0);
+/// Fills a file system below a node, and frees it again.
+pub(crate) async fn filled_by_others(system: &System, way: &str) {
+    // A snapshot of the volume shares all blocks of the log, so each is copied once more.
+    let is_shared = [false, true].into_iter().filter(|it| !it || system.name == BTRFS.name);
+    for is_shared in is_shared {
+        let mut single = Single::start(system, way).await;
+        for _ in 0..10 {
+            single.put().await.unwrap();
         }
-        done.push(system.name);
+        if is_shared {
+            let at = &single.disk.at;
+            let mut command = Command::new("btrfs");
+            run(command.args(["subvolume", "snapshot", "-r"]).arg(at).arg(at.join("copy")));
+        }
+        fill(&single.other_file());
+        let refused = single.fill().await;
+        assert!(single.cluster.is_running(0), "{}: {refused}", system.name);
+        single.expect_all_keys().await;
+        fs::remove_file(single.other_file()).unwrap();
+        until("growth", async || single.put().await.ok()).await;
+        single.restart().await;
+        single.expect_all_keys().await;
+        single.cluster.kill9(0);
     }
-    Ok(done.join(", "))
 }
 
 /// Fills a small disk with keys, and deletes them.
-async fn filled_by_the_log(way: &str) -> Result<String, Skipped> {
-    let mut single = Single::start(&EXT4, way).await?;
+pub(crate) async fn filled_by_the_log(way: &str) {
+    let mut single = Single::start(&EXT4, way).await;
     let refused = single.fill().await;
     assert!(matches!(refused, Error::NoSpace), "{refused}");
     single.restart().await;
@@ -141,14 +123,13 @@ async fn filled_by_the_log(way: &str) -> Result<String, Skipped> {
     single.restart().await;
     single.expect_all_keys().await;
     single.cluster.kill9(0);
-    Ok(format!("{} keys fitted, and there is room again without them", keys.len()))
 }
 
 /// Lets a follower fall behind while another program fills its disk.
-async fn without_room(way: &str) -> Result<String, Skipped> {
+pub(crate) async fn without_room(way: &str) {
     let mut cluster =
         Cluster::prepare(3, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"));
-    let disk = Mount::under(&cluster, 2, &EXT4)?;
+    let disk = Mount::under(&cluster, 2, &EXT4);
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
     cluster.converge().await;
@@ -172,17 +153,15 @@ async fn without_room(way: &str) -> Result<String, Skipped> {
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
     drop(disk);
-    Ok("told once, and caught up when there was room".to_owned())
 }
 
 /// Runs a node on a device that writes no blocks of 4 KiB.
-async fn large_blocks(way: &str) -> Result<String, Skipped> {
-    let mut single = Single::start(&LARGE_BLOCKS, way).await?;
+pub(crate) async fn large_blocks(way: &str) {
+    let mut single = Single::start(&LARGE_BLOCKS, way).await;
     for _ in 0..100 {
         single.put().await.unwrap();
     }
     single.restart().await;
     single.expect_all_keys().await;
     single.cluster.kill9(0);
-    Ok(format!("{} acknowledged writes, none lost", single.keys.len()))
 }

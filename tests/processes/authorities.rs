@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
 
-use crate::documents::{run, run_until};
 use crate::harness::PATIENCE;
+use crate::harness::documents::{run, run_until};
 use crate::tokens::{Machines, Node, voters};
 
 /// Three machines, and one for clients.

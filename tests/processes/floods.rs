@@ -2,16 +2,13 @@
 //! clients. When the flood is over its memory is free again. `cargo bench --bench overload` has the
 //! same at a large scale.
 
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-
-mod harness;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use harness::floods::{Flood, Hostile, first_packets, gets, half_frame, memory, scan};
-use harness::{Cluster, until};
+use crate::harness;
+use crate::harness::floods::{Flood, Hostile, first_packets, gets, half_frame, memory, scan};
+use crate::harness::{Cluster, until};
 use quicraft::client::{Client, Doors};
 use quicraft::proto::client::Reply;
 use quicraft::proto::decode;

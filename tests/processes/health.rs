@@ -161,14 +161,12 @@ async fn a_node_that_stops_says_so_before_it_is_gone() {
 }
 
 #[tokio::test]
+#[ignore = "privileged: needs ptrace"]
 async fn probes_and_the_page_are_answered_while_the_nodes_thread_hangs() {
     let (cluster, addresses) = start(1, "").await;
     wait_for(addresses[0], [200; 4]).await;
     let page = Page::of(&cluster, 0, addresses[0]);
-    let Some(held) = Held::take(cluster.pid(0), "quicraft") else {
-        eprintln!("SKIPPED: this system lets no process hold the thread of another one");
-        return;
-    };
+    let held = Held::take(cluster.pid(0), "quicraft");
     // Within its first seconds a turn may just be long. The majority is missing at once.
     wait_for(addresses[0], [200, 503, 503, 200]).await;
     for path in ["status", "history", "keys", "settings"] {

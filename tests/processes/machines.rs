@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use crate::documents::{blocks, follow, run, run_until, shell};
+use crate::harness::documents::{blocks, follow, run, run_until, shell};
 use crate::harness::free_ports;
 
 const OPERATE: &str = include_str!("../../docs/operate.md");

@@ -1,8 +1,7 @@
-//! The built binary, as people run it: clusters of real processes that get killed, damaged files,
-//! members that come and go, and every subcommand with good and bad input.
+//! Long tests of the built binary: clusters of real processes that are killed, corrupt files,
+//! membership changes, floods, and every subcommand with valid and invalid input.
 //!
-//! `cargo test --test processes seats::` runs one file. Tests that measure time or load the machine
-//! have programs of their own beside this folder.
+//! `cargo test --test processes members::` runs one file. Plain `cargo test` does not run these.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -11,20 +10,20 @@ mod harness;
 
 mod asked;
 mod authorities;
-mod bad_input;
+mod bench;
 mod browser;
 mod certificates;
 mod cluster;
-mod commands;
 mod copies;
 mod damage;
 mod detour;
 mod diagnose;
+mod distance;
 mod divergence;
-mod documents;
 mod ends;
 mod examples;
-mod failover;
+mod floods;
+mod heal;
 mod health;
 mod jobs;
 mod joining;
@@ -43,8 +42,6 @@ mod orchestrated;
 mod own_leases;
 mod page;
 mod queues;
-mod readme;
-mod restart;
 mod restore;
 mod seats;
 mod sessions;

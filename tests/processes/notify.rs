@@ -81,16 +81,14 @@ fn a_long_start_gets_more_time() {
 }
 
 #[tokio::test]
+#[ignore = "privileged: needs ptrace"]
 async fn the_watchdog_starves_while_the_nodes_thread_hangs() {
     let watchdog = Duration::from_secs(2);
     let cluster = Cluster::prepare(1, "");
     let service = Service::start(&cluster, watchdog);
     service.hear("STATUS=leader of 1, term");
     (0..3).for_each(|_| drop(service.hear("WATCHDOG=1")));
-    let Some(held) = Held::take(service.node.id(), "quicraft") else {
-        eprintln!("SKIPPED: this system lets no process hold the thread of another one");
-        return;
-    };
+    let held = Held::take(service.node.id(), "quicraft");
     until("silence", async || service.next(watchdog).is_none().then_some(())).await;
     drop(held);
     service.hear("WATCHDOG=1");

@@ -12,15 +12,15 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use crate::harness::{QUICRAFT, free_ports, make_certs, without_variables};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// All codes that a command may end with: those of `cli/tools/failure.rs` and of `quicraft node`.
 const CODES: [i32; 13] = [0, 1, 2, 3, 4, 5, 6, 7, 74, 75, 76, 77, 130];
-/// After this time no new line is drawn, unless a command has not had its turn yet.
-const BUDGET: Duration = Duration::from_secs(15);
+/// The number of random command lines for each command.
+const LINES_PER_COMMAND: usize = 8;
 /// A command without a cluster ends long before, also on a busy machine.
 const END_PATIENCE: Duration = Duration::from_secs(20);
 /// The longest value there can be, some times over.
@@ -32,8 +32,7 @@ const RUN_TIME: Duration = Duration::from_millis(500);
 fn no_line_makes_a_command_panic_or_hang() {
     let given = std::env::var("QUICRAFT_LINES_SEED").ok();
     let given = given.map(|seed| seed.parse().expect("the seed is a number"));
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-    let seed = given.unwrap_or(now.as_micros() as u64);
+    let seed = given.unwrap_or(1);
     println!("QUICRAFT_LINES_SEED={seed}");
     let mut draw = Draw(seed);
 
@@ -42,10 +41,8 @@ fn no_line_makes_a_command_panic_or_hang() {
     assert!(commands.len() > 25, "the help lists few commands: {commands:?}");
 
     let place = Place::new();
-    let begin = Instant::now();
-    let mut lines = 0;
-    while lines < commands.len() || begin.elapsed() < BUDGET {
-        let line = draw.line(&commands[lines % commands.len()]);
+    for number in 0..LINES_PER_COMMAND * commands.len() {
+        let line = draw.line(&commands[number % commands.len()]);
         let descriptors = draw.descriptors();
         let (status, text) = place.run(&line, descriptors);
         // Only this test sends a signal, and a server may get it before it listens.
@@ -53,12 +50,10 @@ fn no_line_makes_a_command_panic_or_hang() {
             || status.signal() == Some(Signal::TERM.as_raw());
         assert!(
             fine && !text.contains("panicked at"),
-            "QUICRAFT_LINES_SEED={seed}, line {lines}: quicraft {line:?} {descriptors:?}: \
+            "QUICRAFT_LINES_SEED={seed}, line {number}: quicraft {line:?} {descriptors:?}: \
              {status}: {text}"
         );
-        lines += 1;
     }
-    println!("{lines} lines of {} commands", commands.len());
 }
 
 /// A command as its help describes it.

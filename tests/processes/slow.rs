@@ -62,6 +62,7 @@ async fn a_lossy_network_is_not_blamed_on_a_disk() {
 }
 
 #[tokio::test]
+#[ignore = "privileged: needs ptrace"]
 async fn a_followers_disk_is_named_by_its_leader() {
     let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"\n").await;
     let follower = needed_follower(&mut cluster).await;
@@ -71,10 +72,7 @@ async fn a_followers_disk_is_named_by_its_leader() {
     let leader = cluster.leader().await;
     until("both lines", async || {
         // The thread that writes and syncs the log.
-        let Some(held) = Held::take(cluster.pid(follower), "sync") else {
-            eprintln!("SKIPPED: this system lets no process hold the thread of another one");
-            return Some(());
-        };
+        let held = Held::take(cluster.pid(follower), "sync");
         let writer = client.clone();
         let put = tokio::spawn(async move { writer.put("key", "value").await });
         sleep(Duration::from_millis(250)).await;
@@ -84,9 +82,6 @@ async fn a_followers_disk_is_named_by_its_leader() {
         (log.contains(&slow) && log.contains(&lasting)).then_some(())
     })
     .await;
-    if !cluster.log(leader).contains(&lasting) {
-        return;
-    }
     // Only leaders hear of the disks of others.
     client.manage(&Manage::Transfer { to: follower as u64 + 1 }).await.unwrap();
     let closing = format!("the disk of {name} is no longer watched from here: this node does not");

@@ -1,7 +1,5 @@
 //! A follower that needs a snapshot, because the log that it missed is gone.
 
-use std::time::Duration;
-
 use crate::harness::{Cluster, until};
 
 const SMALL_LOG: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
@@ -54,8 +52,7 @@ async fn a_follower_without_memory_for_two_stores_gives_up_the_old_one() {
     let missing = cluster.converge().await.last_log_index;
     let behind = follower(&mut cluster).await;
     cluster.halt(behind).await;
-    // The log is kept for a follower that was heard lately.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    cluster.until_inactive(behind).await;
     for number in 0..300 {
         client.put(key(number), value(2)).await.unwrap();
     }

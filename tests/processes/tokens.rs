@@ -9,8 +9,8 @@ use std::process::{Child, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use crate::documents::{blocks, run, run_until, shell};
 use crate::harness::PATIENCE;
+use crate::harness::documents::{blocks, run, run_until, shell};
 use crate::networks::Networks;
 
 const PAGE: &str = include_str!("../../docs/machines.md");
@@ -237,11 +237,9 @@ fn data_of_another_node_is_not_taken_for_a_new_cluster() {
 
 /// As the page says, on machines that reach each other by a network alone.
 #[test]
+#[ignore = "privileged: needs root to create network namespaces"]
 fn machines_with_networks_of_their_own_join_are_replaced_and_leave() {
-    let machines = match Machines::apart(5) {
-        Ok(machines) => machines,
-        Err(why) => return eprintln!("SKIPPED: {why}"),
-    };
+    let machines = Machines::apart(5).unwrap();
     let first = machines.start(1, blocks(PAGE, "sh")[0][0]);
     let second = machines.start(2, &first.next);
     let _third = machines.start(3, &second.next);

@@ -2,7 +2,6 @@
 //! and a kill loses nothing.
 
 use std::fs;
-use std::time::Duration;
 
 use crate::harness::{Cluster, until};
 use quicraft::client::Client;
@@ -11,8 +10,6 @@ use quicraft::client::Client;
 const SLOW: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\ntransfer_rate = \
     \"512KiB\"\nhistory_revisions = 1";
 const KEYS: u64 = 500;
-/// Several election timeouts.
-const SILENCE: Duration = Duration::from_secs(2);
 
 /// Three nodes. One lacks entries that only the others' snapshots have. It runs again, and has
 /// received a part.
@@ -22,8 +19,7 @@ async fn in_transfer() -> (Cluster, Client, usize) {
     let missing = cluster.converge().await.last_log_index;
     let behind = (cluster.leader().await + 1) % 3;
     cluster.kill9(behind);
-    // The log is kept for a follower that was heard lately, and then no snapshot is sent.
-    tokio::time::sleep(SILENCE).await;
+    cluster.until_inactive(behind).await;
     for number in 0..KEYS {
         client.put(format!("key {number}"), vec![number as u8; 4096]).await.unwrap();
     }

@@ -18,8 +18,6 @@ use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 const WATCHERS: u64 = 20;
 /// The logs are cut soon, so a node that was away needs a snapshot.
 const SHORT_LOGS: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
-/// Several election timeouts.
-const SILENCE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(120);
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -93,7 +91,7 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     let all = cluster.statuses().await;
     let missing = all.iter().map(|status| status.last_log_index).max().unwrap();
     cluster.kill9(behind);
-    tokio::time::sleep(SILENCE).await;
+    cluster.until_inactive(behind).await;
     until("snapshots at the others", async || {
         let all = cluster.statuses().await;
         let newer = all.iter().filter(|status| status.snapshot_index > missing + 50);

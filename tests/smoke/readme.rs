@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::documents::{START, Supervisor, blocks, follow, follow_sample, run_until};
+use crate::harness::documents::{
+    START, Supervisor, blocks, follow, follow_sample, run_until, without_numbers,
+};
 
 const README: &str = include_str!("../../README.md");
 /// Pages whose transcripts need several machines, or clients of etcd.
@@ -22,7 +24,7 @@ fn pages() -> Vec<(PathBuf, String)> {
 
 #[test]
 fn the_readme_and_the_book_tell_the_truth() {
-    assert_eq!(blocks(README, "sh")[0], [START, "cargo test --release"]);
+    assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
     let transcripts = blocks(README, "console");
     assert_eq!(transcripts.len(), 2, "first steps and failover");
 
@@ -46,4 +48,13 @@ fn the_readme_and_the_book_tell_the_truth() {
     let mut supervisor = Supervisor::start_again(dir.path());
     assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text\n");
     assert_eq!(supervisor.stop(), Some(0));
+}
+
+#[test]
+fn numbers_are_compared_loosely_and_names_are_not() {
+    for (line, same) in
+        [("a\t1 is 23", "a\t# is #"), ("n1 killed", "n1 killed"), ("x12-7", "x12-#")]
+    {
+        assert_eq!(without_numbers(line), same);
+    }
 }

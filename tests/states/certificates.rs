@@ -44,10 +44,7 @@ async fn a_clock_is_wrong() {
     std::fs::write(&source, CLOCK).unwrap();
     let mut compiler = Command::new("cc");
     compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
-    if !compiler.status().is_ok_and(|status| status.success()) {
-        eprintln!("SKIPPED: there is no compiler of C");
-        return;
-    }
+    assert!(compiler.status().unwrap().success());
     (0..2).for_each(|i| site.run(i));
     site.run_by(2, &format!("env LD_PRELOAD={} quicraft node", library.display()));
     site.settle().await;

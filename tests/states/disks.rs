@@ -11,13 +11,11 @@ use crate::site::Site;
 use crate::table::{NO_RESERVE, State, WELL};
 
 #[tokio::test]
+#[ignore = "privileged: needs root to mount a file system"]
 async fn disks_fill_up() {
     let mut site = Site::prepare(3, 0, "snapshot_after = \"1MiB\"\n");
     for i in 0..3 {
-        if site.give_disk(i, 48).is_none() {
-            eprintln!("SKIPPED: this system lets the test mount no file system");
-            return;
-        }
+        site.give_disk(i, 48);
     }
     (0..3).for_each(|i| site.run(i));
     site.settle().await;
@@ -88,12 +86,10 @@ async fn disks_fill_up() {
 }
 
 #[tokio::test]
+#[ignore = "privileged: needs root to mount a file system"]
 async fn a_follower_has_no_room_for_the_snapshot() {
     let mut site = Site::prepare(3, 0, "snapshot_after = \"1MiB\"\n");
-    if site.give_disk(2, 48).is_none() {
-        eprintln!("SKIPPED: this system lets the test mount no file system");
-        return;
-    }
+    site.give_disk(2, 48);
     (0..3).for_each(|i| site.run(i));
     site.settle().await;
     let client = site.client_with(Duration::from_secs(20)).await;

@@ -229,8 +229,8 @@ impl Site {
         self.cluster.relay.as_ref().unwrap()
     }
 
-    /// Gives a node a small disk of its own. `None` if this system does not let the test do that.
-    pub(crate) fn give_disk(&mut self, i: usize, mebibytes: u64) -> Option<()> {
+    /// Gives a node a small disk of its own. Needs root.
+    pub(crate) fn give_disk(&mut self, i: usize, mebibytes: u64) {
         let data = self.machine(i).join("data");
         let aside = data.with_extension("aside");
         fs::rename(&data, &aside).unwrap();
@@ -238,13 +238,10 @@ impl Site {
         let size = format!("size={mebibytes}M");
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "none"]).arg(&data).output();
-        if !mounted.is_ok_and(|output| output.status.success()) {
-            return None;
-        }
+        assert!(mounted.as_ref().is_ok_and(|output| output.status.success()), "{mounted:?}");
         self.mounts.push(data.clone());
         let copied = Command::new("cp").arg("-a").arg(aside.join(".")).arg(&data).status();
         assert!(copied.unwrap().success());
-        Some(())
     }
 
     /// Fills the disk of a node, but for these bytes.

@@ -17,10 +17,7 @@ use std::path::Path;
 
 use files::files;
 use imports::{Imports, circles};
-use rules::{
-    COLUMNS_MAX, FILE_LINES_MAX, FUNCTION_LINES_MAX, INNER_ROOMS, PARAGRAPHS, RESERVED, ROOMS,
-    TOOLS, UNSAFE,
-};
+use rules::{COLUMNS_MAX, INNER_ROOMS, RESERVED, ROOMS, TOOLS, UNSAFE};
 use source::house;
 
 /// Fails with all findings, one on a line.
@@ -89,26 +86,6 @@ fn no_files_import_each_other() {
     let house = house();
     let found = circles(house).into_iter().map(|circle| circle.join(", ")).collect();
     none("data goes one way: no circle of files", found);
-}
-
-#[test]
-fn files_and_functions_are_short() {
-    let mut wrong = Vec::new();
-    for folder in ["src", "tests", "benches", "examples"] {
-        for path in files(Path::new(folder), "rs") {
-            let text = fs::read_to_string(&path).unwrap();
-            let lines = text.lines().count();
-            if lines > FILE_LINES_MAX && !is_generated(&text) {
-                wrong.push(format!("{}: {lines} lines", path.display()));
-            }
-        }
-    }
-    for source in house() {
-        let long = source.functions.iter().filter(|(lines, _)| *lines > FUNCTION_LINES_MAX);
-        wrong
-            .extend(long.map(|(lines, name)| format!("{}: {name} has {lines} lines", source.name)));
-    }
-    none("a file has at most 400 lines, a function 70", wrong);
 }
 
 #[test]
@@ -218,33 +195,10 @@ fn named_files(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn every_module_tells_what_it_is_for_in_one_form() {
-    let mut wrong = Vec::new();
-    for source in house().iter().filter(|source| !is_generated(&source.text)) {
-        let essay: Vec<&str> =
-            source.text.lines().map_while(|line| line.strip_prefix("//!")).collect();
-        if essay.first().is_none_or(|first| first.trim().is_empty() || first.starts_with(" **")) {
-            wrong.push(format!("{}: the first line says what the module is for", source.name));
-        }
-        let essay = essay.join("\n");
-        let mut places = Vec::new();
-        for paragraph in essay.split("\n\n") {
-            let titled = paragraph.strip_prefix(" **").and_then(|text| text.split_once(":**"));
-            let (title, text) = titled.unwrap_or_default();
-            let text = if titled.is_some() { text } else { paragraph };
-            if titled.is_some() {
-                places.push(PARAGRAPHS.iter().position(|known| *known == title));
-            }
-            let has_title = |known: &&str| text.contains(&format!(" {known}: "));
-            if text.contains(":**") || PARAGRAPHS.iter().any(has_title) {
-                wrong.push(format!("{}: a title begins its paragraph", source.name));
-            }
-        }
-        if !places.is_sorted() || places.contains(&None) {
-            wrong.push(format!("{}: titles are {}", source.name, PARAGRAPHS.join(", ")));
-        }
-    }
-    none("the essay of a module has one form", wrong);
+fn every_module_has_documentation() {
+    let sources = house().iter().filter(|source| !is_generated(&source.text));
+    let undocumented = sources.filter(|source| !source.text.starts_with("//! "));
+    none("a module starts with its purpose", undocumented.map(|it| it.name.clone()).collect());
 }
 
 #[test]

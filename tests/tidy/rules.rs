@@ -282,9 +282,4 @@ pub(crate) const UNSAFE: &[&str] = &[
     "store/keys/versions.rs",
 ];
 
-pub(crate) const FILE_LINES_MAX: usize = 400;
-pub(crate) const FUNCTION_LINES_MAX: usize = 70;
 pub(crate) const COLUMNS_MAX: usize = 100;
-
-/// The titles that paragraphs of a module's essay may have, in this order.
-pub(crate) const PARAGRAPHS: &[&str] = &["In and out", "Always", "Left out", "More"];

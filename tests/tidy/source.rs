@@ -1,4 +1,4 @@
-//! The project's files, parsed: the imports and paths of each, and the lengths of its functions.
+//! The project's files, parsed: the imports and paths of each.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,8 +18,6 @@ pub(crate) struct Source {
     pub(crate) paths: BTreeSet<Vec<String>>,
     /// The re-exports of `pub use`: the path, and the new name.
     pub(crate) passed_on: Vec<(Vec<String>, String)>,
-    /// Lines and names of functions.
-    pub(crate) functions: Vec<(usize, String)>,
     pub(crate) has_unsafe: bool,
 }
 
@@ -40,8 +38,8 @@ impl Source {
         let parsed = syn::parse_file(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
         let mut reader = Reader { module: module(&name), ..Reader::default() };
         reader.visit_file(&parsed);
-        let Reader { paths, passed_on, functions, has_unsafe, .. } = reader;
-        Source { name, text, paths, passed_on, functions, has_unsafe }
+        let Reader { paths, passed_on, has_unsafe, .. } = reader;
+        Source { name, text, paths, passed_on, has_unsafe }
     }
 
     /// Whether it holds tests only.
@@ -62,7 +60,6 @@ struct Reader {
     depth: usize,
     paths: BTreeSet<Vec<String>>,
     passed_on: Vec<(Vec<String>, String)>,
-    functions: Vec<(usize, String)>,
     has_unsafe: bool,
 }
 
@@ -122,12 +119,6 @@ impl Reader {
         }
         self.paths.insert(path);
     }
-
-    fn measure(&mut self, name: &syn::Ident, body: &syn::Block) {
-        let braces = body.brace_token.span;
-        let lines = braces.close().end().line - braces.open().start().line + 1;
-        self.functions.push((lines, name.to_string()));
-    }
 }
 
 fn is_keyword(name: &str) -> bool {
@@ -170,14 +161,12 @@ impl<'a> Visit<'a> for Reader {
 
     fn visit_item_fn(&mut self, item: &'a syn::ItemFn) {
         if !is_for_tests(&item.attrs) {
-            self.measure(&item.sig.ident, &item.block);
             visit::visit_item_fn(self, item);
         }
     }
 
     fn visit_impl_item_fn(&mut self, item: &'a syn::ImplItemFn) {
         if !is_for_tests(&item.attrs) {
-            self.measure(&item.sig.ident, &item.block);
             visit::visit_impl_item_fn(self, item);
         }
     }

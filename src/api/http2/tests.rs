@@ -253,7 +253,7 @@ async fn the_task_of_a_request_that_is_cancelled_ends() {
 }
 
 /// Heads do not wait for room, so a client that takes none fills the buffer with them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_takes_its_answers_late_is_heard_again() {
     let (near, far) = duplex(1000);
     let _server = server(far, pending());

@@ -1,0 +1,13 @@
+//! Quick tests of the built binary: start a cluster, put, get and scan, kill the leader, restart
+//! from the WAL and from a snapshot, and follow the README.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "../harness/mod.rs"]
+mod harness;
+
+mod bad_input;
+mod commands;
+mod failover;
+mod readme;
+mod restart;
