@@ -1,10 +1,13 @@
-//! Changes of the membership by a leader (thesis 4): when a change is refused, its two entries, the
-//! promotion of learners, and a leader that removes itself.
+//! Membership changes on the leader (thesis 4): validation, the two entries of a joint change,
+//! learner promotion, and removal of the leader itself.
 //!
-//! **Always:** one change is under way at a time. None begins before the leader has committed an
-//! entry of its own term (Ongaro's correction of 2015). The second entry of a change is added once
-//! the first is committed, by the node that leads then. A member loses its place to another data
-//! directory only if it does not answer: a copied name or certificate proves nothing.
+//! # Invariants
+//!
+//! - Only one change is in progress at a time, and none starts before the leader has committed an
+//!   entry of its own term (Ongaro's correction of 2015).
+//! - Once the first entry of a change is committed, the leader at that time appends the second.
+//! - Another data directory can replace a member only if that member is unresponsive, because a
+//!   name or certificate may have been copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +19,7 @@ use super::{
 };
 
 impl Raft {
-    /// Begins a change, unless a rule forbids it now.
+    /// Starts a membership change if it is currently allowed.
     pub(super) fn on_change_members(
         &mut self,
         change: &Change,
@@ -52,7 +55,7 @@ impl Raft {
         if let Change::Add { contact, data, .. } = change
             && !now.is_member(id)
         {
-            // All are asked at the same time.
+            // Collect first, so that all owners are probed concurrently.
             let owners = now.owners_of(&contact.name, *data).into_iter();
             let asked: Vec<_> = owners.map(|owner| self.ask_owner(owner, &contact.name)).collect();
             asked.into_iter().collect::<Result<(), _>>()?;
@@ -69,8 +72,8 @@ impl Raft {
         Ok(id)
     }
 
-    /// Asks a member whether it runs, by a round of heartbeats. Its place is free once it has been
-    /// silent for [`OWNER_ELECTIONS`]. Until then the change is refused, and asked for again.
+    /// Probes a member with a heartbeat round. The member may be replaced once it has been silent
+    /// for [`PROBE_ELECTIONS`]. Until then the change is rejected and the caller retries.
     fn ask_owner(&mut self, owner: NodeId, name: &str) -> Result<(), ChangeRefused> {
         let patience = self.config.election_ticks.saturating_mul(OWNER_ELECTIONS);
         let patience = patience.min(OWNER_TICKS_MAX);
@@ -81,7 +84,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return Err(ChangeRefused::NotReady) };
         let next_round = leader.reads.round + 1;
         let Some(peer) = leader.peers.get_mut(&owner) else { return Ok(()) };
-        // After an old answer the member may have ended.
+        // Discard an old response: the member may have stopped since then.
         let is_open = |asked: &Question| asked.age_ticks < patience || peer.round < asked.round;
         let Some(Question { round, age_ticks }) = peer.question.filter(is_open) else {
             peer.question = Some(Question { round: next_round, age_ticks: 0 });
@@ -92,8 +95,8 @@ impl Raft {
         if !has_answered && age_ticks < patience {
             return Err(ChangeRefused::OwnerAsked(owner));
         }
-        // A member that hears no heartbeats may still send other messages. Those of its last
-        // moments may arrive after the question.
+        // A member that receives no heartbeats may still send other messages. Messages that it sent
+        // just before stopping may arrive after the probe.
         if !has_answered && peer.silent_ticks >= patience / 2 {
             return Ok(());
         }
@@ -101,16 +104,15 @@ impl Raft {
         Err(runs())
     }
 
-    /// Whether the latest membership is still on its way: not committed, or the first of two
-    /// entries.
+    /// Whether the latest membership is uncommitted or joint.
     fn is_changing(&self) -> bool {
         let latest = self.log.latest_membership();
         latest.index > self.hard.commit_index || latest.membership.is_joint()
     }
 
-    /// A learner is caught up when it has, durably, every entry that existed when the present
-    /// check-quorum window began. So it is at most one election timeout behind (thesis 4.2.1), and
-    /// the cluster does not wait long for it.
+    /// A learner is caught up when it has persisted every entry that existed at the start of the
+    /// current check-quorum window. It then lags by at most one election timeout (thesis 4.2.1), so
+    /// promoting it does not stall the cluster.
     fn check_caught_up(&self, id: NodeId) -> Result<(), ChangeRefused> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
         let peer = leader.peers.get(&id).ok_or(ChangeRefused::Unknown(id))?;
@@ -122,7 +124,7 @@ impl Raft {
         Err(ChangeRefused::Behind { id, match_index: peer.match_index, last_index })
     }
 
-    /// Refuses a membership whose reachable voters could not decide anything.
+    /// Rejects a membership whose reachable voters do not form a quorum.
     fn check_reach(&self, next: &Membership) -> Result<(), ChangeRefused> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
         let patience = self.config.election_ticks;
@@ -142,11 +144,11 @@ impl Raft {
         self.replicate_to_all();
     }
 
-    /// Appends the membership's entry, and nothing else.
+    /// Appends a membership entry without replicating it.
     pub(super) fn append_membership_entry(&mut self, membership: Membership) -> Index {
         assert!(membership.is_sane(), "{membership:?}");
         let (term, body) = (self.hard.term, membership.encode());
-        let bytes = u32::try_from(body.len()).expect("a few dozen members fit into 4 GiB");
+        let bytes = u32::try_from(body.len()).expect("an encoded membership is smaller than 4 GiB");
         let meta = EntryMeta { term, bytes, payload: Payload::Membership(membership) };
         let index = self.log.append(meta);
         let id = self.durability.on_append(index);
@@ -154,7 +156,7 @@ impl Raft {
         index
     }
 
-    /// From now on the leader sends to exactly these members.
+    /// Makes the leader's set of peers match the latest membership.
     fn follow_membership(&mut self) {
         let members = self.peers();
         let next = self.log.last_index().next();
@@ -164,12 +166,12 @@ impl Raft {
             leader.peers.entry(id).or_insert_with(|| Progress::new(next));
         }
         leader.transfer.take_if(|transfer| !leader.peers.contains_key(&transfer.to));
-        // With fewer voters a round may have its majority already. A lone leader gets no answer
-        // that would tell it so.
+        // With fewer voters, a read round may already have a quorum. A sole voter receives no
+        // response that would trigger this check.
         self.maybe_finish_round();
     }
 
-    /// The leader's next step in a change, once the last one is committed.
+    /// Takes the next step of a membership change once the previous step is committed.
     pub(super) fn advance_change(&mut self) {
         let latest = self.log.latest_membership();
         if latest.index > self.hard.commit_index {
@@ -182,9 +184,9 @@ impl Raft {
         }
     }
 
-    /// A leader that is no longer a voter hands over to the best voter (thesis 4.2.2).
+    /// Steps down as leader after removal from the voters, and transfers leadership (thesis 4.2.2).
     fn leave(&mut self) {
-        // This comes first: once the heir knows that this node left, it ignores its messages.
+        // Send this first: the transferee ignores this node once it learns of the removal.
         if let Some(heir) = self.best_heir() {
             self.send(heir, Body::TimeoutNow);
         }
@@ -192,13 +194,13 @@ impl Raft {
         self.become_follower(self.hard.term, None);
     }
 
-    /// Promotes the first learner that is caught up and shall become a voter.
+    /// Promotes the first caught-up learner that does not require manual promotion.
     pub(super) fn maybe_promote(&mut self) {
         let learners = self.log.membership().learners.iter();
         let wants: Vec<NodeId> =
             learners.filter(|(_, learner)| !learner.stays).map(|(&id, _)| id).collect();
         for id in wants {
-            // If the change is refused, the reason passes, or `member promote` reports it.
+            // A rejection is either transient or reported by `member promote`.
             if self.begin_change(&Change::Promote(id), BTreeMap::new()).is_ok() {
                 return;
             }
@@ -206,7 +208,7 @@ impl Raft {
     }
 }
 
-/// How many election timeouts a member may take to answer before its place is given away.
+/// Election timeouts for which a member must be silent before a joining node may replace it.
 const OWNER_ELECTIONS: u32 = 10;
-/// The most ticks, where elections take long: the node that asks for the place waits.
+/// Upper bound on the probe timeout, so that long election timeouts do not delay a joining node.
 const OWNER_TICKS_MAX: u32 = 500;

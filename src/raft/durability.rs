@@ -1,8 +1,8 @@
-//! Tracks which writes of the core are durable, and which effects wait for them.
+//! Tracks which Raft log writes are durable, and holds back the messages that depend on them.
 //!
-//! **Always:** each write gets a number, and `Persisted` confirms numbers, not indexes. Entries can
-//! be replaced while older ones at the same indexes are still on their way to the disk. The late
-//! confirmation of the old entries then says nothing about the new ones (the ABA hazard of
+//! Each write has an ID, and `Persisted` acknowledges write IDs rather than log indexes. Entries
+//! can be overwritten while older entries at the same indexes are still being written, and the late
+//! acknowledgment of the old entries must not count for the new ones (the ABA hazard of
 //! asynchronous appends).
 
 use std::collections::VecDeque;
@@ -15,9 +15,9 @@ pub(super) struct Durability {
     last_hard: WriteId,
     durable_write: WriteId,
     durable_index: Index,
-    /// Appends on their way: each with the last index of it that is still in the log.
+    /// Appends that are not yet durable, each with its last index that is still in the log.
     pending: VecDeque<(WriteId, Index)>,
-    /// Ticks since a write was confirmed, while writes are on their way.
+    /// Ticks without a completed write while writes are pending.
     stalled_ticks: u32,
     /// Messages that depend on writes which are not durable yet.
     held: VecDeque<(WriteId, Message)>,
@@ -46,7 +46,7 @@ impl Durability {
         self.durable_write >= self.last_hard
     }
 
-    /// Counts how long the disk has been silent.
+    /// Counts the ticks for which pending writes have made no progress.
     pub(super) fn on_tick(&mut self) {
         match self.last_write > self.durable_write {
             true => self.stalled_ticks = self.stalled_ticks.saturating_add(1),
@@ -54,7 +54,7 @@ impl Durability {
         }
     }
 
-    /// Whether the disk has finished nothing for so long that it counts as hung.
+    /// Whether no pending write has completed within the timeout.
     pub(super) fn is_hung(&self, patience: u32) -> bool {
         self.stalled_ticks >= patience
     }
@@ -80,13 +80,13 @@ impl Durability {
         self.next()
     }
 
-    /// A snapshot replaced the log. The covered entries are durable once this write is.
+    /// Records that a snapshot replaced the log. Its entries are durable once this write is.
     pub(super) fn on_reset(&mut self, index: Index) -> WriteId {
         self.cap(Index(0));
         self.on_append(index)
     }
 
-    /// A durable snapshot covers everything up to `index`.
+    /// Records that a durable snapshot covers all entries up to `index`.
     pub(super) fn on_snapshot(&mut self, index: Index) {
         self.durable_index = self.durable_index.max(index);
     }
@@ -98,11 +98,11 @@ impl Durability {
         }
     }
 
-    /// Confirms all writes up to `id`; returns whether the durable index rose.
+    /// Marks all writes up to `id` as durable. Returns whether the durable index advanced.
     pub(super) fn on_persisted(&mut self, id: WriteId) -> bool {
         assert!(
             id <= self.last_write,
-            "{id:?} was never written, {:?} is the last",
+            "{id:?} was never written; the last write is {:?}",
             self.last_write
         );
         let before = self.durable_index;
@@ -110,32 +110,36 @@ impl Durability {
             (self.durable_write, self.stalled_ticks) = (id, 0);
         }
         while self.pending.front().is_some_and(|&(write, _)| write <= id) {
-            let (_, last) = self.pending.pop_front().expect("just seen");
+            let (_, last) = self.pending.pop_front().expect("the queue is not empty");
             self.durable_index = self.durable_index.max(last);
         }
         self.durable_index > before
     }
 
-    /// Keeps a message until term and vote, as they are now, are durable.
+    /// Holds back a message until the current term and vote are durable.
     pub(super) fn hold(&mut self, message: Message) {
-        assert!(self.held.len() < HELD_MAX, "{} messages wait for one sync", self.held.len());
+        assert!(
+            self.held.len() < HELD_MAX,
+            "{} messages are waiting for one fsync",
+            self.held.len()
+        );
         self.held.push_back((self.last_hard, message));
     }
 
-    /// Whether the limit of held messages is reached. The caller then drops further ones, as a
-    /// network would.
+    /// Whether the queue of deferred messages is full. The caller then drops further messages,
+    /// which Raft tolerates like packet loss.
     pub(super) fn is_full(&self) -> bool {
         self.held.len() >= HELD_MAX
     }
 
-    /// Takes a message whose writes are durable.
+    /// Removes and returns the next deferred message whose writes are durable.
     pub(super) fn release(&mut self) -> Option<Message> {
         let ready = self.held.front().is_some_and(|&(write, _)| write <= self.durable_write);
         if ready { self.held.pop_front().map(|(_, message)| message) } else { None }
     }
 }
 
-/// Messages that wait for one sync of term and vote; a sync that hangs must not eat the memory.
+/// Maximum number of messages waiting for the hard state's fsync. Bounds memory if the disk hangs.
 const HELD_MAX: usize = 4096;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Elections, both ends: pre-vote (thesis 9.6), votes (Raft 5.2, 5.4.1), transfer (thesis 3.10).
+//! Leader election: pre-vote (thesis 9.6), votes (Raft 5.2, 5.4.1) and leadership transfer (thesis
+//! 3.10).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,19 +9,19 @@ use super::role::{Candidate, Leader, Lease, Reads, Role, Transfer};
 use super::{Body, DataId, EntryMeta, Index, Message, NodeId, Payload, Raft, Term};
 
 impl Raft {
-    /// Whether a leader was heard so recently that no election should begin (thesis 4.2.3, 6.2).
+    /// Whether a leader was heard from too recently for an election to start (thesis 4.2.3, 6.2).
     fn hears_leader(&self) -> bool {
         match &self.role {
             Role::Follower(follower) => {
                 follower.leader.is_some() && self.election_elapsed < self.config.election_ticks
             }
             Role::Candidate(_) => false,
-            // Only its own check-quorum makes a leader step down.
+            // A leader ignores vote requests until its own check-quorum fails.
             Role::Leader(_) => true,
         }
     }
 
-    /// Draws a new timeout; all differ, so that votes are rarely split (Raft 5.2).
+    /// Picks a new randomized election timeout, which makes split votes rare (Raft 5.2).
     pub(super) fn reset_election_timer(&mut self) {
         self.election_elapsed = 0;
         let spread = u64::from(self.config.election_ticks);
@@ -29,8 +30,8 @@ impl Raft {
     }
 
     pub(super) fn maybe_campaign(&mut self) {
-        // A leaving voter may still be needed until its removal is committed: perhaps no other node
-        // has as much of the log (thesis 4.2.2).
+        // A voter that is being removed may be needed until its removal is committed, because it
+        // may have the most up-to-date log (thesis 4.2.2).
         let committed = &self.log.membership_at(self.hard.commit_index).membership;
         let own = self.config.id;
         let may_run = self.log.membership().is_voter(own) || committed.is_voter(own);
@@ -38,20 +39,20 @@ impl Raft {
             return;
         }
         if !may_run || self.is_unseated() {
-            // A node that keeps a lost leader would never ask the others for the members of
-            // today.
+            // Forget the silent leader, so that this node asks its peers for the current
+            // membership.
             self.become_follower(self.hard.term, None);
             return;
         }
         if self.durability.is_hung(self.config.election_ticks) {
-            // This node could not even vote for itself.
+            // With a hung disk this node could not persist its own vote.
             self.reset_election_timer();
             return;
         }
         self.campaign(true, false);
     }
 
-    /// Begins an election, or a pre-vote (`pre`). `transfer`: the leader asked for it.
+    /// Starts an election, or a pre-vote if `pre`. `transfer` means that the leader requested it.
     pub(super) fn campaign(&mut self, pre: bool, transfer: bool) {
         self.refuse_reads();
         self.reset_election_timer();
@@ -97,14 +98,14 @@ impl Raft {
         if pre {
             let is_free = !self.hears_leader() && !self.is_bound();
             let granted = message.term > self.hard.term && up_to_date && is_free;
-            // A refusal carries this node's term, so that a candidate with an old term learns the
-            // new one.
+            // A rejection carries this node's term, so that a candidate with a stale term catches
+            // up.
             let term = if granted { message.term } else { self.hard.term };
             self.send_with_term(message.from, term, Body::VoteReply { pre, granted });
             return;
         }
-        // Until the cluster is founded a vote is given once. The same node may ask again, but it
-        // may also have lost its data since, and this cannot be told yet.
+        // During bootstrap a vote is granted only once, even to the same candidate: the candidate
+        // may have lost its data in between, which cannot be detected yet.
         let may_repeat = !self.log.membership().is_founding();
         let free = self.hard.voted_for.is_none_or(|voted| may_repeat && voted == message.from);
         let granted = message.term == self.hard.term && free && up_to_date;
@@ -116,8 +117,8 @@ impl Raft {
         self.send(message.from, Body::VoteReply { pre, granted });
     }
 
-    /// Whether a request for a vote must not even raise the term, because a leader is alive. A
-    /// promise to a leader holds in later terms too, which this node may have learned of already.
+    /// Whether to ignore a vote request, including its term, because a leader is alive. A lease
+    /// promise also applies to later terms, which this node may already have adopted.
     pub(super) fn ignores_vote_request(&self, message: &Message) -> bool {
         let is_later = message.term > self.hard.term;
         matches!(message.body, Body::RequestVote { pre: false, transfer: false, .. })
@@ -172,10 +173,10 @@ impl Raft {
         self.replicate_to_all();
     }
 
-    /// The first entry of a term is empty (thesis 6.4). The one that founds a cluster binds each
-    /// founder to the data directory that voted. All founders voted, so no two such entries are of
-    /// the same term. A node without that entry cannot lead until all founders vote once more, and
-    /// founders with the entry refuse that.
+    /// Appends the first entry of a term, normally a no-op (thesis 6.4). During bootstrap it is a
+    /// membership entry that binds each initial member to the data directory that voted. That
+    /// election is unanimous, so no two such entries share a term. A node without the entry needs
+    /// another unanimous vote to become leader, which the members that have the entry deny.
     fn append_first_entry(&mut self) -> Index {
         let term = self.hard.term;
         let membership = self.log.membership();
@@ -191,7 +192,7 @@ impl Raft {
         index
     }
 
-    /// Hands leadership to this voter, or to the live one with the most entries (thesis 3.10).
+    /// Transfers leadership to `to`, or to the most up-to-date live voter (thesis 3.10).
     pub(super) fn on_transfer(&mut self, to: Option<NodeId>) {
         let heir = to.or_else(|| self.best_heir());
         let voters = &self.log.membership().voters;
@@ -204,7 +205,7 @@ impl Raft {
         }
     }
 
-    /// The voter with the most entries among those that were heard lately.
+    /// The recently active voter with the highest match index.
     pub(super) fn best_heir(&self) -> Option<NodeId> {
         let patience = self.config.election_ticks;
         let Role::Leader(leader) = &self.role else { return None };
@@ -214,7 +215,7 @@ impl Raft {
         heirs.max_by_key(|(_, peer)| peer.match_index).map(|(&id, _)| id)
     }
 
-    /// Once the chosen peer has all entries, it is told to begin an election at once.
+    /// Sends `TimeoutNow` to the transferee once it has all entries.
     pub(super) fn maybe_finish_transfer(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(Transfer { to, .. }) = leader.transfer else { return };

@@ -1,48 +1,49 @@
-//! Reads by the leader's lease, if the configuration allows them (thesis 6.4.1).
+//! Leader lease reads, if enabled in the configuration (thesis 6.4.1).
 //!
-//! A voter that answers a heartbeat promises to vote for no other node for a while. Each answer
-//! says for how long ([`super::Message::promised`]). A new leader needs a majority, so none can
-//! come before some majority's promises are over. Until then the leader reads without a new round.
+//! A voter that responds to a heartbeat promises not to vote for another node for some time
+//! ([`super::Message::with_promise`]). No other leader can be elected while a quorum is bound by
+//! such promises, so the leader serves reads without a heartbeat round during that time.
 //!
-//! **Always:**
-//! - The leader counts on promises alone, and on none of its own settings, which may differ from
-//!   the voters' own. A voter without leases, or of an older version, promises nothing.
-//! - A promise counts from the arrival of the heartbeat for the voter, but from its sending for the
-//!   leader. The leader counts on two thirds of it, because clocks differ. Its own clock must count
-//!   on while the machine sleeps or the process is stopped.
-//! - A promise holds whatever the voter learns meanwhile: a later term, a restart, other settings.
-//!   Only the leader itself can release its voters, by a transfer.
+//! # Invariants
+//!
+//! - The leader relies only on the promises, never on its own settings, which may differ from the
+//!   voters'. A voter with leases disabled, or with an older version, promises nothing.
+//! - The voter measures a promise from when it received the heartbeat, the leader from when it sent
+//!   it. The leader uses only 2/3 of the duration, to allow for clock drift. Its clock must keep
+//!   running while the machine is suspended or the process is stopped.
+//! - A promise remains binding across later terms, restarts and configuration changes. Only the
+//!   leader can release its voters, by transferring leadership.
 
 use super::role::{Lease, Role};
 use super::{Membership, NodeId, Raft};
 
 impl Raft {
-    /// Sets the time, in milliseconds of a clock that never goes back. The shell sets it before it
-    /// passes on the messages that have arrived by then.
+    /// Sets the monotonic time in milliseconds. The caller does this before it delivers the
+    /// messages that arrived up to that time.
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }
 
-    /// How long this node votes for no other one after it has answered a heartbeat, in
-    /// milliseconds; 0 if it promises nothing.
+    /// How long this node refuses to vote for other nodes after responding to a heartbeat, in
+    /// milliseconds; 0 if leases are disabled.
     pub fn promise_ms(&self) -> u64 {
         self.config.promise_ms()
     }
 
-    /// Answers a heartbeat, and promises.
+    /// Starts or extends the lease promise when responding to a heartbeat.
     pub(super) fn promise(&mut self) {
         if self.config.has_leases {
             self.bound_ticks = self.bound_ticks.max(self.config.election_ticks);
         }
     }
 
-    /// Whether a promise keeps this node from voting for others, and for itself.
+    /// Whether a lease promise currently forbids this node to vote or campaign.
     pub(super) fn is_bound(&self) -> bool {
         self.bound_ticks > 0
     }
 
-    /// How long a restarted node is bound. It may have answered a leader just before, with its
-    /// present settings or with others.
+    /// Ticks for which a restarted node must not vote. It may have made a lease promise just before
+    /// the restart, under the current settings or different ones.
     pub(super) fn bound_by_the_past(&self, promised_ms: u64, members: &Membership) -> u32 {
         let (own, founders) = (self.config.id, members.founding.members.keys());
         let was_always_alone = founders.eq([&own]) && members.last_id == own.0;
@@ -54,7 +55,7 @@ impl Raft {
         present.max(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
-    /// A round of heartbeats is sent.
+    /// Records when a heartbeat round was sent.
     pub(super) fn on_round_sent(&mut self, round: u64) {
         let (now_ms, has_leases) = (self.now_ms, self.config.has_leases);
         if let Role::Leader(leader) = &mut self.role
@@ -64,7 +65,7 @@ impl Raft {
         }
     }
 
-    /// A peer has answered a round, and promises so much from its arrival on.
+    /// Records a peer's lease promise, which starts when the peer received heartbeat `round`.
     pub(super) fn on_promised(&mut self, from: NodeId, round: u64, promise_ms: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(sent_ms) = leader.lease.sent_ms(round) else { return };
@@ -74,8 +75,8 @@ impl Raft {
         }
     }
 
-    /// Whether no other node can lead at this moment. The members of now decide: their promises may
-    /// be shorter than the former members' promises.
+    /// Whether the leader lease is valid. It is computed from the current voters, whose promises
+    /// may expire earlier than those of former voters.
     pub(super) fn has_lease(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         if !self.config.has_leases || leader.lease.is_void {
@@ -83,7 +84,7 @@ impl Raft {
         }
         let own = self.config.id;
         let ends_ms = self.log.membership().quorum_value(|voter| match voter == own {
-            // A leader votes for nobody.
+            // A leader never votes for another node.
             true => u64::MAX,
             false => leader.peers.get(&voter).map_or(0, |peer| peer.promised_until_ms),
         });
@@ -94,14 +95,15 @@ impl Raft {
 impl super::Config {
     /// See [`Raft::promise_ms`].
     pub fn promise_ms(&self) -> u64 {
-        // The first tick after a heartbeat may be one that is late, and the second comes in time.
+        // Subtract two ticks: the first after a heartbeat may be overdue, and the second may follow
+        // it immediately.
         let ticks = if self.has_leases { self.election_ticks.saturating_sub(2) } else { 0 };
         u64::from(ticks) * TICK_MS
     }
 }
 
 impl Lease {
-    /// Gives the lease up for the rest of this leadership.
+    /// Invalidates the lease for the rest of this term.
     pub(super) fn void(&mut self) {
         self.is_void = true;
     }
@@ -115,15 +117,15 @@ impl Lease {
         }
     }
 
-    /// When a round was sent, unless that is long ago.
+    /// When a heartbeat round was sent, or `None` if it is too old to be remembered.
     fn sent_ms(&self, round: u64) -> Option<u64> {
         let after = self.rounds.partition_point(|&(first, _)| first <= round);
         after.checked_sub(1).map(|place| self.rounds[place].1)
     }
 }
 
-/// The length of a tick in milliseconds. A tick may be late, and the shell then skips others.
+/// The length of a tick in milliseconds. After a late tick, the caller skips the missed ones.
 pub const TICK_MS: u64 = 10;
-/// Milliseconds in which rounds were sent that are remembered. No answer takes longer than that
-/// where leases are of use.
+/// Number of heartbeat send times to remember, at most one per millisecond. Leases are of no use if
+/// responses take longer than that.
 const ROUNDS_MAX: usize = 1024;

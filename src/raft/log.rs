@@ -1,8 +1,7 @@
-//! The core's view of its log: terms, lengths and memberships by index, never the bytes.
+//! Metadata of the Raft log: terms, lengths and memberships by index, without the entry payloads.
 //!
-//! Terms come in long runs, so the log is a short list of runs beside one length per entry. A
-//! snapshot covers the entries up to `base`; only the term and the membership at `base` are kept of
-//! them.
+//! Terms are run-length encoded, and each entry has a length. Entries up to `base` are covered by a
+//! snapshot; only the term and the membership at `base` are retained.
 
 use std::collections::VecDeque;
 
@@ -17,9 +16,9 @@ pub(super) struct Log {
     entries: VecDeque<EntryShape>,
     /// The sum of all lengths in `entries`.
     bytes: u64,
-    /// All memberships above the base, after the one in force at the base.
+    /// The membership in effect at the base, followed by all later ones.
     memberships: Vec<MembershipAt>,
-    /// How often the membership in force has changed.
+    /// How often the effective membership has changed.
     membership_changes: u64,
 }
 
@@ -30,7 +29,7 @@ struct EntryShape {
 }
 
 impl Log {
-    /// A log that begins after a snapshot, or after nothing with index and term 0.
+    /// Creates a log that starts after a snapshot, or at index and term 0.
     pub(super) fn new(base: Index, base_term: Term, membership: MembershipAt) -> Log {
         assert!(membership.index <= base, "the base membership is set at {}", membership.index);
         Log {
@@ -44,7 +43,7 @@ impl Log {
         }
     }
 
-    /// The bytes of all entries.
+    /// The total size of all entries.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -62,17 +61,17 @@ impl Log {
         self.runs.back().map_or(self.base_term, |&(_, term)| term)
     }
 
-    /// The membership in force: the latest in the log, committed or not (thesis 4.1).
+    /// The effective membership: the latest in the log, committed or not (thesis 4.1).
     pub(super) fn membership(&self) -> &Membership {
         &self.latest_membership().membership
     }
 
-    /// Counts up whenever the membership in force changes.
+    /// A counter that increases whenever the effective membership changes.
     pub(super) fn membership_changes(&self) -> u64 {
         self.membership_changes
     }
 
-    /// Forgets all entries: a snapshot takes the log's place.
+    /// Discards all entries, because a snapshot replaces the log.
     pub(super) fn reset(&mut self, base: Index, base_term: Term, membership: MembershipAt) {
         let membership_changes = self.membership_changes + 1;
         *self = Log { membership_changes, ..Log::new(base, base_term, membership) };
@@ -83,7 +82,7 @@ impl Log {
         self.memberships.last().expect("the base membership is never removed")
     }
 
-    /// The membership in force at an index.
+    /// The membership in effect at an index.
     pub(super) fn membership_at(&self, index: Index) -> &MembershipAt {
         let after = self.memberships.partition_point(|at| at.index <= index);
         &self.memberships[after.saturating_sub(1)]
@@ -106,7 +105,6 @@ impl Log {
         (last_term, last_index) >= (self.last_term(), self.last_index())
     }
 
-    /// Adds one entry at the end.
     pub(super) fn append(&mut self, meta: EntryMeta) -> Index {
         let index = self.last_index().next();
         let last_term = self.last_term();
@@ -123,7 +121,7 @@ impl Log {
         index
     }
 
-    /// Removes everything from `from` on.
+    /// Removes all entries from index `from` onward.
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(from > self.base, "truncation at {from} reaches below the base {}", self.base);
         let gone = self.entries.drain((from.0 - self.base.0 - 1) as usize..);
@@ -136,12 +134,12 @@ impl Log {
         self.membership_changes += u64::from(self.memberships.len() < before);
     }
 
-    /// Forgets everything up to `index`, which a snapshot covers.
+    /// Discards the entries up to `index`, which a snapshot covers.
     pub(super) fn compact(&mut self, index: Index) {
         if index <= self.base {
             return;
         }
-        let term = self.term_at(index).expect("only what is in the log is compacted");
+        let term = self.term_at(index).expect("the compaction index is in the log");
         let gone = self.memberships.partition_point(|at| at.index <= index).saturating_sub(1);
         self.memberships.drain(..gone);
         let gone = self.entries.drain(..(index.0 - self.base.0) as usize);
@@ -158,7 +156,7 @@ impl Log {
         (self.base, self.base_term) = (index, term);
     }
 
-    /// The entries after `prev`, as many as fit into `bytes_max` but at least one, and their bytes.
+    /// The entries after `prev` that fit into `bytes_max` (at least one), and their total size.
     pub(super) fn metas_after(
         &self,
         prev: Index,
@@ -199,9 +197,9 @@ impl Log {
         }
     }
 
-    /// The highest index at or below `index` whose term is at most `term`. Two logs may still agree
-    /// there if one holds `term` at `index` and the other does not (Raft 5.3). `None` if it lies
-    /// below the base.
+    /// The highest index at or below `index` whose term is at most `term`, or `None` if that is
+    /// below the base. This is where two logs may still match after a conflict at `index` (Raft
+    /// 5.3).
     pub(super) fn last_at_or_below(&self, index: Index, term: Term) -> Option<Index> {
         let mut index = index.min(self.last_index());
         for &(first, run_term) in self.runs.iter().rev() {
@@ -217,5 +215,5 @@ impl Log {
     }
 }
 
-/// The size of an entry beside its body, on the wire and in the log.
+/// Per-entry overhead in addition to the body, on the wire and in the WAL.
 const ENTRY_OVERHEAD_BYTES: u64 = 13;

@@ -1,11 +1,10 @@
-//! The members and their changes: joint consensus (thesis 4.3) with learners (thesis 4.2.1).
+//! Cluster membership: joint consensus (thesis 4.3) with learners (thesis 4.2.1). The `change`
+//! module decides when a change may start.
 //!
-//! **Always:** the latest membership in the log is in force, committed or not. When its entry is
-//! removed, the one before is in force again. A change is one entry, or two: the first makes old
-//! and new voters decide together, the second lets the old ones go. Ids are given in order and
-//! never again.
-//!
-//! **Left out:** when a change happens, see `change`.
+//! The latest membership in the log is in effect, committed or not. If its entry is truncated, the
+//! previous membership applies again. A change takes one entry, or two: the first requires a quorum
+//! of both the old and the new voters, and the second drops the old voters. Member IDs are assigned
+//! in order and never reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,41 +16,39 @@ use super::{ChangeRefused, DataId, FENCED_MAX, INDEX_MAX, Index, MEMBERS_MAX, No
 /// The members of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The nodes whose majority decides.
+    /// The voting members.
     pub voters: BTreeSet<NodeId>,
-    /// The voters before the change that is under way, whose majority is needed too; empty between
-    /// changes.
+    /// The previous voters during a joint change, whose quorum is also required; otherwise empty.
     pub outgoing: BTreeSet<NodeId>,
-    /// Nodes that get the log and have no vote.
+    /// Members that receive the log but do not vote.
     pub learners: BTreeMap<NodeId, Learner>,
-    /// The highest id that was ever given.
+    /// The highest member ID ever assigned.
     pub last_id: u64,
-    /// The members' addresses, as far as the log has them. Those of the first members are in the
-    /// configuration until a change adds them here.
+    /// The members' addresses. Those of the initial members exist only in the configuration until a
+    /// membership change records them here.
     pub contacts: BTreeMap<NodeId, Contact>,
-    /// The data directory that acts for each member. Founders have none until the first leader, for
-    /// which all of them voted, records them. A learner that was only announced has none until it
-    /// joins.
+    /// The data directory bound to each member. Initial members are unbound until the first leader,
+    /// elected unanimously, records them. A learner added by an operator is unbound until it joins.
     pub data: BTreeMap<NodeId, DataId>,
-    /// The founding of the cluster.
+    /// The configuration with which the cluster was bootstrapped.
     pub founding: Founding,
-    /// Names of removed members. None of them joins again until an operator allows it.
+    /// Names of removed members, which cannot rejoin until an operator adds them again.
     pub fenced: BTreeSet<String>,
 }
 
-/// The list with which a cluster was founded. Nodes with different lists belong to different
-/// clusters, whatever authority their certificates have.
+/// The initial configuration of a cluster. Nodes that were bootstrapped differently belong to
+/// different clusters, even if they share a CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
-    /// The first voters, by name.
+    /// The names of the initial voters.
     pub members: BTreeMap<NodeId, String>,
-    /// Identifies the snapshot that the cluster began with, and the number of revisions skipped
-    /// after it. Zeros for a cluster that began empty.
+    /// Identifies the snapshot that the cluster was restored from, and the number of revisions
+    /// skipped after it. All zeros for a cluster that started empty.
     pub origin: [u8; 16],
 }
 
 impl Founding {
-    /// A cluster of these members that begins empty.
+    /// The configuration of a cluster that starts empty with these members.
     pub fn of(members: impl IntoIterator<Item = (NodeId, String)>) -> Founding {
         Founding { members: members.into_iter().collect(), origin: [0; 16] }
     }
@@ -71,19 +68,19 @@ impl fmt::Display for Founding {
     }
 }
 
-/// The plans for a learner.
+/// How a learner is promoted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Learner {
-    /// The voter whose place it takes when it is promoted.
+    /// The voter that this learner replaces when it is promoted.
     pub replaces: Option<NodeId>,
-    /// It is only promoted on request.
+    /// Whether the learner is promoted only on request.
     pub stays: bool,
 }
 
-/// A member's name and addresses. The core carries them and does not use them.
+/// A member's name and addresses. The core replicates them on behalf of the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contact {
-    /// Its name, as in its certificate.
+    /// The member's name, as in its certificate.
     pub name: String,
     /// `host:port` for other nodes.
     pub peer_address: String,
@@ -91,38 +88,35 @@ pub struct Contact {
     pub client_address: String,
 }
 
-/// A change of the membership.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A learner joins.
+    /// Adds a learner.
     Add {
-        /// Its name and addresses.
         contact: Contact,
-        /// Its data directory. A request with the same one comes from the same node, with all its
-        /// confirmed entries. Zero if an operator announces the node.
+        /// The learner's data directory, or zero if an operator adds the node before it starts. A
+        /// request with the same ID comes from the same node, with all its acknowledged entries.
         data: DataId,
-        /// It is only promoted on request.
+        /// Whether the learner is promoted only on request.
         stays: bool,
-        /// It takes the place of the member of this name, which has lost its data.
+        /// Whether the learner replaces the member of the same name, which has lost its data.
         rejoins: bool,
     },
-    /// A learner becomes a voter.
+    /// Promotes a learner to voter.
     Promote(NodeId),
-    /// A voter or learner leaves, for ever.
+    /// Permanently removes a voter or learner.
     Remove(NodeId),
 }
 
-/// The membership in force and its entry.
+/// A membership with the index of the log entry that contains it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipAt {
-    /// The index of its entry.
     pub index: Index,
-    /// The members.
     pub membership: Membership,
 }
 
 impl Membership {
-    /// A membership of these voters, whose data directories have the numbers of their nodes.
+    /// A membership of these voters, each bound to a data directory ID equal to its node ID.
     pub fn of(voters: impl IntoIterator<Item = NodeId>) -> Membership {
         let voters: BTreeSet<NodeId> = voters.into_iter().collect();
         let last_id = voters.last().map_or(0, |id| id.0);
@@ -130,29 +124,29 @@ impl Membership {
         Membership { voters, last_id, data, ..Membership::default() }
     }
 
-    /// The first membership of a new cluster: no data directory acts for its voters yet.
+    /// The first membership of a new cluster. No voter is bound to a data directory yet.
     pub fn founded_with(founding: Founding) -> Membership {
         let voters = founding.members.keys().copied();
         Membership { data: BTreeMap::new(), founding: founding.clone(), ..Membership::of(voters) }
     }
 
-    /// Whether the cluster is yet to be founded: some voter has no data directory.
+    /// Whether the cluster is still bootstrapping: some voter is not bound to a data directory.
     pub fn is_founding(&self) -> bool {
         self.voters.iter().any(|id| !self.data.contains_key(id))
     }
 
-    /// This membership with the data directories that voted for its first leader.
+    /// This membership, bound to the data directories that voted for its first leader.
     pub(super) fn seated(&self, data: BTreeMap<NodeId, DataId>) -> Membership {
         Membership { data, ..self.clone() }
     }
 
-    /// The name of a member, as far as the log tells it.
+    /// The name of a member, if the log records it.
     pub fn name_of(&self, id: NodeId) -> Option<&str> {
         let contact = self.contacts.get(&id).map(|contact| &contact.name);
         contact.or_else(|| self.founding.members.get(&id)).map(String::as_str)
     }
 
-    /// Whether a node has a vote, now or until the present change is complete.
+    /// Whether a node is a voter, including the outgoing voters of a joint change.
     pub fn is_voter(&self, id: NodeId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
@@ -161,28 +155,28 @@ impl Membership {
         self.is_voter(id) || self.learners.contains_key(&id)
     }
 
-    /// Whether a node was a member and is removed for ever.
+    /// Whether a node is a former member.
     pub fn is_removed(&self, id: NodeId) -> bool {
         id.0 <= self.last_id && !self.is_member(id)
     }
 
-    /// All members, in order.
+    /// All voters and learners.
     pub fn members(&self) -> BTreeSet<NodeId> {
         let learners = self.learners.keys().copied();
         self.voters.iter().chain(&self.outgoing).copied().chain(learners).collect()
     }
 
-    /// Whether a change is under way that takes a second entry.
+    /// Whether this is the joint configuration of an unfinished change.
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// The encoding that stands in the log.
+    /// Encodes the membership as the body of a log entry.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_allocvec(self).expect("postcard encodes every value of these types")
     }
 
-    /// Whether its numbers are possible: input from outside is not trusted.
+    /// Validates a membership from untrusted input.
     pub fn is_sane(&self) -> bool {
         let members = self.members();
         members.len() <= MEMBERS_MAX
@@ -194,15 +188,15 @@ impl Membership {
             && self.learners.keys().all(|&id| !self.is_voter(id))
     }
 
-    /// The second entry of a change: the old voters go.
+    /// The second entry of a joint change, without the outgoing voters.
     pub(super) fn settled(&self) -> Membership {
         let mut next = Membership { outgoing: BTreeSet::new(), ..self.clone() };
         next.forget_the_gone();
         next
     }
 
-    /// Removes contact and data directory of every former member, and fences its name, unless
-    /// another member has it by now.
+    /// Drops the contact and data directory of every former member, and fences its name unless a
+    /// current member uses it.
     fn forget_the_gone(&mut self) {
         let members = self.members();
         let known = self.contacts.keys().chain(self.data.keys()).copied().collect::<BTreeSet<_>>();
@@ -215,7 +209,7 @@ impl Membership {
         self.fenced.extend(fenced);
     }
 
-    /// The membership after the first entry of a change, and the member that it is about.
+    /// The affected member, and the membership after the first entry of a change.
     pub(super) fn after(&self, change: &Change) -> Result<(NodeId, Membership), ChangeRefused> {
         match change {
             Change::Add { contact, data, stays, rejoins } => {
@@ -274,7 +268,7 @@ impl Membership {
             if known.name != contact.name {
                 check_addresses(id, known, contact)?;
             } else if acting.is_none_or(|acting| *acting == data) {
-                // The node was announced before, or asks again.
+                // An operator already added the node, or this request is a retry.
                 next.contacts.insert(id, contact.clone());
                 next.seat(id, data);
                 return Ok((id, next));
@@ -296,7 +290,7 @@ impl Membership {
         Ok((id, next))
     }
 
-    /// The members of this name for which another data directory acts.
+    /// The members with this name that are bound to a different data directory.
     pub(super) fn owners_of(&self, name: &str, data: DataId) -> Vec<NodeId> {
         let named = self.contacts.iter().filter(|(_, contact)| contact.name == name);
         let acting = |id: &NodeId| self.data.get(id).is_some_and(|acting| *acting != data);
@@ -310,7 +304,7 @@ impl Membership {
     }
 }
 
-/// An address may serve one purpose of one member.
+/// Rejects an address that another member already uses.
 fn check_addresses(id: NodeId, known: &Contact, new: &Contact) -> Result<(), ChangeRefused> {
     let taken = [&known.peer_address, &known.client_address];
     match [&new.peer_address, &new.client_address].into_iter().find(|new| taken.contains(new)) {

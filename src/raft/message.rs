@@ -1,4 +1,4 @@
-//! Messages between nodes, and events from the core's own shell.
+//! Raft messages between nodes, and the events that the caller feeds to the core.
 
 use std::collections::BTreeMap;
 
@@ -6,110 +6,104 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Contact, DataId, EntryKind, Index, Membership, MembershipAt, NodeId, Term};
 
-/// One message of the protocol. `from` is set by the sender's core and verified by the receiver's
-/// transport against the certificate.
+/// A Raft message. The sender's core sets `from`, and the receiver's transport verifies it against
+/// the sender's certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// The sender.
     pub from: NodeId,
     /// The sender's data directory.
     pub data: DataId,
-    /// The receiver.
     pub to: NodeId,
-    /// The sender's term; for a pre-vote the term that it would run in.
+    /// The sender's term; for a pre-vote, the term in which it would campaign.
     pub term: Term,
-    /// Its content.
     pub body: Body,
 }
 
 /// The messages of Raft (figures 2 and 13, thesis 3.10, 6.4, 9.6).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Body {
-    /// Asks for a vote (Raft 5.2), or whether a vote would be granted (`pre`, thesis 9.6).
+    /// Requests a vote (Raft 5.2) or a pre-vote (thesis 9.6).
     RequestVote {
-        /// A pre-vote: nothing is promised and no term changes.
+        /// Whether this is a pre-vote, which changes neither term nor vote.
         pre: bool,
         /// Index of the candidate's last entry.
         last_log_index: Index,
         /// Term of the candidate's last entry.
         last_log_term: Term,
-        /// The leader itself asked for this election (thesis 3.10), so its followers may vote.
+        /// Whether the leader requested this election (thesis 3.10), so its followers may vote.
         transfer: bool,
     },
-    /// Answers [`Body::RequestVote`].
+    /// The response to [`Body::RequestVote`].
     VoteReply {
-        /// As in the request.
+        /// Whether this responds to a pre-vote.
         pre: bool,
-        /// Whether the vote is granted.
         granted: bool,
     },
     /// Replicates entries (Raft 5.3).
     AppendEntries {
-        /// The entry before the first one.
+        /// The index of the entry that precedes `entries`.
         prev_log_index: Index,
         prev_log_term: Term,
         /// The leader's commit index.
         commit_index: Index,
-        /// The entries; their bytes travel beside the message.
+        /// Entry metadata. The payloads are sent after the encoded message.
         #[serde(skip)]
         entries: Vec<EntryMeta>,
     },
-    /// The log agrees with the leader's, durably, up to here.
+    /// Acknowledges an `AppendEntries`.
     Appended {
-        /// The last index that is both equal to the leader's log and durable.
+        /// The last index that both matches the leader's log and is durable.
         match_index: Index,
     },
-    /// The log does not hold the entry before the sent ones (Raft 5.3, fast backtracking).
+    /// Rejects an `AppendEntries` whose previous entry does not match (Raft 5.3, backtracking).
     AppendRejected {
-        /// `prev_log_index` of the refused message.
+        /// `prev_log_index` of the rejected message.
         prev_log_index: Index,
-        /// The highest index at which the logs may still agree.
+        /// The highest index at which the logs may still match.
         hint_index: Index,
-        /// The receiver's term there. Entries of the leader with higher terms cannot agree.
+        /// The follower's term at `hint_index`. Leader entries with higher terms cannot match.
         hint_term: Term,
     },
-    /// The leader is alive (Raft 5.2); `round` confirms its leadership to itself (thesis 6.4).
+    /// Asserts leadership (Raft 5.2). The responses confirm it for reads (thesis 6.4).
     Heartbeat {
-        /// Committed, as far as the receiver's log is known to agree.
+        /// The commit index, capped at the follower's match index.
         commit_index: Index,
-        /// Counts up with each round of heartbeats of this term.
+        /// The sequence number of the heartbeat round within this term.
         round: u64,
     },
-    /// Answers [`Body::Heartbeat`].
+    /// The response to [`Body::Heartbeat`].
     HeartbeatReply {
         /// The round of the heartbeat.
         round: u64,
     },
-    /// Start an election now (thesis 3.10).
+    /// Makes the transferee start an election immediately (thesis 3.10).
     TimeoutNow,
-    /// A follower asks for an index at which it may read (thesis 6.4).
+    /// A follower's request for a read index (thesis 6.4).
     ReadIndex {
-        /// The asker's number for it.
+        /// The follower's ID for this batch of reads.
         id: ReadId,
     },
-    /// Answers [`Body::ReadIndex`]: apply up to `index`, then read.
+    /// The response to [`Body::ReadIndex`]. The follower may read once it has applied `index`.
     ReadIndexReply {
-        /// As in the request.
+        /// The ID from the request.
         id: ReadId,
-        /// The commit index that was confirmed after the question arrived.
+        /// The commit index, confirmed after the request arrived.
         index: Index,
     },
-    /// [`Body::HeartbeatReply`] of a node that keeps a promise to the leader. It never travels: see
-    /// [`Message::promised`].
+    /// A [`Body::HeartbeatReply`] with the sender's lease promise. Never sent on the wire: see
+    /// [`Message::with_promise`].
     #[serde(skip)]
     Promised {
         /// The round of the heartbeat.
         round: u64,
-        /// How long the sender votes for no other node, in milliseconds from the heartbeat's
-        /// arrival on.
+        /// How long after receiving the heartbeat the sender votes for no other node.
         promise_ms: u64,
     },
 }
 
 impl Message {
-    /// The message as its receiver's core takes it. An answer to a heartbeat says how long its
-    /// sender keeps its promise. That is the same for all answers of a process, so the process says
-    /// it once on each connection, in its greeting.
+    /// Attaches the sender's lease promise to a received heartbeat response. The duration is
+    /// constant for a process, so it is sent once per connection, in the handshake.
     pub fn promised(mut self, promise_ms: u64) -> Message {
         if let Body::HeartbeatReply { round } = self.body
             && promise_ms > 0
@@ -120,34 +114,32 @@ impl Message {
     }
 }
 
-/// A batch of reads of one node; unique over its restarts too, since answers may come late.
+/// Identifies a node's batch of reads. Unique across restarts, since responses may arrive late.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ReadId(pub u64);
 
-/// The core's view of an entry: everything but its bytes.
+/// The metadata of a log entry, which is all that the core needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryMeta {
-    /// The term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: Term,
-    /// Length of its body.
+    /// The length of the entry's body.
     pub bytes: u32,
-    /// Its purpose.
     pub payload: Payload,
 }
 
-/// The purpose of an entry. The core reads only memberships.
+/// The kind of a log entry. The core sees the content of membership entries only.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// The empty entry of a new leader.
+    /// The no-op entry of a new leader.
     Noop,
     /// A command for the store.
     Command,
-    /// The members from here on.
+    /// A membership that takes effect at this entry.
     Membership(Membership),
 }
 
 impl Payload {
-    /// The kind without the content.
     pub fn kind(&self) -> EntryKind {
         match self {
             Payload::Noop => EntryKind::Noop,
@@ -157,62 +149,58 @@ impl Payload {
     }
 }
 
-/// The number of one of the core's writes to the log. Writes are persisted in order.
+/// Identifies one of the core's writes to the log. Writes are persisted in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u64);
 
 /// An event for the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// One tick went by.
+    /// One tick has elapsed.
     Tick,
     /// A message from a peer.
     Receive(Message),
-    /// Clients' commands to be logged, given by the length of each body.
+    /// Client commands to append, each represented by the length of its body.
     Propose(Vec<u32>),
-    /// Reads wait for an index; answered in [`super::Effects::reads`].
+    /// Requests a read index, which is returned in [`super::Effects::reads`].
     Read(ReadId),
     /// All writes up to this one are durable.
     Persisted(WriteId),
-    /// The connection to a peer broke: what was in flight may be lost.
+    /// The connection to a peer failed, so messages in flight may be lost.
     Unreachable(NodeId),
-    /// A snapshot is durable; the log may forget entries up to here.
+    /// A snapshot is durable, so the entries up to this index may be discarded.
     Compact(Index),
-    /// A snapshot was sent to the peer, or failed to be.
+    /// A snapshot transfer to a peer has finished or failed.
     SnapshotSent {
-        /// The peer.
         to: NodeId,
         /// The last index that the snapshot covers; `None` if it failed.
         index: Option<Index>,
     },
-    /// A whole, verified and durable snapshot came from the leader of `term`.
+    /// A complete, verified and durable snapshot was received from the leader of `term`.
     SnapshotReceived {
-        /// The sender.
         from: NodeId,
         /// The sender's data directory.
         data: DataId,
         /// The sender's term.
         term: Term,
-        /// The last entry that it covers.
+        /// The last entry that the snapshot covers.
         index: Index,
-        /// The term of that entry.
+        /// The term of the entry at `index`.
         index_term: Term,
-        /// The membership at that entry.
+        /// The membership in effect at `index`.
         membership: Membership,
     },
-    /// Followers shall hear now what is committed, and not with the next entry or heartbeat.
+    /// Sends the commit index to the followers now, rather than with the next entry or heartbeat.
     TellCommitted,
-    /// Hand leadership to this voter, or to the one that is furthest along.
+    /// Transfers leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
-    /// Another node says that this membership is committed. The operator named that node, and it
-    /// was asked at the address that the operator gave. The membership is trusted until the log
-    /// itself is as new.
+    /// Another node reports this membership as committed. That node was queried at a name and
+    /// address supplied by the operator. The membership is trusted until the local log catches up.
     Vouched(MembershipAt),
-    /// A request to change the members. `contacts` has the addresses of members that the log does
-    /// not know.
+    /// Requests a membership change.
     ChangeMembers {
         change: Change,
-        /// Addresses that are recorded with the change.
+        /// Addresses of the current members, recorded with the change if the log lacks them.
         contacts: BTreeMap<NodeId, Contact>,
     },
 }

@@ -1,29 +1,28 @@
-//! The consensus core: Raft, complete and pure.
+//! The Raft consensus core, as a deterministic state machine without I/O.
 //!
-//! A set of nodes agrees on one log while a majority of them is up. So all of them apply the same
-//! commands in the same order. The sources are Ongaro and Ousterhout, *In Search of an
-//! Understandable Consensus Algorithm* (here "Raft"), and Ongaro's dissertation (here "thesis").
+//! Citations refer to Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm*
+//! ("Raft"), and to Ongaro's dissertation ("thesis").
 //!
-//! **In and out:** [`Raft::step`] takes one [`Event`] and never fails. Its consequences are
-//! collected in [`Effects`] until the shell takes them. There is no clock ([`Event::Tick`]), no
-//! randomness but a seed, and no IO: the shell writes, sends and applies. The same seed and events
-//! give the same effects, to the byte.
+//! [`Raft::step`] handles one [`Event`] and never fails. The resulting [`Effects`] accumulate until
+//! the caller takes them, and the caller writes, sends and applies. Time advances through
+//! [`Event::Tick`] and randomness comes from a seed, so the same seed and events always produce the
+//! same effects.
 //!
-//! **Always:**
+//! Each RPC has one file that contains both the sender and the receiver: `election`, `replication`,
+//! `read` and `snapshot`. `membership` defines the members, `change` changes them, and
+//! `permissions` decides which messages each may send. They build on `log` (terms by index),
+//! `progress` (the leader's view of a follower), `durability` and `quorum`. `state` has the role
+//! transitions and their invariants.
+//!
+//! # Invariants
+//!
 //! - The core never sees a command's bytes: entries are (index, term, kind, length).
-//! - Durability is an event: writes are numbered, and `Persisted` confirms numbers. The node counts
-//!   itself towards a commit, confirms entries and grants votes only once they are durable. So
-//!   syncs run beside replication (thesis 10.2.1), and a slow disk delays no heartbeat.
-//! - A message leaves only once its term and vote are durable.
-//! - Input from peers is never asserted on. The core's own state is asserted always ([`Raft`]'s
-//!   `check_invariants`).
-//!
-//! **Left out:** bytes, files, clocks and addresses, which the shell has.
-//!
-//! **More:** each RPC has one file with both ends side by side: `election`, `replication`, `read`,
-//! `snapshot`. `membership` has the members, `seats` the rights of each, `change` their changes.
-//! Below them are `log` (terms by index), `progress` (the leader's view of a follower),
-//! `durability` and `quorum`. `state` has the roles and their invariants.
+//! - Writes are asynchronous, and `Persisted` acknowledges them by ID. A node counts itself toward
+//!   a commit, acknowledges entries and grants votes only once they are durable. So fsync runs in
+//!   parallel with replication (thesis 10.2.1), and a slow disk does not delay heartbeats.
+//! - A message is sent only after the term and vote that it reflects are durable.
+//! - Input from peers never triggers an assertion. The core's own state is asserted after every
+//!   event (`check_invariants`).
 
 mod change;
 mod durability;
@@ -62,46 +61,46 @@ use durability::Durability;
 use log::Log;
 use role::{Follower, Role};
 
-/// The configuration of a core. Times are in ticks of [`TICK_MS`].
+/// Raft settings. Durations are in ticks of [`TICK_MS`].
 #[derive(Clone, Debug)]
 pub struct Config {
     pub id: NodeId,
-    /// A node without a leader begins an election after this time to twice this time.
+    /// The minimum election timeout. The actual timeout is randomized up to twice this value.
     pub election_ticks: u32,
-    /// A leader sends a heartbeat at least this often.
+    /// The maximum interval between a leader's heartbeats.
     pub heartbeat_ticks: u32,
-    /// Draws the election timeouts; should differ between nodes and starts.
+    /// Seeds the randomized election timeouts. Should differ between nodes and between restarts.
     pub seed: u64,
-    /// Bytes of entries in one message; one longer entry makes one longer message.
+    /// Maximum size of the entries in one message. A single larger entry is still sent.
     pub append_bytes_max: u64,
-    /// Entries in one message.
+    /// Maximum number of entries in one message.
     pub append_entries_max: usize,
-    /// Bytes in flight to one follower, above which it gets no more.
+    /// Maximum unacknowledged bytes in flight to one follower.
     pub window_bytes_max: u64,
-    /// Bytes proposed and not committed, above which proposals are refused.
+    /// Maximum bytes of uncommitted proposals. Further proposals are rejected.
     pub uncommitted_bytes_max: u64,
-    /// Whether this node reads without a new round while a majority's promises last, and gives such
-    /// a promise to other leaders. Nodes may differ in this, and in their election timeouts.
+    /// Enables lease reads as leader, and lease promises as follower. This setting and the election
+    /// timeout may differ between nodes.
     pub has_leases: bool,
     /// This node's data directory.
     pub data: DataId,
 }
 
-/// The state that survived a restart.
+/// The persistent state recovered at startup.
 #[derive(Clone, Debug)]
 pub struct Restored {
     /// Term, vote and commit index.
     pub hard_state: HardState,
-    /// The index and term of the entry before the first of the log.
+    /// The index and term of the entry that precedes the first log entry.
     pub base: (Index, Term),
-    /// The membership in force at the base.
+    /// The membership in effect at the base.
     pub membership: MembershipAt,
-    /// The longest promise that this node may have given to a leader before the restart, in
-    /// milliseconds; see [`Config::promise_ms`].
+    /// The longest lease promise that this node may have made before the restart; see
+    /// [`Config::promise_ms`].
     pub promised_ms: u64,
 }
 
-/// One node's part of the protocol.
+/// The Raft state machine of one node.
 #[derive(Debug)]
 pub struct Raft {
     config: Config,
@@ -111,9 +110,9 @@ pub struct Raft {
     /// A committed membership that is newer than the log, if another node has reported one.
     vouched: Option<MembershipAt>,
     durability: Durability,
-    /// The time that was set last.
+    /// The monotonic time last passed to [`Raft::set_now`].
     now_ms: u64,
-    /// Ticks for which a promise to a leader still holds.
+    /// Ticks until this node's lease promise expires.
     bound_ticks: u32,
     effects: Effects,
     election_elapsed: u32,
@@ -122,20 +121,20 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// Begins as a follower with the recovered state and the log's entries, all durable. A node
-    /// that is a majority alone may begin an election at once.
+    /// Starts as a follower with the recovered state and log entries, all of which are durable. A
+    /// sole voter campaigns immediately.
     ///
     /// # Panics
-    /// If the configuration is invalid, or the recovered state contradicts itself. The shell checks
-    /// both before, with an error for people.
+    /// If the configuration is invalid or the recovered state is inconsistent. The caller validates
+    /// both first and reports a proper error.
     pub fn new(
         config: Config,
         restored: Restored,
         entries: impl IntoIterator<Item = EntryMeta>,
     ) -> Raft {
-        assert!(config.heartbeat_ticks >= 1, "heartbeats need time");
-        assert!(config.election_ticks > config.heartbeat_ticks, "elections outlast heartbeats");
-        assert!(config.append_entries_max >= 1, "a message has room for an entry");
+        assert!(config.heartbeat_ticks >= 1, "the heartbeat interval is zero");
+        assert!(config.election_ticks > config.heartbeat_ticks, "election timeout is too short");
+        assert!(config.append_entries_max >= 1, "a message must fit at least one entry");
         let (base, base_term) = restored.base;
         let mut log = Log::new(base, base_term, restored.membership);
         for meta in entries {
@@ -143,8 +142,8 @@ impl Raft {
         }
         let mut hard = restored.hard_state;
         hard.commit_index = hard.commit_index.clamp(base, log.last_index());
-        // A snapshot of a term may become durable before the term itself. No vote of that term is
-        // lost then: a vote would have made the term durable.
+        // A snapshot may become durable before its term does. No vote is lost by adopting that
+        // term, because voting would have persisted it.
         let is_behind = hard.term < log.last_term();
         if is_behind {
             (hard.term, hard.voted_for) = (log.last_term(), None);
@@ -172,7 +171,7 @@ impl Raft {
         let members = raft.log.membership();
         raft.bound_ticks = raft.bound_by_the_past(restored.promised_ms, members);
         if members.voters == BTreeSet::from([raft.config.id]) && !members.is_joint() {
-            // No other node could lead, so there is no reason to wait.
+            // No other node can become leader, so there is no reason to wait.
             raft.election_timeout = 1;
         }
         raft.check_invariants();
@@ -194,7 +193,7 @@ impl Raft {
         self.config.id
     }
 
-    /// Its data directory.
+    /// The ID of this node's data directory.
     pub fn data(&self) -> DataId {
         self.config.data
     }
@@ -208,7 +207,7 @@ impl Raft {
         self.hard
     }
 
-    /// The leader, as far as this node knows.
+    /// The current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -217,17 +216,16 @@ impl Raft {
         }
     }
 
-    /// The last index of the log.
     pub fn last_index(&self) -> Index {
         self.log.last_index()
     }
 
-    /// Bytes of the entries in the log.
+    /// The total size of the entries in the log.
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
 
-    /// The last index of the log that is durable here.
+    /// The last log index that is durable on this node.
     pub fn durable_index(&self) -> Index {
         self.durability.index()
     }
@@ -237,19 +235,19 @@ impl Raft {
         self.log.term_at(index)
     }
 
-    /// The membership in force.
+    /// The effective membership: the latest in the log, committed or not.
     pub fn membership(&self) -> &Membership {
         self.log.membership()
     }
 
-    /// Changes whenever another membership is in force, committed, or reported by another node.
+    /// A value that changes whenever the effective, committed or reported membership changes.
     pub fn membership_version(&self) -> (u64, Index, Index) {
         let vouched = self.vouched.as_ref().map_or(Index(0), |at| at.index);
         let committed = self.membership_at(self.hard.commit_index).index;
         (self.log.membership_changes(), committed, vouched)
     }
 
-    /// The memberships that this node knows, to judge senders by.
+    /// The memberships known to this node, used to authorize peers.
     pub fn roster(&self) -> Roster<'_> {
         let latest = self.log.latest_membership();
         let vouched = self.vouched.as_ref().filter(|at| at.index > latest.index);
@@ -260,12 +258,12 @@ impl Raft {
         }
     }
 
-    /// Whether another data directory acts for this node's member: this one must not act then.
+    /// Whether this node's member ID is bound to another data directory, which bars this node.
     pub fn is_unseated(&self) -> bool {
         self.roster().standing(self.config.id, self.config.data) == Standing::OtherData
     }
 
-    /// Takes a membership that another node reported, if it is newer.
+    /// Adopts a membership reported by another node if it is newer than all known ones.
     fn on_vouched(&mut self, members: MembershipAt) {
         let newest = self.vouched.as_ref().map_or(Index(0), |at| at.index);
         let is_news = members.index > newest.max(self.log.latest_membership().index);
@@ -274,12 +272,12 @@ impl Raft {
         }
     }
 
-    /// The membership in force at an index.
+    /// The membership in effect at an index.
     pub fn membership_at(&self, index: Index) -> &MembershipAt {
         self.log.membership_at(index)
     }
 
-    /// A leader's view of its followers: id, match index, and whether it was heard lately.
+    /// The leader's view of each follower: ID, match index, and whether it was recently active.
     pub fn followers(&self) -> Vec<(NodeId, Index, bool)> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
         let patience = self.config.election_ticks;
@@ -287,20 +285,20 @@ impl Raft {
         peers.map(|(&id, p)| (id, p.match_index, p.silent_ticks < patience)).collect()
     }
 
-    /// Bytes that this leader has proposed and not committed; bounded by
-    /// [`Config::uncommitted_bytes_max`] and the last proposal.
+    /// Bytes that this leader has proposed but not committed. Exceeds
+    /// [`Config::uncommitted_bytes_max`] by at most one proposal.
     pub fn uncommitted_bytes(&self) -> u64 {
         let Role::Leader(leader) = &self.role else { return 0 };
         leader.uncommitted_bytes
     }
 
-    /// The voter to which this leader is handing leadership.
+    /// The target of the leadership transfer in progress.
     pub fn heir(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
         leader.transfer.as_ref().map(|transfer| transfer.to)
     }
 
-    /// All members but this node.
+    /// All members except this node.
     fn peers(&self) -> BTreeSet<NodeId> {
         let mut members = self.log.membership().members();
         members.remove(&self.config.id);
@@ -325,7 +323,7 @@ impl Raft {
         self.effects.writes.push((id, Write::Hard(self.hard)));
     }
 
-    /// The next number of a sequence that only the seed decides (splitmix64).
+    /// The next pseudorandom number (splitmix64).
     fn random(&mut self) -> u64 {
         self.random_state = self.random_state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.random_state;

@@ -1,5 +1,4 @@
-//! The leader's view of one follower, and how much the leader may send to it (Raft 5.3, thesis
-//! 10.2).
+//! The leader's replication state and flow control for one follower (Raft 5.3, thesis 10.2).
 
 use std::collections::VecDeque;
 
@@ -7,45 +6,44 @@ use super::Index;
 
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// Highest index known to be equal to ours and durable there.
+    /// The highest index known to match the leader's log and to be durable on the follower.
     pub(super) match_index: Index,
     /// The next entry to send.
     pub(super) next_index: Index,
     pub(super) state: State,
-    /// Sent and not yet answered: last index and bytes of each message.
+    /// The last index and size of each unacknowledged message.
     in_flight: VecDeque<(Index, u64)>,
     in_flight_bytes: u64,
-    /// The newest round of heartbeats that was answered.
+    /// The latest heartbeat round that the follower responded to.
     pub(super) round: u64,
-    /// Until then it votes for no other node, by this leader's clock; see `lease`.
+    /// When the follower's lease promise expires, by the leader's clock.
     pub(super) promised_until_ms: u64,
-    /// Ticks since the last sign of progress while something is in flight.
+    /// Ticks without progress while messages are in flight.
     stalled_ticks: u32,
-    /// Ticks since the last message of any kind.
+    /// Ticks since the last message of any kind from the follower.
     pub(super) silent_ticks: u32,
-    /// Whether another data directory may take this member's place depends on the answer.
+    /// The pending liveness probe that decides whether another data directory may replace it.
     pub(super) question: Option<Question>,
-    /// Snapshots that were lost since the follower last made progress, and the ticks until the next
-    /// one may follow.
+    /// Failed snapshot transfers since the follower last made progress. Determines the backoff.
     lost_snapshots: u32,
     snapshot_pause_ticks: u32,
 }
 
-/// A round of heartbeats that asks one member whether it runs.
+/// A heartbeat round that tests whether a member is still running.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Question {
     pub(super) round: u64,
-    /// Ticks since it was asked.
+    /// Ticks since the probe was sent.
     pub(super) age_ticks: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// The index at which the logs agree is unknown: one message at a time.
+    /// The match index is unknown, so only one message is in flight at a time.
     Probe { sent: bool },
-    /// The logs agree: entries stream within the window.
+    /// The logs match, and entries are pipelined up to the window size.
     Replicate,
-    /// The entries that it lacks are gone from the log: a snapshot is on its way.
+    /// The entries that the follower needs are compacted, so it is being sent a snapshot.
     Snapshot,
 }
 
@@ -84,14 +82,16 @@ impl Progress {
         match self.state {
             State::Probe { .. } => self.state = State::Probe { sent: true },
             State::Replicate => self.next_index = last.next(),
-            State::Snapshot => unreachable!("nothing is sent to a peer that waits for a snapshot"),
+            State::Snapshot => {
+                unreachable!("no entries are sent to a peer that is waiting for a snapshot")
+            }
         }
     }
 
-    /// The follower's log equals ours, durably, up to `index`. Returns whether that is news.
+    /// Records an acknowledgment up to `index`. Returns whether the match index advanced.
     pub(super) fn on_match(&mut self, index: Index) -> bool {
         while self.in_flight.front().is_some_and(|&(last, _)| last <= index) {
-            let (_, bytes) = self.in_flight.pop_front().expect("just seen");
+            let (_, bytes) = self.in_flight.pop_front().expect("the queue is not empty");
             self.in_flight_bytes -= bytes;
         }
         if index <= self.match_index && !matches!(self.state, State::Probe { .. }) {
@@ -106,9 +106,9 @@ impl Progress {
         self.match_index = self.match_index.max(index);
         self.next_index = self.next_index.max(self.match_index.next());
         let snapshot_is_in = self.state == State::Snapshot && is_news;
-        // A late answer to an earlier message does not answer the probe. Otherwise each such answer
-        // would send the whole window again. Where messages overtake each other, the answers to
-        // those would repeat it.
+        // A late response to an earlier message must not complete the probe. Otherwise each such
+        // response would resend the whole window, and with reordering the responses to those
+        // messages would do so again.
         let is_answer = matches!(self.state, State::Probe { .. }) && agrees;
         if is_answer || snapshot_is_in {
             self.become_replicate(agrees);
@@ -116,8 +116,8 @@ impl Progress {
         is_news
     }
 
-    /// Entries stream from now on. If the follower agreed with the probe itself, it has taken the
-    /// entries of that message, and they are not sent again. Its disk may still be writing them.
+    /// Starts pipelining. If the follower accepted the probe, it has that message's entries (though
+    /// perhaps not yet durably), so they are not resent.
     fn become_replicate(&mut self, agrees: bool) {
         if !agrees {
             self.in_flight.clear();
@@ -128,7 +128,7 @@ impl Progress {
         self.state = State::Replicate;
     }
 
-    /// Starts again after the last certain index, or at `next` if that is higher.
+    /// Starts probing at `next`, or just after the match index if that is higher.
     pub(super) fn become_probe(&mut self, next: Index) {
         self.state = State::Probe { sent: false };
         self.next_index = next.max(self.match_index.next());
@@ -137,8 +137,8 @@ impl Progress {
         self.stalled_ticks = 0;
     }
 
-    /// Everything in flight counts as lost. The next probe is at the same place. A probe at the
-    /// last certain index would send a needless snapshot to a follower that was only away.
+    /// Treats all messages in flight as lost. A lost probe is repeated at the same index: probing
+    /// at the match index could send a needless snapshot to a follower that was only offline.
     pub(super) fn on_lost(&mut self) {
         let asks = matches!(self.state, State::Probe { .. });
         self.become_probe(if asks { self.next_index } else { Index(0) });
@@ -149,7 +149,7 @@ impl Progress {
         self.state = State::Snapshot;
     }
 
-    /// A message came. A follower that was away is tried again at once.
+    /// Records a message from the follower. If it was offline, the snapshot backoff is reset.
     pub(super) fn on_heard(&mut self, patience_ticks: u32) {
         if self.silent_ticks >= patience_ticks {
             self.lost_snapshots = 0;
@@ -158,8 +158,8 @@ impl Progress {
         self.silent_ticks = 0;
     }
 
-    /// A snapshot was lost. After a pause that doubles each time, a probe finds out whether the
-    /// follower still needs one.
+    /// Backs off exponentially after a failed snapshot transfer. A probe then determines whether
+    /// the follower still needs a snapshot.
     pub(super) fn pause_snapshots(&mut self, heartbeat_ticks: u32) {
         let factor = 1 << self.lost_snapshots.min(SNAPSHOT_DOUBLINGS_MAX);
         let pause = heartbeat_ticks.saturating_mul(factor).min(SNAPSHOT_PAUSE_TICKS_MAX);
@@ -167,7 +167,7 @@ impl Progress {
         self.lost_snapshots += 1;
     }
 
-    /// One tick. Returns whether messages in flight must be taken for lost.
+    /// Advances the timers. Returns whether the messages in flight have timed out.
     pub(super) fn on_tick(&mut self, patience_ticks: u32) -> bool {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         if let Some(question) = &mut self.question {
@@ -185,9 +185,9 @@ impl Progress {
     }
 }
 
-/// The first pause after a lost snapshot is a heartbeat, and the longest 20 seconds. The receiver
-/// keeps the beginning of an interrupted one for longer.
+/// The snapshot backoff grows from one heartbeat interval to 20 seconds. The receiver keeps a
+/// partial snapshot for longer than that.
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 16;
 const SNAPSHOT_PAUSE_TICKS_MAX: u32 = 2000;
-/// Messages in flight to one follower, whatever their size.
+/// Maximum number of messages in flight to one follower, regardless of their size.
 const IN_FLIGHT_MAX: usize = 256;

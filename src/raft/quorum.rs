@@ -1,42 +1,40 @@
-//! Counting votes and confirmations: the highest value that a majority of the voters has reached.
+//! Quorum arithmetic for votes and acknowledgments.
 
 use std::collections::BTreeSet;
 
 use super::{Index, Membership, NodeId};
 
 impl Membership {
-    /// The sets of voters that must each agree: one, or two during a change.
+    /// The voter sets that each need a quorum: one, or two in a joint configuration.
     fn halves(&self) -> impl Iterator<Item = &BTreeSet<NodeId>> {
         std::iter::once(&self.voters).chain(self.is_joint().then_some(&self.outgoing))
     }
 
-    /// How many of these voters must agree: more than half, and all of them until the cluster is
-    /// founded.
+    /// The quorum size of a voter set: a majority, or all voters during bootstrap.
     fn quorum(&self, voters: &BTreeSet<NodeId>) -> usize {
         if self.is_founding() { voters.len() } else { voters.len() / 2 + 1 }
     }
 
-    /// Whether these nodes hold a majority of the voters, of the old and of the new ones. Until the
-    /// cluster is founded it takes all voters.
+    /// Whether these nodes form a quorum of both the old and the new voters. During bootstrap a
+    /// quorum requires all voters.
     pub fn has_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let agreeing = |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count();
         !self.voters.is_empty()
             && self.halves().all(|voters| agreeing(voters) >= self.quorum(voters))
     }
 
-    /// Whether so many voters refused that the others can no longer be a majority.
+    /// Whether so many voters rejected a candidate that it can no longer reach a quorum.
     pub fn is_lost(&self, against: &BTreeSet<NodeId>) -> bool {
         let left = |voters: &BTreeSet<NodeId>| voters.difference(against).count();
         self.voters.is_empty() || self.halves().any(|voters| left(voters) < self.quorum(voters))
     }
 
-    /// The highest index that a majority has reached, given each voter's.
+    /// The highest index that a quorum has reached, given the index of each voter.
     pub fn quorum_index(&self, index_of: impl Fn(NodeId) -> Index) -> Index {
         self.quorum_value(index_of)
     }
 
-    /// The highest value that a majority has reached, given each voter's: of all majorities, the
-    /// best one counts with its least value.
+    /// The highest value that a quorum has reached, given the value of each voter.
     pub(super) fn quorum_value<T: Ord + Copy + Default>(
         &self,
         value_of: impl Fn(NodeId) -> T,
@@ -47,7 +45,7 @@ impl Membership {
     }
 }
 
-/// The highest value that so many of the voters have reached.
+/// The highest value that at least `quorum` of the voters have reached.
 fn quorum_value<T: Ord + Copy + Default>(
     voters: &BTreeSet<NodeId>,
     quorum: usize,
@@ -55,8 +53,7 @@ fn quorum_value<T: Ord + Copy + Default>(
 ) -> T {
     let mut reached: Vec<T> = voters.iter().map(|&voter| value_of(voter)).collect();
     reached.sort_unstable();
-    // The lowest value among the quorum's highest ones: of three voters with a quorum of two, the
-    // second lowest.
+    // Take the `quorum`-th highest value: for three voters, the median.
     let place = reached.len().checked_sub(quorum);
     place.and_then(|place| reached.get(place)).copied().unwrap_or_default()
 }

@@ -1,8 +1,8 @@
-//! Linearizable reads without the log, both ends (thesis 6.4).
+//! Linearizable reads with ReadIndex, which append nothing to the log (thesis 6.4).
 //!
-//! A read gets the commit index of its arrival. It is answered once a round of heartbeats that
-//! began after its arrival has shown that this node still led. One round is in flight at a time,
-//! and all reads that arrive meanwhile share the next. Followers ask the leader for such an index.
+//! A read may be served at the commit index once a heartbeat round that started after its arrival
+//! has confirmed leadership. One round is in flight at a time, and all reads that arrive meanwhile
+//! share the next. Followers request the read index from the leader.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ impl Raft {
         self.maybe_start_round();
     }
 
-    /// Answers all waiting reads at once, if an entry of this term is committed.
+    /// Confirms all waiting reads immediately, provided that an entry of this term is committed.
     fn read_by_lease(&mut self) {
         let index = self.hard.commit_index;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -83,7 +83,7 @@ impl Raft {
         self.maybe_finish_round();
     }
 
-    /// Answers the reads in flight once a majority has answered their round or a later one.
+    /// Confirms the reads in flight once a quorum has responded to their round or a later one.
     pub(super) fn maybe_finish_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(round) = &leader.reads.in_flight else { return };
@@ -111,7 +111,7 @@ impl Raft {
         }
     }
 
-    /// Leadership changes: waiting reads must be asked again.
+    /// Rejects all waiting reads on a role change, so that they are retried.
     pub(super) fn refuse_reads(&mut self) {
         match &mut self.role {
             Role::Leader(leader) => {
@@ -130,7 +130,7 @@ impl Raft {
         }
     }
 
-    /// A follower gives up on reads that the leader has not answered within an election timeout.
+    /// Rejects a follower's reads that the leader has not confirmed within an election timeout.
     pub(super) fn refuse_old_reads(&mut self) {
         let patience = self.config.election_ticks;
         if let Role::Follower(follower) = &mut self.role {
@@ -148,5 +148,5 @@ impl Raft {
     }
 }
 
-/// Batches of reads that wait at once, on either end. Further ones are refused.
+/// Maximum number of waiting read batches, on a leader or a follower. Further ones are rejected.
 const READS_MAX: usize = 65_536;

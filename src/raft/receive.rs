@@ -1,10 +1,10 @@
-//! The checks before a message is handled: whether its sender may send it, and the rule of terms.
+//! Checks on incoming messages: sender authorization, sanity limits and the term rules.
 
 use super::role::{Follower, Role};
 use super::{Body, DataId, INDEX_MAX, Message, NodeId, PeerMessage, Raft, Term};
 
 impl Raft {
-    /// The rule of terms (Raft 5.1), then the message itself.
+    /// Applies the term rules (Raft 5.1), then dispatches the message.
     pub(super) fn receive(&mut self, message: Message) {
         if !self.is_sane(&message) || self.ignores_vote_request(&message) {
             return;
@@ -53,7 +53,7 @@ impl Raft {
         }
     }
 
-    /// The sender learns our term: a leader steps down, a candidate stops asking.
+    /// Replies to a stale message with the current term, so that its sender steps down.
     fn on_old_term(&mut self, message: &Message) {
         match message.body {
             Body::RequestVote { pre, .. } => {
@@ -73,8 +73,8 @@ impl Raft {
         }
     }
 
-    /// Follows a leader of our term. False if there are two leaders of one term, or if the message
-    /// names this node. Only a faulty or lying peer can cause that.
+    /// Follows `leader` in `term`. Returns false if that term already has a different leader, which
+    /// only a faulty or malicious peer can cause.
     pub(super) fn follow(&mut self, term: Term, leader: NodeId) -> bool {
         match &mut self.role {
             Role::Follower(Follower { leader: known @ None, .. }) if term == self.hard.term => {
@@ -94,7 +94,7 @@ impl Raft {
         true
     }
 
-    /// Whether an honest node can have sent the message: limits that keep absurd numbers out.
+    /// Whether a correct node could have sent the message. Rejects out-of-range numbers.
     fn is_sane(&self, message: &Message) -> bool {
         let addressed = message.to == self.config.id;
         let body_fits = match &message.body {
@@ -122,7 +122,7 @@ impl Raft {
         self.is_allowed(kind, message.from, message.data, message.term) && addressed && body_fits
     }
 
-    /// Whether the sender is another member that may send such a message, with a plausible term.
+    /// Whether the sender is another member that may send this kind of message in a plausible term.
     pub(super) fn is_allowed(
         &self,
         kind: PeerMessage,
@@ -138,7 +138,7 @@ impl Raft {
 }
 
 impl Body {
-    /// The row of the table of seats for it.
+    /// The message's row in the permission table.
     fn kind(&self) -> PeerMessage {
         match self {
             Body::RequestVote { .. } => PeerMessage::RequestVote,
@@ -155,6 +155,6 @@ impl Body {
     }
 }
 
-/// A peer's term may be this far ahead of ours. Without the limit one faulty message could use up
-/// all terms.
+/// How far a peer's term may be ahead of the local term. Without this limit, one faulty message
+/// could exhaust all terms.
 const TERM_JUMP_MAX: u64 = 1 << 20;

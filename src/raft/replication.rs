@@ -1,4 +1,4 @@
-//! AppendEntries and heartbeats, both ends (Raft 5.3), and the rule of commitment (Raft 5.4.2).
+//! Log replication: AppendEntries and heartbeats (Raft 5.3), and the commit rule (Raft 5.4.2).
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use super::progress::State;
 use super::role::{Leader, Role};
 use super::{Body, EntryMeta, Index, Message, NodeId, Payload, Raft, Term, WriteId};
 
-/// The leader's end.
+/// Leader side.
 impl Raft {
     pub(super) fn on_propose(&mut self, bytes: &[u32]) {
         let term = self.hard.term;
@@ -78,7 +78,7 @@ impl Raft {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
-        // Input from outside: an index that this term never sent is a lie or a fault.
+        // Untrusted input: an index beyond the leader's log can only come from a faulty peer.
         if match_index > last {
             return;
         }
@@ -110,8 +110,8 @@ impl Raft {
         self.replicate_to(from);
     }
 
-    /// Commits the entries that a majority holds durably, if they are of this term (Raft 5.4.2,
-    /// figure 8).
+    /// Commits the entries that are durable on a quorum, provided that the last of them is from the
+    /// current term (Raft 5.4.2, figure 8).
     pub(super) fn maybe_commit(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let own = self.config.id;
@@ -129,7 +129,7 @@ impl Raft {
         }
         self.hard.commit_index = quorum_index;
         while leader.uncommitted.front().is_some_and(|&(last, _)| last <= quorum_index) {
-            let (_, bytes) = leader.uncommitted.pop_front().expect("just seen");
+            let (_, bytes) = leader.uncommitted.pop_front().expect("the queue is not empty");
             leader.uncommitted_bytes -= bytes;
         }
         self.maybe_start_round();
@@ -200,8 +200,8 @@ impl Raft {
         }
     }
 
-    /// Whether this leader's own disk hangs while another voter's does not. Such a leader only
-    /// delays the others.
+    /// Whether this leader's disk is hung while another voter's disk makes progress. Such a leader
+    /// only slows down the cluster.
     fn is_held_up(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let heir = self.best_heir().and_then(|id| leader.peers.get(&id));
@@ -209,7 +209,7 @@ impl Raft {
             && heir.is_some_and(|heir| heir.match_index > self.durability.index())
     }
 
-    /// A leader steps down if no majority answered it for an election timeout (thesis 6.2).
+    /// Steps down if no quorum has responded within an election timeout (thesis 6.2).
     fn check_quorum(&mut self) {
         self.election_elapsed = 0;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -217,7 +217,7 @@ impl Raft {
         let mut heard: BTreeSet<NodeId> =
             leader.peers.iter().filter(|(_, peer)| peer.round > since).map(|(&id, _)| id).collect();
         heard.insert(self.config.id);
-        // Only answers to rounds that begin from now on count in the next window.
+        // Only responses to rounds that start from now on count toward the next window.
         leader.window_round = leader.reads.round;
         if !self.log.membership().has_quorum(&heard) {
             self.become_follower(self.hard.term, None);
@@ -239,7 +239,7 @@ impl Raft {
     }
 }
 
-/// The follower's end.
+/// Follower side.
 impl Raft {
     pub(super) fn on_append_entries(&mut self, message: Message) {
         let Body::AppendEntries { prev_log_index, prev_log_term, commit_index, entries } =
@@ -248,7 +248,7 @@ impl Raft {
             unreachable!("dispatched by kind");
         };
         let last_sent = prev_log_index.plus(entries.len() as u64);
-        // Entries that a snapshot covers are committed and therefore equal.
+        // Entries covered by a snapshot are committed, so they match the leader's.
         let is_below_base = prev_log_index < self.log.base();
         if !is_below_base && self.log.term_at(prev_log_index) != Some(prev_log_term) {
             self.reject_append(message.from, prev_log_index, prev_log_term);
@@ -266,8 +266,8 @@ impl Raft {
         self.send(leader, Body::AppendRejected { prev_log_index, hint_index, hint_term });
     }
 
-    /// Keeps entries that are here already, removes conflicting ones, and appends the rest. False
-    /// if the entries contradict committed ones, which only a faulty peer can cause.
+    /// Skips entries that the log already has, truncates conflicting ones, and appends the rest.
+    /// Returns false if they conflict with committed entries, which only a faulty peer can cause.
     fn accept_entries(&mut self, from: NodeId, prev: Index, entries: Vec<EntryMeta>) -> bool {
         let mut index = prev;
         for meta in &entries {
@@ -304,8 +304,8 @@ impl Raft {
         true
     }
 
-    /// The log equals the leader's up to `verified`. If it is durable already, the answer leaves at
-    /// once, since the leader may be probing. Otherwise the answer waits for the disk.
+    /// Records that the log matches the leader's up to `verified`. If that index is already
+    /// durable, responds immediately because the leader may be probing; otherwise after the fsync.
     pub(super) fn on_verified(&mut self, verified: Index, commit_index: Index) {
         let durable = self.durability.index();
         let Role::Follower(follower) = &mut self.role else { return };
@@ -322,7 +322,7 @@ impl Raft {
         self.hard.commit_index = self.hard.commit_index.max(index.min(self.log.last_index()));
     }
 
-    /// Tells the leader up to where the log is both equal and durable, if that is news.
+    /// Sends the durable match index to the leader if it has advanced or a response is owed.
     fn maybe_confirm(&mut self) {
         let durable = self.durability.index();
         let Role::Follower(follower) = &mut self.role else { return };
@@ -336,9 +336,9 @@ impl Raft {
     }
 
     pub(super) fn on_heartbeat(&mut self, from: NodeId, commit_index: Index, round: u64) {
-        // The leader names only entries that this node has confirmed to it in this term, durably,
-        // perhaps before a restart. Without this rule, a leader without new entries would never
-        // verify them again.
+        // A heartbeat's commit index covers only entries that this node has acknowledged in this
+        // term, possibly before a restart, so they count as verified. Otherwise an idle leader
+        // would never verify them again.
         let has_it = commit_index <= self.durability.index();
         if let Role::Follower(follower) = &mut self.role {
             if has_it {
@@ -351,7 +351,7 @@ impl Raft {
         self.send(from, Body::HeartbeatReply { round });
     }
 
-    /// The disk confirms writes. From now on they count for commits, answers and votes.
+    /// Handles completed writes, which now count toward commits, acknowledgments and votes.
     pub(super) fn on_persisted(&mut self, id: WriteId) {
         let rose = self.durability.on_persisted(id);
         while let Some(message) = self.durability.release() {

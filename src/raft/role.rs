@@ -1,7 +1,5 @@
-//! The roles and the state of each.
-//!
-//! **Always:** state that belongs to one role lives in that role's variant, so it ends with the
-//! role (Raft figure 4).
+//! The Raft roles (Raft figure 4). Role-specific state is stored in the role's variant, so it is
+//! dropped when the role changes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,7 +9,7 @@ use super::{DataId, Index, NodeId, ReadId};
 #[derive(Debug)]
 pub(super) enum Role {
     Follower(Follower),
-    /// Runs in an election, or (`pre`) asks whether it could win (thesis 9.6).
+    /// Campaigns in an election or, if `pre`, in a pre-vote (thesis 9.6).
     Candidate(Candidate),
     Leader(Leader),
 }
@@ -19,20 +17,20 @@ pub(super) enum Role {
 #[derive(Debug, Default)]
 pub(super) struct Follower {
     pub(super) leader: Option<NodeId>,
-    /// Our log equals this leader's up to here, durable or not.
+    /// The last index known to match the leader's log, durable or not.
     pub(super) verified_index: Index,
-    /// The last index that was confirmed to this leader.
+    /// The last index acknowledged to this leader.
     pub(super) told_index: Index,
-    /// The leader probed entries that were here already, and waits for an answer.
+    /// Whether the leader probed with entries that the log already had, and awaits a response.
     pub(super) owes_answer: bool,
-    /// Reads that wait for the leader's answer, with their age in ticks.
+    /// Reads waiting for a read index from the leader, with their age in ticks.
     pub(super) reads: BTreeMap<ReadId, u32>,
 }
 
 #[derive(Debug)]
 pub(super) struct Candidate {
     pub(super) pre: bool,
-    /// The nodes that voted for this one, each with its data directory.
+    /// The nodes that granted their vote, each with its data directory.
     pub(super) granted: BTreeMap<NodeId, DataId>,
     pub(super) refused: BTreeSet<NodeId>,
 }
@@ -41,12 +39,12 @@ pub(super) struct Candidate {
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Progress>,
     pub(super) reads: Reads,
-    /// The empty entry of this term; reads wait until it is committed (thesis 6.4).
+    /// The index of this term's first entry. Reads wait until it is committed (thesis 6.4).
     pub(super) noop_index: Index,
     pub(super) heartbeat_elapsed: u32,
-    /// The round with which the present check-quorum window began (thesis 6.2).
+    /// The heartbeat round at the start of the current check-quorum window (thesis 6.2).
     pub(super) window_round: u64,
-    /// The last index when that window began.
+    /// The last log index at the start of the current check-quorum window.
     pub(super) window_index: Index,
     pub(super) transfer: Option<Transfer>,
     pub(super) lease: Lease,
@@ -61,16 +59,15 @@ pub(super) struct Transfer {
     pub(super) elapsed: u32,
 }
 
-/// A role by name.
+/// A Raft role without its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleKind {
     /// Follows a leader or waits for one.
     Follower,
-    /// Asks whether it could win.
+    /// Campaigns in a pre-vote.
     PreCandidate,
-    /// Runs for leader.
+    /// Campaigns in an election.
     Candidate,
-    /// Leads.
     Leader,
 }
 
@@ -85,17 +82,17 @@ impl Role {
     }
 }
 
-/// The lease of one leadership.
+/// The leader lease for one term.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
-    /// The first round of heartbeats in a millisecond, and that time, both ascending.
+    /// The first heartbeat round sent in each millisecond, with that time, in ascending order.
     pub(super) rounds: VecDeque<(u64, u64)>,
-    /// A transfer was begun. The heir may begin an election at any time from now on, also if the
-    /// transfer is given up.
+    /// Set once a leadership transfer has started. From then on the transferee may campaign at any
+    /// time, even if the transfer is aborted.
     pub(super) is_void: bool,
 }
 
-/// The leader's reads.
+/// The leader's ReadIndex state.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     /// The newest round of heartbeats of this term.
@@ -112,7 +109,7 @@ pub(super) struct Round {
     pub(super) askers: Vec<Asker>,
 }
 
-/// The node that asked: this one, or a follower.
+/// A request for a read index, from the leader itself or from a follower.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asker {
     pub(super) from: NodeId,

@@ -1,50 +1,48 @@
-//! The table of rights: which messages count from which sender.
+//! The permission table: which messages are accepted from which peer.
 //!
-//! **In and out:** [`Roster::standing`] judges an id together with the data directory that acts
-//! under it. [`PeerMessage::is_allowed`] says whether a message of that sender counts. The core
-//! asks both for each message. The transport asks both for each connection and for messages that
-//! the core never sees.
+//! [`Roster::peer_state`] classifies a sender by its member ID and data directory, and
+//! [`PeerMessage::is_allowed`] decides whether it may send a message. The core checks both for
+//! every message. The transport checks them for every connection and for messages that bypass the
+//! core, after it has verified the certificate, name and address.
 //!
-//! **Always:** a standing comes from the memberships of this node's own log, or from one that
-//! another member vouched for. Messages of all other senders change nothing that lasts.
-//! `docs/members.md` shows the same table, and a test compares the two.
-//!
-//! **Left out:** certificates, names and addresses, which the transport checks before.
+//! A peer's state is derived only from the memberships in the local log, or from one reported by
+//! another member. Rejected messages have no lasting effect. `docs/members.md` shows the same
+//! table, and a test compares the two.
 
 use super::{DataId, Membership, NodeId};
 
-/// The standing of a sender.
+/// A sender's relationship to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Voter,
-    /// A member without a vote in this log. A later entry may have made it a voter.
+    /// A non-voting member according to the local log. A later entry may have promoted it.
     Learner,
     /// A voter whose removal is not committed yet (thesis 4.2.2).
     Leaving,
-    /// A voter of a cluster that is being founded: no data directory is bound to it yet.
+    /// A voter of a bootstrapping cluster, not yet bound to a data directory.
     Founder,
-    /// A former member, which never takes part again.
+    /// A former member. Its ID is never used again.
     Removed,
-    /// No known membership has given this id. The sender is a stranger, or a member that is newer
-    /// than this log.
+    /// No known membership has assigned this ID. The sender is not a member, or was added after the
+    /// end of the local log.
     Unknown,
-    /// The id belongs to a member for which another data directory acts.
+    /// The member ID is bound to a different data directory.
     OtherData,
 }
 
 /// The memberships that a node knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Roster<'a> {
-    /// The latest in the log, which is in force.
+    /// The latest membership in the log, which is in effect.
     pub latest: &'a Membership,
-    /// The latest that is committed.
+    /// The latest committed membership.
     pub committed: &'a Membership,
-    /// One that is newer than the log.
+    /// A membership reported by another node that is newer than the log.
     pub vouched: Option<&'a Membership>,
 }
 
 impl<'a> Roster<'a> {
-    /// The standing of a sender with this id and data directory.
+    /// Classifies a sender by its member ID and data directory.
     pub fn standing(&self, id: NodeId, data: DataId) -> Standing {
         let Some(membership) = self.membership_of(id) else {
             let all = [Some(self.latest), self.vouched];
@@ -54,7 +52,7 @@ impl<'a> Roster<'a> {
         match membership.data.get(&id) {
             Some(acting) if *acting != data => Standing::OtherData,
             None if membership.is_founding() => Standing::Founder,
-            // The member was announced, and no node has joined under its id.
+            // An operator added the member, but no node has joined under its ID yet.
             None => Standing::Unknown,
             Some(_) if membership.voters.contains(&id) => Standing::Voter,
             Some(_) if membership.learners.contains_key(&id) => Standing::Learner,
@@ -62,11 +60,11 @@ impl<'a> Roster<'a> {
         }
     }
 
-    /// The membership that names a member: this log's, or else a reported one.
+    /// The membership that contains a member, preferring the local log to a reported membership.
     pub fn membership_of(&self, id: NodeId) -> Option<&'a Membership> {
         let all = [Some(self.latest), Some(self.committed), self.vouched];
         let known = || all.into_iter().flatten().filter(|known| known.is_member(id));
-        // A founder's first membership has no data directories.
+        // Skip the bootstrap membership if possible: it has no data directories.
         known().find(|known| !known.is_founding()).or_else(|| known().next())
     }
 }
@@ -74,31 +72,31 @@ impl<'a> Roster<'a> {
 /// The kinds of messages between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerMessage {
-    /// Asks for a vote or a pre-vote.
+    /// Requests a vote or a pre-vote.
     RequestVote,
-    /// Answers a `RequestVote`.
+    /// Responds to a `RequestVote`.
     VoteReply,
-    /// `AppendEntries` and heartbeats: the sender leads.
+    /// `AppendEntries` or a heartbeat from a leader.
     AppendEntries,
-    /// The answers to those.
+    /// Responds to `AppendEntries` or a heartbeat.
     Appended,
-    /// Tells the receiver to begin an election at once.
+    /// Makes the receiver start an election immediately.
     TimeoutNow,
-    /// Asks for an index to read at.
+    /// Requests a read index.
     ReadIndex,
-    /// Answers a `ReadIndex`.
+    /// Responds to a `ReadIndex`.
     ReadIndexReply,
-    /// Brings a snapshot.
+    /// Transfers a snapshot.
     Snapshot,
     /// Forwards a client's write.
     Forward,
-    /// Asks for entries that a damaged log lacks.
+    /// Requests entries to repair a corrupt WAL.
     Fetch,
-    /// Tells the state hash of the sender's store.
+    /// Reports the state hash of the sender's store.
     StateHash,
-    /// Asks for the committed members.
+    /// Requests the committed membership.
     AskMembers,
-    /// Asks for the figures of the receiver.
+    /// Requests the receiver's status report.
     AskReport,
 }
 
@@ -120,14 +118,14 @@ impl PeerMessage {
         PeerMessage::AskReport,
     ];
 
-    /// Whether a message of this kind counts if its sender has this standing; `leads`: the sender
-    /// is the leader of this node's term.
+    /// Whether a sender in this state may send this kind of message. `is_leader` means that the
+    /// sender is the leader of the receiver's current term.
     pub fn is_allowed(self, standing: Standing, leads: bool) -> bool {
         use PeerMessage::*;
         let has_seat = match standing {
             Standing::Voter | Standing::Learner | Standing::Leaving => true,
-            // All founders have voted for it. It may send a snapshot to a founder that was away
-            // since.
+            // All initial members voted for this leader. It may need to send a snapshot to one that
+            // has been offline since then.
             Standing::Founder if leads => true,
             Standing::Founder => matches!(
                 self,
@@ -145,7 +143,7 @@ mod tests {
     use super::*;
     use Standing::*;
 
-    /// The columns of the table in the documents, after the first.
+    /// The columns of the table in `docs/members.md`, except for the first.
     const COLUMNS: [(&str, Standing, bool); 8] = [
         ("leader of this term", Voter, true),
         ("voter", Voter, false),
@@ -204,13 +202,13 @@ mod tests {
         assert_eq!(judge(None, 1, 1), Voter);
         assert_eq!(judge(None, 1, 7), OtherData);
         assert_eq!(judge(None, 3, 3), Leaving);
-        assert_eq!(judge(None, 4, 4), Unknown, "announced, and nobody joined");
+        assert_eq!(judge(None, 4, 4), Unknown, "added, but not joined yet");
         assert_eq!(judge(None, 6, 6), Removed);
-        assert_eq!(judge(None, 0, 0), Removed, "zero is no node");
+        assert_eq!(judge(None, 0, 0), Removed, "zero is not a node ID");
         assert_eq!(judge(None, 9, 9), Unknown);
         assert_eq!(judge(Some(&vouched), 9, 9), Voter);
         assert_eq!(judge(Some(&vouched), 9, 1), OtherData);
-        assert_eq!(judge(Some(&vouched), 7, 7), Removed, "so the newer members say");
+        assert_eq!(judge(Some(&vouched), 7, 7), Removed, "by the reported membership");
         latest.learners.clear();
         assert_eq!(
             Roster { latest: &latest, committed: &latest, vouched: None }
@@ -227,7 +225,7 @@ mod tests {
         assert_eq!(roster.standing(NodeId(3), DataId(77)), Unknown);
         let founded = Membership::of([1, 2].map(NodeId));
         let roster = Roster { vouched: Some(&founded), ..roster };
-        assert_eq!(roster.standing(NodeId(1), DataId(77)), OtherData, "another was founded with");
+        assert_eq!(roster.standing(NodeId(1), DataId(77)), OtherData, "bound to another ID");
         assert_eq!(roster.standing(NodeId(1), DataId(1)), Voter);
     }
 }

@@ -1,7 +1,5 @@
-//! Snapshots, both ends (Raft 7).
-//!
-//! **In and out:** the core decides which follower needs a snapshot, and whether a received one may
-//! replace the log. The bytes travel outside of the core.
+//! Snapshot installation (Raft 7). The core decides which follower needs a snapshot, and whether a
+//! received snapshot may replace the log. The caller transfers the data.
 
 use super::effects::Write;
 use super::progress::State;
@@ -9,7 +7,7 @@ use super::role::Role;
 use super::{DataId, INDEX_MAX, Index, Membership, MembershipAt, NodeId, PeerMessage, Raft, Term};
 
 impl Raft {
-    /// A snapshot is durable, so the log up to `index` may be removed.
+    /// Discards the entries up to `index`, which a durable snapshot covers.
     ///
     /// # Panics
     /// If an uncommitted entry would be removed.
@@ -27,12 +25,12 @@ impl Raft {
             return;
         }
         match index {
-            // Only the follower itself can confirm the snapshot. Until then this is a guess.
+            // Only the follower can acknowledge the snapshot, so probe rather than assume a match.
             Some(index) => peer.become_probe(index.next()),
             None => peer.pause_snapshots(self.config.heartbeat_ticks),
         }
-        // The next probe waits for the next heartbeat's reply. At once, a peer that is gone would
-        // cause a busy loop.
+        // After a failure, the next probe waits for a heartbeat response. Retrying immediately
+        // would busy-loop on a dead peer.
         if index.is_some() {
             self.replicate_to(to);
         }
@@ -53,7 +51,7 @@ impl Raft {
             return;
         }
         if index <= self.hard.commit_index {
-            // An old one does no harm: its entries are here, and equal.
+            // A stale snapshot is harmless: its entries are already committed here.
             let commit_index = self.hard.commit_index;
             self.on_verified(commit_index, commit_index);
             return;

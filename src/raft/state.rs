@@ -6,7 +6,7 @@ use super::{Event, NodeId, Raft, Term};
 impl Raft {
     /// Becomes a follower in `term`, of `leader` if it is known.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
-        assert!(term >= self.hard.term, "terms never go back: {term} < {}", self.hard.term);
+        assert!(term >= self.hard.term, "the term decreased: {term} < {}", self.hard.term);
         self.refuse_reads();
         if term > self.hard.term {
             self.hard.term = term;
@@ -26,17 +26,17 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// The invariants between two events.
+    /// Asserts the invariants that hold between events.
     pub(super) fn check_invariants(&self) {
         let last = self.log.last_index();
         assert!(self.hard.commit_index <= last, "{} > {last}", self.hard.commit_index);
         assert!(self.log.base() <= self.hard.commit_index, "the base is committed");
         assert!(self.durability.index() <= last, "{} > {last}", self.durability.index());
-        assert!(self.log.last_term() <= self.hard.term, "an entry is of a later term than ours");
+        assert!(self.log.last_term() <= self.hard.term, "an entry is newer than the current term");
         match &self.role {
             Role::Follower(follower) => {
                 assert!(follower.verified_index <= last, "{} > {last}", follower.verified_index);
-                assert!(follower.leader != Some(self.config.id), "nobody follows itself");
+                assert!(follower.leader != Some(self.config.id), "a node cannot follow itself");
             }
             Role::Candidate(candidate) => {
                 let own_vote = self.hard.voted_for == Some(self.config.id);
@@ -45,8 +45,11 @@ impl Raft {
             Role::Leader(leader) => {
                 let own_term = self.log.term_at(leader.noop_index) == Some(self.hard.term)
                     || leader.noop_index < self.log.base();
-                assert!(own_term, "a leader's term begins with its own entry");
-                assert!(!leader.peers.contains_key(&self.config.id), "no leader follows itself");
+                assert!(own_term, "a leader's term starts with its own entry");
+                assert!(
+                    !leader.peers.contains_key(&self.config.id),
+                    "a leader is not its own peer"
+                );
             }
         }
     }

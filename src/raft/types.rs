@@ -1,16 +1,16 @@
-//! The words of the protocol: newtypes that never meet each other by accident.
+//! Basic Raft types. IDs, terms and indexes are newtypes, so that they cannot be mixed up.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A member of the cluster; unique for ever, never reused. Zero is not a node.
+/// A member ID, never reused within a cluster. Zero is not a valid ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
-/// The identity of a data directory, drawn when the directory is made. The membership binds each
-/// member to one. So a node that lost its data is never taken for the one that voted and confirmed
-/// entries. Zero is no directory.
+/// The ID of a data directory, generated randomly when it is created. The membership binds each
+/// member to one, so a node that lost its data is never mistaken for the node that voted and
+/// acknowledged entries. Zero means no directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataId(pub u64);
 
@@ -22,17 +22,16 @@ pub struct Term(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Index(pub u64);
 
-/// Indexes and ids from outside stay below this, so that sums of them never overflow.
+/// Upper bound on indexes and IDs from untrusted input, so that sums of them cannot overflow.
 pub const INDEX_MAX: u64 = 1 << 60;
 
 impl Term {
     /// The term after this one.
     ///
     /// # Panics
-    /// At `u64::MAX`, which no honest cluster reaches; terms from outside are bounded before they
-    /// get here.
+    /// At `u64::MAX`, which a correct cluster never reaches. Terms from peers are bounded first.
     pub fn next(self) -> Term {
-        Term(self.0.checked_add(1).expect("terms from outside are bounded before they are adopted"))
+        Term(self.0.checked_add(1).expect("terms from peers are bounded before they are adopted"))
     }
 }
 
@@ -40,12 +39,12 @@ impl Index {
     /// The index after this one.
     ///
     /// # Panics
-    /// At `u64::MAX`; indexes from outside are bounded before they get here.
+    /// At `u64::MAX`. Indexes from peers are bounded first.
     pub fn next(self) -> Index {
         self.plus(1)
     }
 
-    /// The index `count` places further on.
+    /// The index `count` entries later.
     ///
     /// # Panics
     /// On overflow, see [`Index::next`].
@@ -53,7 +52,7 @@ impl Index {
         Index(
             self.0
                 .checked_add(count)
-                .expect("indexes from outside are bounded before they are adopted"),
+                .expect("indexes from peers are bounded before they are adopted"),
         )
     }
 
@@ -63,7 +62,7 @@ impl Index {
     }
 }
 
-/// An id must not look like a name: the node called `n2` may have the id 5.
+/// Formats an ID so that it cannot be mistaken for a name: the node named `n2` may have ID 5.
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "node {}", self.0)
@@ -88,23 +87,23 @@ impl fmt::Display for Index {
     }
 }
 
-/// The state that must survive a crash besides the entries (Raft figure 2). `commit_index` is a
-/// hint: a restarted node applies committed entries at once.
+/// The persistent state other than the log entries (Raft figure 2). `commit_index` is a hint that
+/// lets a restarted node apply committed entries immediately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HardState {
     /// The latest term this node has seen.
     pub term: Term,
-    /// The node that got this node's vote in `term`.
+    /// The candidate that this node voted for in `term`.
     pub voted_for: Option<NodeId>,
     /// The highest index known to be committed.
     pub commit_index: Index,
 }
 
-/// The purpose of an entry.
+/// The kind of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum EntryKind {
-    /// The empty entry of a new leader (thesis 6.4).
+    /// The no-op entry of a new leader (thesis 6.4).
     Noop = 0,
     /// A command for the store; its bytes are never seen by the core.
     Command = 1,
@@ -113,7 +112,7 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
-    /// The kind with this number on disk and on the wire, if there is one.
+    /// Decodes the number used on disk and on the wire.
     pub fn from_u8(kind: u8) -> Option<EntryKind> {
         match kind {
             0 => Some(EntryKind::Noop),
@@ -124,7 +123,7 @@ impl EntryKind {
     }
 }
 
-/// Nodes in one cluster.
+/// Maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 64;
-/// Names of removed members in one cluster. Each membership entry carries them.
+/// Maximum number of removed member names. Every membership entry contains all of them.
 pub const FENCED_MAX: usize = 1024;

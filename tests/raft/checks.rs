@@ -6,16 +6,16 @@ use quicraft::raft::{Effects, EntryMeta, Index, NodeId, ReadId, RoleKind, Term};
 
 use crate::node::{Disk, Node};
 
-/// The state of the whole cluster, as an observer sees it.
+/// Global cluster state, recorded to check the safety properties.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     leaders: BTreeMap<Term, NodeId>,
-    /// Every entry so far, by index and term, with the term before it.
+    /// Every entry seen so far, by index and term, with the term of the preceding entry.
     entries: BTreeMap<(Index, Term), (EntryMeta, Term)>,
-    /// The committed entries, from index 1 on.
+    /// The committed entries, starting at index 1.
     committed: Vec<EntryMeta>,
     commits: BTreeMap<NodeId, Index>,
-    /// The committed index when each read was asked.
+    /// The cluster's commit index when each read was requested.
     reads: BTreeMap<ReadId, Index>,
     answered: u64,
 }
@@ -52,11 +52,15 @@ impl Checks {
         }
         self.commitment(id, up, down);
         self.read_freshness(effects);
-        assert!(effects.contradictions.is_empty(), "an honest peer contradicts what is committed");
+        assert!(effects.contradictions.is_empty(), "a correct peer conflicts with a commit");
         let (log, raft) = (&node.log, &node.raft);
-        assert_eq!(log.last_index().max(log.snapshot.0), raft.last_index(), "two views of a log");
+        assert_eq!(
+            log.last_index().max(log.snapshot.0),
+            raft.last_index(),
+            "the WAL and the core disagree"
+        );
         assert_eq!(log.hard.term, raft.hard_state().term, "a term is written when it changes");
-        assert_eq!(log.hard.voted_for, raft.hard_state().voted_for, "and so is a vote");
+        assert_eq!(log.hard.voted_for, raft.hard_state().voted_for, "a vote is written when cast");
     }
 
     /// At most one leader per term (Raft 5.2), whose log holds every committed entry (Raft 5.4).
@@ -89,15 +93,15 @@ impl Checks {
         }
     }
 
-    /// Commits never go back, never differ, and are durable on a majority when they first happen.
+    /// Commit indexes never decrease, and committed entries are identical and durable on a quorum.
     fn commitment(&mut self, id: NodeId, up: &Nodes, down: &Disks) {
         let node = &up[&id];
         let now = node.raft.hard_state().commit_index;
         let before = self.commits.insert(id, now).unwrap_or_default();
-        assert!(now >= before, "commit of {id} goes back from {before} to {now}");
+        assert!(now >= before, "commit index of {id} fell from {before} to {now}");
         for index in (before.0 + 1..=now.0).map(Index) {
             let Some(entry) = node.log.entry(index) else {
-                assert!(index.0 <= self.committed(), "a snapshot of what nobody committed");
+                assert!(index.0 <= self.committed(), "a snapshot covers uncommitted entries");
                 continue;
             };
             if let Some(committed) = self.committed.get(index.0 as usize - 1) {
@@ -105,7 +109,7 @@ impl Checks {
                 continue;
             }
             assert_eq!(self.committed() + 1, index.0, "commits come in order");
-            assert_eq!(node.raft.role(), RoleKind::Leader, "{id} does not lead and commits");
+            assert_eq!(node.raft.role(), RoleKind::Leader, "{id} commits without being leader");
             self.durable_on_majority(index, entry.term, up, down);
             self.committed.push(entry.clone());
         }
@@ -121,15 +125,15 @@ impl Checks {
         assert!(2 * holders.len() > voters, "{index}@{term} commits on {holders:?} alone");
     }
 
-    /// A read sees everything that was committed when it was asked (thesis 6.4).
+    /// A read sees everything that was committed when it was requested (thesis 6.4).
     fn read_freshness(&mut self, effects: &Effects) {
         for (id, index) in &effects.reads {
-            let asked = self.reads.remove(id).expect("each read is answered once");
+            let asked = self.reads.remove(id).expect("each read is confirmed once");
             assert!(*index >= asked, "read {id:?} at {index} misses {asked}");
             self.answered += 1;
         }
         for id in &effects.reads_refused {
-            self.reads.remove(id).expect("each read is refused once, if it is not answered");
+            self.reads.remove(id).expect("each read is either confirmed or rejected, once");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! An in-memory cluster in which nothing moves unless a script says so.
+//! An in-memory cluster that advances only on script commands.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,11 +7,11 @@ use quicraft::raft::{Config, DataId, Event, Founding, Index, Membership, Message
 use crate::node::{Disk, Node};
 use crate::trace;
 
-/// The nodes, the messages between them, and the trace since the last look.
+/// The nodes, the messages in flight, and the trace since it was last taken.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) config: Config,
-    /// Election timeout and leases of the nodes that have settings of their own.
+    /// Per-node overrides of the election timeout and the lease setting.
     pub(crate) settings: BTreeMap<NodeId, (u32, bool)>,
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
@@ -31,7 +31,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster without a data directory for its voters yet.
+    /// Creates a bootstrapping cluster, whose voters are not yet bound to data directories.
     pub(crate) fn founding(config: Config, size: u64) -> Cluster {
         let mut cluster = Cluster::empty(config, size);
         for id in cluster.voters.clone() {
@@ -40,7 +40,7 @@ impl Cluster {
         cluster
     }
 
-    /// A founder starts in a new data directory.
+    /// Starts an initial member with a new data directory.
     pub(crate) fn found(&mut self, id: NodeId, data: DataId) {
         self.starts += 1;
         let config = Config { data, ..self.config_of(id) };
@@ -71,7 +71,7 @@ impl Cluster {
 
     pub(crate) fn start(&mut self, id: NodeId, disk: Disk) {
         self.starts += 1;
-        // The data directory that acts for it, if a node knows one.
+        // Use the data directory that is bound to this member, if any node knows it.
         let known = self.nodes.values().filter_map(|node| node.raft.membership().data.get(&id));
         let data = known.copied().next().unwrap_or(DataId(id.0));
         let config = Config { data, ..self.config_of(id) };
@@ -87,11 +87,11 @@ impl Cluster {
         }
     }
 
-    /// Tells a node the members that another one knows.
+    /// Reports to a node the newest membership that any other node knows.
     pub(crate) fn vouch(&mut self, id: NodeId) {
         let others = self.nodes.iter().filter(|(other, _)| **other != id);
         let known = others.map(|(_, node)| node.raft.membership_at(node.raft.last_index()).clone());
-        let newest = known.max_by_key(|at| at.index).expect("somebody else is up");
+        let newest = known.max_by_key(|at| at.index).expect("another node is up");
         self.step(id, Event::Vouched(newest));
     }
 
@@ -99,7 +99,7 @@ impl Cluster {
         self.nodes.get_mut(&id).unwrap_or_else(|| panic!("{id} is down"))
     }
 
-    /// One event at one node, and the confirmations of its disk.
+    /// Steps one node, and completes its writes unless its disk is in manual mode.
     pub(crate) fn step(&mut self, id: NodeId, event: Event) {
         self.step_once(id, event);
         while !self.node(id).is_manual && self.node(id).has_pending() {
@@ -133,7 +133,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers the oldest wanted message; false if there is none.
+    /// Delivers the oldest matching message. Returns false if there is none.
     pub(crate) fn deliver_one(&mut self, wanted: impl Fn(&Message) -> bool) -> bool {
         let Some(at) = self.wires.iter().position(wanted) else { return false };
         let message = self.wires.remove(at).expect("just found");
@@ -150,10 +150,10 @@ impl Cluster {
                 return;
             }
         }
-        panic!("the cluster does not come to rest:\n{}", self.out);
+        panic!("the cluster does not stabilize:\n{}", self.out);
     }
 
-    /// The snapshot of `from` reaches `to`, complete and durable.
+    /// Delivers the snapshot of `from` to `to`, complete and durable.
     pub(crate) fn snapshot(&mut self, from: NodeId, to: NodeId, index: Option<Index>) {
         let sender = self.node(from);
         let term = sender.raft.hard_state().term;
@@ -198,5 +198,5 @@ impl Cluster {
     }
 }
 
-/// More messages than any script needs. Above it two nodes send for ever.
+/// More messages than any script needs. Exceeding it indicates an endless exchange.
 const STABILIZE_MAX: usize = 10_000;

@@ -13,7 +13,7 @@ impl FromStr for Id {
 
     fn from_str(name: &str) -> Result<Id, String> {
         let number = name.strip_prefix('n').and_then(|n| n.parse().ok());
-        number.map(|n| Id(NodeId(n))).ok_or_else(|| format!("{name} is no node"))
+        number.map(|n| Id(NodeId(n))).ok_or_else(|| format!("invalid node name {name}"))
     }
 }
 
@@ -30,14 +30,14 @@ pub(crate) enum Command {
         window: Option<u64>,
         #[arg(key)]
         uncommitted: Option<u64>,
-        /// All nodes have leases.
+        /// Enables leases on all nodes.
         #[arg(key, optional)]
         lease: bool,
-        /// No data directory acts for the voters yet.
+        /// Starts in the bootstrap state, with no voter bound to a data directory.
         #[arg(key, optional)]
         founding: bool,
     },
-    /// The terms of a node's log, as if it had been restarted with it.
+    /// Restarts a node with a log of entries of these terms.
     Log {
         node: Id,
         #[arg(optional)]
@@ -47,11 +47,11 @@ pub(crate) enum Command {
         #[arg(key)]
         commit: Option<u64>,
     },
-    /// Lets time pass at one node.
+    /// Ticks one node.
     Tick { node: Id, count: u32 },
-    /// Lets time pass at one node until it begins an election.
+    /// Ticks one node until it starts an election.
     Campaign { node: Id },
-    /// Lets time pass until the node begins an election, then delivers everything, so that it wins.
+    /// Ticks one node until it starts an election, then delivers all messages so that it wins.
     Elect { node: Id },
     /// Proposes commands of `bytes` each.
     Propose {
@@ -61,21 +61,21 @@ pub(crate) enum Command {
         #[arg(key)]
         bytes: Option<u32>,
     },
-    /// Asks for an index to read at.
+    /// Requests a read index.
     Read {
         node: Id,
         #[arg(key)]
         id: u64,
     },
-    /// `manual`: this node's disk confirms only on `persist`; `auto`: at once.
+    /// Sets when the disk completes writes: `manual` (on `persist`) or `auto` (immediately).
     Disk { node: Id, mode: String },
-    /// The disk confirms all writes, or the oldest `count`.
+    /// Completes all pending writes, or the oldest `count`.
     Persist {
         node: Id,
         #[arg(key)]
         count: Option<usize>,
     },
-    /// Delivers the present messages, from one node and to another if named, but not their answers.
+    /// Delivers the messages in flight, optionally filtered by node, but not their responses.
     Deliver {
         from: Option<Id>,
         to: Option<Id>,
@@ -84,26 +84,25 @@ pub(crate) enum Command {
     },
     /// Delivers until no message is left.
     Stabilize,
-    /// Drops the present messages, from one node and to another if named.
+    /// Drops the messages in flight, optionally filtered by sender and receiver.
     Drop { from: Option<Id>, to: Option<Id> },
     /// Delivers the newest message between two nodes first.
     Overtake { from: Id, to: Id },
-    /// Doubles the messages between two nodes.
+    /// Duplicates the messages between two nodes.
     Double { from: Id, to: Id },
-    /// Cuts these nodes off from all others.
+    /// Partitions these nodes from all other nodes.
     Partition { nodes: Vec<Id> },
     /// Cuts one direction of one link.
     Cut { from: Id, to: Id },
-    /// The clock of a node, in milliseconds. Only leases use it.
+    /// Sets a node's clock, in milliseconds. Only leases use it.
     Clock { node: Id, ms: u64 },
-    /// Heals all cuts.
+    /// Restores all links.
     Heal,
-    /// Crashes a node: everything outside of its disk is lost.
+    /// Crashes a node, which loses everything that is not durable.
     Crash { node: Id },
-    /// Starts it again.
+    /// Restarts a crashed node.
     Restart { node: Id },
-    /// An operator restarts a node with other settings: its election timeout in ticks, and whether
-    /// it has leases.
+    /// Restarts a node with a different election timeout (in ticks) or lease setting.
     Settings {
         node: Id,
         #[arg(key)]
@@ -111,11 +110,11 @@ pub(crate) enum Command {
         #[arg(key)]
         lease: Option<bool>,
     },
-    /// A node loses its disk, and starts as a founder in a new data directory.
+    /// Wipes a node's disk, and restarts it as an initial member with a new data directory.
     Wipe { node: Id, data: u64 },
-    /// Makes a snapshot durable and cuts the log.
+    /// Takes a durable snapshot and compacts the log.
     Compact { node: Id, index: u64 },
-    /// A node's snapshot, or an older one at `index`, reaches another.
+    /// Delivers a node's snapshot, or an older one at `index`, to another node.
     Snapshot {
         from: Id,
         to: Id,
@@ -153,11 +152,11 @@ pub(crate) enum Command {
         #[arg(key)]
         data: Option<u64>,
     },
-    /// Followers hear at once what is committed.
+    /// Broadcasts the commit index immediately.
     TellCommitted { node: Id },
-    /// Hands leadership away.
+    /// Transfers leadership.
     Transfer { node: Id },
-    /// The leader is asked for a new learner; `stays`: it is not promoted by itself.
+    /// Asks the leader to add a learner. `stays` disables automatic promotion.
     Add {
         node: Id,
         name: String,
@@ -165,23 +164,23 @@ pub(crate) enum Command {
         stays: bool,
         #[arg(key, optional)]
         rejoins: bool,
-        /// The data directory of the new member: by default the number in its name, 0 to announce
-        /// it.
+        /// The new member's data directory: by default the number in its name, or 0 to add the
+        /// member before it joins.
         #[arg(key)]
         data: Option<u64>,
     },
-    /// The leader is asked to make a learner a voter.
+    /// Asks the leader to promote a learner.
     Promote { node: Id, member: Id },
-    /// The leader is asked to remove a member.
+    /// Asks the leader to remove a member.
     Remove { node: Id, member: Id },
-    /// A node without a log starts, to join.
+    /// Starts a joining node with an empty log.
     Join { node: Id },
-    /// A node is told the members.
+    /// Reports the newest membership to a node.
     Vouch { node: Id },
-    /// The membership that each node uses.
+    /// Prints each node's effective membership.
     Members,
-    /// A connection broke.
+    /// Reports a failed connection to a node.
     Unreachable { node: Id, peer: Id },
-    /// All nodes.
+    /// Prints the state of all nodes.
     Status,
 }

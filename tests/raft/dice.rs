@@ -1,6 +1,6 @@
-//! The choices of a random run: what may happen, how often, and the generator that draws it.
+//! The actions of a randomized run, their weights, and the random number generator.
 
-/// The generator of the test's own choices (splitmix64), apart from the core's.
+/// The test's random number generator (splitmix64), independent of the core's.
 #[derive(Debug)]
 pub(crate) struct Dice(pub(crate) u64);
 
@@ -45,7 +45,7 @@ pub(crate) enum Act {
     Unreachable,
 }
 
-/// How often each event happens in a run.
+/// Picks the relative frequency of each action for one run.
 pub(crate) fn weights(dice: &mut Dice) -> Vec<(Act, usize)> {
     let rare = |dice: &mut Dice| dice.pick(&[0, 1, 4]);
     vec![

@@ -34,7 +34,7 @@ pub(crate) fn forge(cluster: &mut Cluster, command: &Command) {
         "rejected" => {
             Body::AppendRejected { prev_log_index: index, hint_index: index, hint_term: index_term }
         }
-        other => panic!("no forgery of {other}"),
+        other => panic!("unknown message kind {other}"),
     };
     let data = DataId(data.unwrap_or(from.0.0));
     let message = Message { from: from.0, data, to: to.0, term: Term(*term), body };

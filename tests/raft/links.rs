@@ -1,6 +1,6 @@
-//! Every set of cut directed links between three nodes, with each of them leading before. Wherever
-//! two nodes reach each other both ways, one of them soon leads for good and commits. Cloudflare's
-//! outage of 2020 is one of these sets.
+//! Tests every combination of failed directed links between three nodes, with each node as the
+//! initial leader. Whenever two nodes can reach each other in both directions, a stable leader must
+//! emerge and commit. Cloudflare's outage of 2020 is one of these combinations.
 
 use quicraft::raft::{Event, NodeId, RoleKind};
 
@@ -49,7 +49,7 @@ fn a_connected_majority_gets_a_stable_leader_whatever_else_is_cut() {
             // Ten election timeouts at most.
             tick_all(&mut cluster, 10 * 20);
             let Some(before) = leader(&cluster).filter(|_| has_majority) else {
-                assert!(!has_majority, "nobody leads: {first} led, {:?} are cut", cluster.cuts);
+                assert!(!has_majority, "no leader: {first} was leader, {:?} are cut", cluster.cuts);
                 lonely += 1;
                 continue;
             };
@@ -60,7 +60,7 @@ fn a_connected_majority_gets_a_stable_leader_whatever_else_is_cut() {
             tick_all(&mut cluster, 10 * 20);
             let raft = &cluster.nodes[&before].raft;
             let now = (leader(&cluster), raft.hard_state().term);
-            assert_eq!(now, (Some(before), term), "{first} led, {:?} are cut", cluster.cuts);
+            assert_eq!(now, (Some(before), term), "{first} was leader, {:?} are cut", cluster.cuts);
             assert!(raft.hard_state().commit_index > commit, "{:?} are cut", cluster.cuts);
         }
     }

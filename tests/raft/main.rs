@@ -1,8 +1,7 @@
-//! The consensus core against the paper: golden scripts (`scripts/`), and seeded random runs.
+//! Tests of the Raft core against the paper: golden scripts (`scripts/`) and seeded random runs.
 //!
-//! A script is commands, `---`, and the trace that follows; `script.rs` lists the commands. To
-//! write traces anew, and then read every line of them: `UPDATE_GOLDENFILES=1 cargo test --test
-//! raft`.
+//! A script consists of commands (see `command.rs`), `---`, and the expected trace. To regenerate
+//! the traces, run `UPDATE_GOLDENFILES=1 cargo test --test raft` and review every changed line.
 
 mod checks;
 mod cluster;

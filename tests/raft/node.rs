@@ -1,5 +1,4 @@
-//! A core with the shell that a test needs: a disk that loses unconfirmed writes, and a state
-//! machine that only lists the applied entries.
+//! A test harness around one Raft core, with a simulated disk that loses pending writes in a crash.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -16,11 +15,11 @@ pub(crate) struct Disk {
     pub(crate) entries: Vec<EntryMeta>,
     pub(crate) snapshot: (Index, Term),
     pub(crate) membership: Membership,
-    /// The longest promise that was given with this disk.
+    /// The longest lease promise made with this disk.
     pub(crate) promised_ms: u64,
 }
 
-/// One write of the core with the entries, here without bytes, that the shell adds.
+/// A write from the core, together with the metadata of its entries.
 #[derive(Clone, Debug)]
 enum Stored {
     Hard(HardState),
@@ -80,7 +79,7 @@ impl Disk {
         }
     }
 
-    /// The recovered state: the snapshot, and the log after it, if both are of the same history.
+    /// Recovers the snapshot, and the log after it if the log matches the snapshot.
     pub(crate) fn restore(&mut self) -> Restored {
         let (index, term) = self.snapshot;
         if index > self.base.0 {
@@ -117,7 +116,7 @@ impl Node {
         if let Event::SnapshotReceived { index, index_term, .. } = event
             && index > self.disk.snapshot.0
         {
-            // The shell has made it durable before it tells the core.
+            // The caller persists a snapshot before reporting it to the core.
             self.disk.snapshot = (index, index_term);
         }
         self.raft.step(event);
@@ -134,7 +133,7 @@ impl Node {
         !self.pending.is_empty()
     }
 
-    /// The disk carries out the next `count` writes. Returns the event that confirms them.
+    /// Completes the next `count` writes. Returns the event that acknowledges them.
     pub(crate) fn persist(&mut self, count: usize) -> Option<Event> {
         let mut last = None;
         for (id, stored) in self.pending.drain(..count.min(self.pending.len())) {
@@ -144,7 +143,7 @@ impl Node {
         last
     }
 
-    /// A snapshot of the committed entries becomes durable, and the log is cut. Returns the event.
+    /// Takes a durable snapshot at `index`. Returns the event that compacts the log.
     pub(crate) fn compact(&mut self, index: Index) -> Option<Event> {
         let term = self.raft.term_at(index)?;
         if index > self.disk.snapshot.0 {

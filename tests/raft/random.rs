@@ -1,6 +1,6 @@
-//! Seeded random runs: crashes, partitions, a network that loses, doubles and reorders, disks that
-//! confirm late or never. The properties of Raft are checked after each step (`checks.rs`). At the
-//! end all faults are healed and progress is demanded.
+//! Seeded random runs with crashes, partitions, message loss, duplication and reordering, and slow
+//! or hung disks. The Raft safety properties are checked after each step (`checks.rs`). At the end
+//! all faults are healed and the cluster must make progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use crate::checks::Checks;
 use crate::dice::{Act, Dice, weights};
 use crate::node::{Disk, Node};
 
-/// A snapshot on its way.
+/// A snapshot in flight.
 #[derive(Clone, Copy, Debug)]
 struct Shipment {
     from: NodeId,
@@ -30,9 +30,9 @@ struct World {
     wires: Vec<Message>,
     shipments: Vec<Shipment>,
     cuts: BTreeSet<(NodeId, NodeId)>,
-    /// A node whose clock stands still.
+    /// A node that receives no ticks.
     asleep: Option<NodeId>,
-    /// How often each kind of event happens, drawn anew for each seed.
+    /// The relative frequency of each action, which varies by seed.
     weights: Vec<(Act, usize)>,
     checks: Checks,
     starts: u64,
@@ -236,7 +236,7 @@ impl World {
 
     fn crash(&mut self, id: NodeId) {
         let Some(mut node) = self.up.remove(&id) else { return };
-        // Writes that the disk completed but had not confirmed.
+        // Some writes may have reached the disk without being acknowledged.
         let done = self.dice.pick(&[0, 0, 1, 3]);
         let _unsaid = node.persist(done);
         self.checks.on_crash(id);
@@ -265,8 +265,8 @@ impl World {
         }
     }
 
-    /// A leader, and maybe one more node, is cut off and its clock stops. It does not know that it
-    /// is deposed. The others finish its last entries, or drop them.
+    /// Partitions a leader, possibly with one more node, and stops its clock so that it does not
+    /// notice being deposed. The other nodes commit or discard its last entries.
     fn isolate(&mut self) {
         let leaders = self.leaders();
         let Some(&leader) = leaders.last() else { return };
@@ -280,7 +280,7 @@ impl World {
         self.asleep = Some(leader);
     }
 
-    /// No more faults: a proposal must commit on every node, and reads must be answered.
+    /// Heals all faults, then requires that a proposal commits on every node and reads succeed.
     fn demand_progress(&mut self) {
         self.cuts.clear();
         self.asleep = None;
@@ -327,13 +327,13 @@ impl World {
     }
 }
 
-/// Prints how to repeat the run if it fails.
+/// Prints the command that reproduces a failed run.
 struct Replay(u64);
 
 impl Drop for Replay {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("again: QUICRAFT_RAFT_SEED={} cargo test --test raft random", self.0);
+            eprintln!("to reproduce: QUICRAFT_RAFT_SEED={} cargo test --test raft random", self.0);
         }
     }
 }
@@ -362,7 +362,7 @@ fn random_runs_keep_every_promise() {
     }
 }
 
-/// Runs and steps that take a few seconds without optimisation.
+/// Sized so that the test takes a few seconds in an unoptimized build.
 const SEEDS: u64 = 300;
 const STEPS: usize = 4000;
 /// Ticks within which a healed cluster must work.

@@ -60,7 +60,7 @@ pub(crate) fn config() -> Config {
     }
 }
 
-/// Events between nodes; false if the command is about one node.
+/// Runs a cluster-wide command. Returns false if the command concerns a single node.
 fn on_world(cluster: &mut Cluster, command: &Command) -> bool {
     let is_between = |message: &Message, from: Option<Id>, to: Option<Id>| {
         from.is_none_or(|id| id.0 == message.from) && to.is_none_or(|id| id.0 == message.to)
@@ -126,7 +126,7 @@ fn on_node(cluster: &mut Cluster, command: &Command) -> Result<(), Box<dyn Error
             cluster.node(node.0).is_manual = match mode.as_str() {
                 "manual" => true,
                 "auto" => false,
-                other => return Err(format!("no disk is {other}").into()),
+                other => return Err(format!("unknown disk mode {other}").into()),
             };
             if mode == "auto" {
                 cluster.persist(node.0, usize::MAX);
@@ -212,11 +212,11 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
         Command::Promote { node, member } => change(cluster, *node, Change::Promote(member.0)),
         Command::Remove { node, member } => change(cluster, *node, Change::Remove(member.0)),
         Command::Unreachable { node, peer } => cluster.step(node.0, Event::Unreachable(peer.0)),
-        _ => unreachable!("all others are taken above"),
+        _ => unreachable!("all other commands are handled above"),
     }
 }
 
-/// Asks for a change. The first members are named after their ids.
+/// Requests a membership change. The initial members are named after their IDs.
 fn change(cluster: &mut Cluster, node: Id, change: Change) {
     let contact = |id: NodeId| Contact {
         name: trace::name(id),
@@ -234,7 +234,7 @@ fn campaign(cluster: &mut Cluster, id: NodeId) {
             return;
         }
     }
-    panic!("{id} does not run");
+    panic!("{id} does not campaign");
 }
 
 fn disk(cluster: &Cluster, terms: &[u64], term: Option<u64>, commit: Option<u64>) -> Disk {

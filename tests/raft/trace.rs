@@ -1,4 +1,4 @@
-//! Effects and messages as one short line each.
+//! Formats effects and messages as one trace line each.
 
 use std::fmt::Write as _;
 
@@ -91,9 +91,9 @@ pub(crate) fn effects(out: &mut String, id: NodeId, effects: &Effects) {
     }
 }
 
-/// One line of a node.
+/// Appends a trace line, prefixed with the node's name.
 pub(crate) fn line(out: &mut String, id: NodeId, text: &str) {
-    writeln!(out, "{} {text}", name(id)).expect("a string takes everything");
+    writeln!(out, "{} {text}", name(id)).expect("writing to a String cannot fail");
 }
 
 /// Voters, outgoing voters after a plus, and learners in parentheses. Data directories are shown if
