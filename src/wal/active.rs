@@ -1,4 +1,4 @@
-//! The segment that is being written, and what is not durable yet.
+//! The active WAL segment, and the writer's state that is not yet durable.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use super::{LogIo, Ordinal, Place};
 use crate::disk::{self, BLOCK_BYTES, Blocks, File, Map};
 use crate::raft::{HardState, Index, Term};
 
-/// See the module.
+/// The WAL segment that is being appended to.
 #[derive(Debug)]
 pub(super) struct Active {
     pub(super) seq: u32,
@@ -17,29 +17,29 @@ pub(super) struct Active {
     pub(super) codec: Codec,
     pub(super) file: Arc<dyn File>,
     pub(super) map: Arc<dyn Map>,
-    /// The file offset for the bytes of `buffer`.
+    /// The file offset at which `buffer` will be written.
     pub(super) end: usize,
     pub(super) buffer: Vec<u8>,
-    /// The written part of the block in which `end` lies.
+    /// The bytes already written to the disk block that contains offset `end`.
     pub(super) blocks: Blocks,
 }
 
-/// Work that is not durable yet.
+/// WAL writer state for records that are not yet durable.
 #[derive(Debug, Default)]
 pub(super) struct Undone {
-    /// The state after the last sync.
+    /// The log state as of the last fsync.
     pub(super) synced: State,
-    /// Encoded records after it that found no room.
+    /// Records whose write failed on a full disk. They are carried over to the next segment.
     pub(super) carried: Vec<Tail>,
-    /// The last record that is encoded.
+    /// The ordinal of the last encoded record.
     pub(super) taken: Ordinal,
-    /// The places of the batches after the last durable record.
+    /// The on-disk entry locations of each batch not yet reported as durable.
     pub(super) located: Vec<(Ordinal, Vec<Place>)>,
-    /// Segments with entries below may be removed, once the mark has room to say so.
+    /// A pending purge of entries below this index. It is deferred if the mark cannot be written.
     pub(super) purge_below: Option<Index>,
 }
 
-/// The state that each segment repeats at its beginning, and the `body_crc` of the last record.
+/// The state repeated at the start of each segment, and the `body_crc` of the last record.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct State {
     pub(super) hard: HardState,
@@ -49,18 +49,19 @@ pub(super) struct State {
 }
 
 impl Active {
-    /// A segment that has so many bytes, and these in its last block.
+    /// Wraps a segment written up to offset `end`. `blocks` holds its last, partial block.
     pub(super) fn new(seq: u32, codec: Codec, blank: Blank, end: usize, blocks: Blocks) -> Active {
         let Blank { file, map, bytes, .. } = blank;
         Active { seq, bytes, codec, file, map, end, buffer: Vec::new(), blocks }
     }
 
-    /// Whether there is room for so many bytes more.
+    /// Whether `bytes` more bytes fit in the segment.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         (self.end + self.buffer.len() + bytes) as u64 <= self.bytes
     }
 
-    /// Writes and syncs the encoded records. After an error nothing more may be written here.
+    /// Writes and fsyncs the buffered records. After an error the segment must not be written
+    /// again.
     pub(super) fn sync(&mut self, io: LogIo) -> disk::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
@@ -69,7 +70,7 @@ impl Active {
             LogIo::Write => {
                 self.blocks.extend(&self.buffer);
                 let first = self.end / BLOCK_BYTES * BLOCK_BYTES;
-                // Behind the end the file has zeros already.
+                // The padding is harmless: the file is already zeroed past `end`.
                 self.file.write_durable(first as u64, self.blocks.padded())?;
                 self.blocks.keep_last(BUFFER_BYTES_KEPT);
             }
@@ -87,13 +88,16 @@ impl Active {
         Ok(())
     }
 
-    /// The encoded records that are not durable here.
+    /// Removes and decodes the buffered records, so they can be rewritten to another segment.
     pub(super) fn take_unwritten(&mut self) -> Vec<Tail> {
         let (mut records, mut offset) = (Vec::new(), self.end);
         let buffer = std::mem::take(&mut self.buffer);
         let mut rest = &buffer[..];
         while let Some((header, after)) = rest.split_first_chunk() {
-            let head = self.codec.head(offset as u64, header).expect("it was encoded for here");
+            let head = self
+                .codec
+                .head(offset as u64, header)
+                .expect("the record was encoded for this offset");
             let (body, next) = after.split_at(head.record_bytes() - header.len());
             let body = self.codec.plain(body, head.body_bytes as usize);
             let place = Place { segment: self.seq, offset: offset as u32 };

@@ -1,4 +1,4 @@
-//! Runs of entries, encoded once in the form that peers send each other.
+//! Batches of consecutive Raft log entries, encoded once in the replication wire format.
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
@@ -7,7 +7,7 @@
 //! | 9 | 4 | length of the body, little-endian |
 //! | 13 | length | body |
 //!
-//! Indexes are not encoded: the first one is known from the message around it, the others follow.
+//! Indexes are not encoded: the enclosing message carries the first, and the rest are consecutive.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,66 +18,57 @@ use crate::raft::{EntryKind, INDEX_MAX, Index, Term};
 
 /// Bytes before the body of each entry in a batch.
 pub const ENTRY_HEADER_BYTES: usize = 13;
-/// Longest body of one entry: the longest frame of a client, with room for the leader's additions.
+/// Maximum entry body size: the largest client frame, plus headroom for what the leader adds.
 pub const BODY_BYTES_MAX: usize = 65 << 20;
 
-/// One entry of the log; cloning shares the body.
+/// A Raft log entry. Clones share the body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its position.
     pub index: Index,
-    /// The term whose leader made it.
     pub term: Term,
-    /// Its purpose.
     pub kind: EntryKind,
-    /// The plain bytes of the command or membership.
+    /// The encoded command or membership, without the on-disk masking.
     pub body: Bytes,
 }
 
 /// An entry without its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryMeta {
-    /// Its position.
     pub index: Index,
-    /// The term whose leader made it.
     pub term: Term,
-    /// Its purpose.
     pub kind: EntryKind,
-    /// The length of the body.
     pub body_bytes: u32,
 }
 
-/// Bytes from a peer that are not a batch.
+/// The error for bytes from a peer that are not a valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed batch at byte {offset}: {reason}")]
 pub struct Malformed {
-    /// The place in the batch.
+    /// The byte offset of the error in the batch.
     pub offset: usize,
-    /// The problem.
     pub reason: &'static str,
 }
 
-/// One or more consecutive entries of any terms, shared by everyone who reads or sends them.
-/// Cloning and cutting is cheap and keeps the whole underlying buffer alive.
+/// One or more consecutive entries, possibly of different terms, in a shared buffer. Cloning and
+/// slicing are cheap, but keep the entire buffer alive.
 ///
-/// Invariants: never empty; every entry was validated when the batch was made.
+/// A batch is never empty, and all its entries are validated on construction.
 #[derive(Clone, Debug)]
 pub struct Batch {
     first: Index,
     buffer: Bytes,
-    /// The end of each entry in `buffer`.
+    /// The end offset of each entry in `buffer`.
     ends: Arc<[u32]>,
     /// The entries of `buffer` that belong to this batch.
     range: Range<usize>,
 }
 
 impl Batch {
-    /// Checks bytes from outside and makes a batch of them. Total: any bytes give a batch or an
-    /// error.
+    /// Validates untrusted bytes and wraps them in a batch. Never panics, whatever the input.
     pub fn decode(first: Index, bytes: Bytes) -> Result<Batch, Malformed> {
         let fail = |offset, reason| Err(Malformed { offset, reason });
         if bytes.is_empty() || bytes.len() > u32::MAX as usize {
-            return fail(0, "empty, or 4 GiB and more");
+            return fail(0, "the batch is empty or at least 4 GiB");
         }
         if first.0 == 0 {
             return fail(0, "an entry with index 0");
@@ -86,17 +77,17 @@ impl Batch {
         let mut offset = 0;
         while offset < bytes.len() {
             let Some((_, kind, body)) = split_header(&bytes[offset..]) else {
-                return fail(offset, "the header of an entry is cut");
+                return fail(offset, "truncated entry header");
             };
             if EntryKind::from_u8(kind).is_none() {
-                return fail(offset, "unknown kind of entry");
+                return fail(offset, "unknown entry kind");
             }
             if body > BODY_BYTES_MAX {
-                return fail(offset, "the body of an entry is too long");
+                return fail(offset, "entry body too large");
             }
             let end = offset + ENTRY_HEADER_BYTES + body;
             if end > bytes.len() {
-                return fail(offset, "the body of an entry is cut");
+                return fail(offset, "truncated entry body");
             }
             ends.push(end as u32);
             offset = end;
@@ -124,7 +115,7 @@ impl Batch {
         self.range.len()
     }
 
-    /// The encoded entries, as they go to a peer.
+    /// The entries in wire format.
     pub fn bytes(&self) -> Bytes {
         self.buffer.slice(self.start(self.range.start)..self.start(self.range.end))
     }
@@ -137,7 +128,7 @@ impl Batch {
         })
     }
 
-    /// The entries in order with their bodies lent: no count of the buffer's users is touched.
+    /// Iterates over the entries with borrowed bodies, which avoids reference count updates.
     pub fn lent(&self) -> impl ExactSizeIterator<Item = (EntryMeta, &[u8])> + '_ {
         self.range.clone().map(|place| {
             let meta = self.meta(place);
@@ -151,7 +142,7 @@ impl Batch {
         self.range.clone().map(|place| self.meta(place))
     }
 
-    /// The entries from `index` on.
+    /// The sub-batch that starts at `index`.
     ///
     /// # Panics
     /// When `index` is not in the batch.
@@ -159,20 +150,24 @@ impl Batch {
         self.slice(index, self.last_index())
     }
 
-    /// The entries from `first` to `last`, both included.
+    /// The sub-batch of the entries `first..=last`.
     ///
     /// # Panics
     /// When the range is empty or not inside the batch.
     pub fn slice(&self, first: Index, last: Index) -> Batch {
-        assert!(first >= self.first, "{first} is before the batch's {}", self.first);
+        assert!(first >= self.first, "{first} is before the batch's first index {}", self.first);
         assert!(first <= last, "an empty slice {first}..={last}");
-        assert!(last <= self.last_index(), "{last} is after the batch's {}", self.last_index());
+        assert!(
+            last <= self.last_index(),
+            "{last} is after the batch's last index {}",
+            self.last_index()
+        );
         let start = self.range.start + (first.0 - self.first.0) as usize;
         let end = start + (last.0 - first.0) as usize + 1;
         Batch { first, range: start..end, ..self.clone() }
     }
 
-    /// The longest run from the front that has at most `bytes_max` bytes, but at least one entry.
+    /// The longest prefix of at most `bytes_max` bytes, but always at least one entry.
     pub fn take_bytes(&self, bytes_max: usize) -> Batch {
         let limit = self.start(self.range.start).saturating_add(bytes_max);
         let ends = &self.ends[self.range.clone()];
@@ -190,18 +185,18 @@ impl Batch {
     }
 
     fn meta(&self, place: usize) -> EntryMeta {
-        let (term, kind, body) = split_header(&self.buffer[self.start(place)..])
-            .expect("validated when the batch was made");
+        let (term, kind, body) =
+            split_header(&self.buffer[self.start(place)..]).expect("validated on construction");
         EntryMeta {
             index: self.first.plus((place - self.range.start) as u64),
             term: Term(term),
-            kind: EntryKind::from_u8(kind).expect("validated when the batch was made"),
+            kind: EntryKind::from_u8(kind).expect("validated on construction"),
             body_bytes: body as u32,
         }
     }
 }
 
-/// Term, kind and length of body of the entry at the front.
+/// Parses the term, kind and body length of the first entry in `bytes`.
 fn split_header(bytes: &[u8]) -> Option<(u64, u8, usize)> {
     let (term, rest) = bytes.split_first_chunk::<8>()?;
     let (kind, rest) = rest.split_first()?;
@@ -221,17 +216,17 @@ impl BatchBuilder {
     /// A builder whose first entry will have this index (1 or more).
     ///
     /// # Panics
-    /// At index 0, which is before the log.
+    /// If `first` is 0, which is not a valid entry index.
     pub fn new(first: Index) -> BatchBuilder {
         BatchBuilder::with_capacity(first, 0, 0)
     }
 
-    /// A builder with room for `entries` of `bytes` in all, headers included.
+    /// A builder with capacity for `entries` entries totalling `bytes`, headers included.
     ///
     /// # Panics
     /// As [`BatchBuilder::new`].
     pub fn with_capacity(first: Index, entries: usize, bytes: usize) -> BatchBuilder {
-        assert!(first.0 > 0, "index 0 is before the log");
+        assert!(first.0 > 0, "log indexes start at 1");
         let (buffer, ends) = (Vec::with_capacity(bytes), Vec::with_capacity(entries));
         BatchBuilder { first, buffer, ends }
     }
@@ -247,17 +242,17 @@ impl BatchBuilder {
     /// Adds one entry whose body is the concatenation of `parts`, and returns its index.
     ///
     /// # Panics
-    /// When the body is longer than [`BODY_BYTES_MAX`] (checked where it enters), or the batch
-    /// passes 4 GiB.
+    /// If the body exceeds [`BODY_BYTES_MAX`] (callers check this when they accept the input), or
+    /// the batch exceeds 4 GiB.
     pub fn push_parts(&mut self, term: Term, kind: EntryKind, parts: &[&[u8]]) -> Index {
         let body: usize = parts.iter().map(|part| part.len()).sum();
-        assert!(body <= BODY_BYTES_MAX, "the body has {body} bytes");
+        assert!(body <= BODY_BYTES_MAX, "entry body too large: {body} bytes");
         self.buffer.extend_from_slice(&term.0.to_le_bytes());
         self.buffer.push(kind as u8);
         self.buffer.extend_from_slice(&(body as u32).to_le_bytes());
         parts.iter().for_each(|part| self.buffer.extend_from_slice(part));
         let end = u32::try_from(self.buffer.len());
-        assert!(end.is_ok(), "a batch of {} bytes", self.buffer.len());
+        assert!(end.is_ok(), "batch too large: {} bytes", self.buffer.len());
         self.ends.extend(end);
         self.first.plus(self.ends.len() as u64 - 1)
     }
@@ -267,7 +262,6 @@ impl BatchBuilder {
         self.ends.len()
     }
 
-    /// Whether there is no entry yet.
     pub fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
@@ -277,10 +271,10 @@ impl BatchBuilder {
         self.buffer.len()
     }
 
-    /// The batch.
+    /// Returns the finished batch.
     ///
     /// # Panics
-    /// When there is no entry.
+    /// If no entry was added.
     pub fn finish(self) -> Batch {
         assert!(!self.ends.is_empty(), "a batch without entries");
         let range = 0..self.ends.len();

@@ -1,16 +1,16 @@
-//! The kinds of damage in a log, in words.
+//! Describes corruption found in the WAL.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// A place where the disk returns other bytes than were written.
+/// A location in the WAL where the disk returned different bytes than were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// The damaged file.
+    /// The corrupt file.
     pub path: PathBuf,
-    /// The place in the file.
+    /// The byte offset of the corruption in the file.
     pub offset: u64,
-    /// The contradiction.
+    /// A description of the inconsistency, for the operator.
     pub reason: String,
 }
 
@@ -22,6 +22,6 @@ impl Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is damaged at offset {}: {}", self.path.display(), self.offset, self.reason)
+        write!(f, "{} is corrupt at offset {}: {}", self.path.display(), self.offset, self.reason)
     }
 }

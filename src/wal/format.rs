@@ -1,6 +1,6 @@
-//! Records: what a segment consists of after its header.
+//! The on-disk format of WAL records, which follow the header of a segment.
 //!
-//! A record begins at a multiple of 64 bytes with a header of 64 bytes, little-endian:
+//! A record starts at a multiple of 64 bytes, with a 64-byte little-endian header:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
@@ -8,34 +8,34 @@
 //! | 2 | 1 | kind of record |
 //! | 3 | 1 | flags: for an entry its kind, else 0 |
 //! | 4 | 4 | length of the body |
-//! | 8 | 8 | ordinal: one more than the record's before, through all segments |
+//! | 8 | 8 | ordinal: the previous record's plus one, continuing across segments |
 //! | 16 | 8 | durable: the highest ordinal known to be synced when this record was encoded |
 //! | 24 | 8 | index |
 //! | 32 | 8 | term |
-//! | 40 | 4 | `body_crc` of the record before |
-//! | 44 | 4 | `body_crc`: over the body as it lies on the disk, padding included |
+//! | 40 | 4 | `body_crc` of the previous record |
+//! | 44 | 4 | `body_crc`: over the body as stored on disk, padding included |
 //! | 48 | 4 | `head_crc`: over all other 60 bytes of this header |
 //! | 52 | 12 | zero |
 //!
-//! The body follows, padded with zeros to a multiple of 64 bytes. All of it is XORed with 64
-//! non-zero bytes made from the segment's salt, so a value full of zeros never looks like an
-//! unwritten sector. Both CRCs start from a value made of the salt and the file offset. So bytes of
-//! another segment or place are never valid.
+//! The body follows, zero-padded to a multiple of 64 bytes. It is XORed with 64 non-zero bytes
+//! derived from the segment's salt, so an all-zero value never looks like an unwritten sector. Both
+//! CRCs are seeded with the salt and the file offset, so bytes from another segment or offset never
+//! pass as valid.
 //!
 //! | kind | name | index | term | body |
 //! |---|---|---|---|---|
 //! | 1 | Entry | its index | its term | the command or membership |
-//! | 2 | Hard | commit index | current term | u64: voted for, 0 is nobody |
-//! | 3 | Truncate | first index that is dropped | term of the entry before it | - |
-//! | 4 | SnapMark | a durable snapshot holds all up to here | its term | - |
-//! | 5 | Reset | the log starts again after this index | its term | - |
+//! | 2 | Hard | commit index | current term | u64: voted for, 0 for none |
+//! | 3 | Truncate | first dropped index | term of the preceding entry | - |
+//! | 4 | SnapMark | last index covered by a durable snapshot | its term | - |
+//! | 5 | Reset | the log restarts after this index | its term | - |
 //! | 6 | Position | the last entry before this segment | its term | - |
 
 use crate::raft::{HardState, Index, NodeId, Term};
 
-/// Alignment of records, length of their headers and of the pad.
+/// The alignment of records, and the length of a record header and of the XOR pad.
 pub(super) const BLOCK_BYTES: usize = 64;
-/// The unit that the device writes as a whole.
+/// The unit that the device writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 
 const MAGIC: u16 = 0x5143;
@@ -76,18 +76,18 @@ pub(super) struct Head {
 }
 
 impl Head {
-    /// Bytes of the whole record on disk.
+    /// The size of the record on disk, including header and padding.
     pub(super) fn record_bytes(&self) -> usize {
         record_bytes(self.body_bytes as usize)
     }
 }
 
-/// Bytes on disk of a record with a body of this length.
+/// The on-disk size of a record whose body is `body_bytes` long.
 pub(super) fn record_bytes(body_bytes: usize) -> usize {
     BLOCK_BYTES + body_bytes.next_multiple_of(BLOCK_BYTES)
 }
 
-/// Encodes and checks the records of one segment.
+/// Encodes and validates the records of one segment.
 #[derive(Clone, Debug)]
 pub(super) struct Codec {
     salt: u64,
@@ -105,8 +105,8 @@ impl Codec {
         Codec { salt, pad }
     }
 
-    /// Appends a record that will lie at `offset` of the file; returns its `body_crc`. The lengths
-    /// and checksums of `head` are filled in here.
+    /// Encodes a record for file offset `offset`, appends it to `out`, and returns its `body_crc`.
+    /// The body length and checksums in `head` are computed here.
     pub(super) fn encode(
         &self,
         out: &mut Vec<u8>,
@@ -114,7 +114,7 @@ impl Codec {
         mut head: Head,
         body: &[u8],
     ) -> u32 {
-        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "record at {offset}");
+        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "unaligned record at {offset}");
         let start = out.len();
         out.resize(start + record_bytes(body.len()), 0);
         let (header, masked) = out[start..].split_at_mut(BLOCK_BYTES);
@@ -137,7 +137,7 @@ impl Codec {
         head.body_crc
     }
 
-    /// The header at `offset` of the file, if these 64 bytes are one.
+    /// Decodes the record header read from file offset `offset`. `None` if it is invalid.
     pub(super) fn head(&self, offset: u64, header: &[u8; BLOCK_BYTES]) -> Option<Head> {
         if header[0..2] != MAGIC.to_le_bytes() {
             return None;
@@ -158,12 +158,12 @@ impl Codec {
         })
     }
 
-    /// Whether the padded body on disk, of the record at `offset`, has the checksum in its header.
+    /// Whether the masked, padded body of the record at `offset` matches its header's checksum.
     pub(super) fn body_is_valid(&self, offset: u64, head: &Head, masked: &[u8]) -> bool {
         crc(self.seed(offset + BLOCK_BYTES as u64), &[masked]) == head.body_crc
     }
 
-    /// Masks a body with the pad, or unmasks it.
+    /// XORs a record body with the pad, which masks or unmasks it.
     pub(super) fn mask(&self, body: &mut [u8]) {
         for chunk in body.chunks_mut(BLOCK_BYTES) {
             chunk.iter_mut().zip(&self.pad).for_each(|(byte, pad)| *byte ^= pad);
@@ -190,26 +190,26 @@ pub(super) fn encode_vote(hard: HardState) -> [u8; HARD_BYTES] {
     hard.voted_for.map_or(0, |node| node.0).to_le_bytes()
 }
 
-/// The hard state of a Hard record, if its body has the right length.
+/// Decodes a `Hard` record. `None` if its body has the wrong length.
 pub(super) fn decode_hard(head: &Head, body: &[u8]) -> Option<HardState> {
     let vote = u64::from_le_bytes(body.try_into().ok()?);
     let voted_for = (vote != 0).then_some(NodeId(vote));
     Some(HardState { term: head.term, voted_for, commit_index: head.index })
 }
 
-/// CRC-32 over parts, started from a seed.
+/// The seeded CRC-32 of the concatenation of `parts`.
 pub(super) fn crc(seed: u32, parts: &[&[u8]]) -> u32 {
     let mut hasher = crc32fast::Hasher::new_with_initial(seed);
     parts.iter().for_each(|part| hasher.update(part));
     hasher.finalize()
 }
 
-/// The little-endian number at `offset`; all callers name constant places inside fixed blocks.
+/// Reads a little-endian `u32`. Callers pass constant offsets into fixed-size blocks.
 pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the range has 4 bytes"))
 }
 
-/// The little-endian number at `offset`; all callers name constant places inside fixed blocks.
+/// Reads a little-endian `u64`. Callers pass constant offsets into fixed-size blocks.
 pub(super) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the range has 8 bytes"))
 }

@@ -1,4 +1,4 @@
-//! Inspects a log offline and changes nothing in it.
+//! Read-only, offline inspection of a WAL.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,76 +14,73 @@ use super::{EntryMeta, Error, Gap, Home, Identity};
 use crate::disk::Disk;
 use crate::raft::{EntryKind, HardState, Index, Term};
 
-/// One part of a segment.
+/// An item in a WAL dump.
 #[derive(Clone, Debug)]
 pub enum Item {
-    /// A file and its header.
+    /// A segment file and its header fields.
     Segment {
-        /// The file.
         path: PathBuf,
-        /// Its number.
+        /// The segment's sequence number.
         seq: u32,
-        /// The opening of the log that made it.
+        /// How many times the WAL had been opened when the segment was created.
         incarnation: u64,
-        /// The ordinal of its first record.
+        /// The ordinal of the segment's first record.
         first_ordinal: u64,
     },
     /// A record with valid checksums.
     Record {
-        /// Where it begins in the file.
+        /// The record's byte offset in the segment file.
         offset: u64,
-        /// Its place among all records.
+        /// The record's sequence number, which continues across segments.
         ordinal: u64,
-        /// All records up to here were durable when it was written.
+        /// The highest ordinal that was durable when this record was written.
         durable: u64,
-        /// Its content.
         what: What,
     },
-    /// Invalid bytes before a valid record, or a file without a header.
+    /// A run of invalid bytes, or a segment file without a valid header.
     Damage(Damage),
 }
 
 /// The content of a record.
 #[derive(Clone, Debug)]
 pub enum What {
-    /// An entry of the log.
+    /// A Raft log entry.
     Entry {
         index: Index,
         term: Term,
-        /// Its purpose.
         kind: EntryKind,
         /// The command or membership.
         body: Vec<u8>,
     },
     /// Term, vote and commit hint.
     Hard(HardState),
-    /// Any other record: its name, and the place in it.
+    /// Any other record: its display name, index and term.
     Other(&'static str, Index, Term),
 }
 
-/// The result of reading a whole log.
+/// The result of scanning an entire WAL.
 #[derive(Debug)]
 pub struct Report {
-    /// The owner of the log.
+    /// The cluster, node and data directory that the WAL belongs to.
     pub identity: Identity,
-    /// The log begins after this place.
+    /// The index and term that precede the first entry.
     pub base: (Index, Term),
     pub last: Index,
     /// Term, vote and commit hint.
     pub hard_state: HardState,
-    /// The part at the end that a crash tore before it was acknowledged.
+    /// A description of the torn, never acknowledged write at the end of the WAL, if there is one.
     pub torn: Option<String>,
     pub damages: Vec<Damage>,
-    /// The missing entries.
+    /// The ranges of entries lost to corruption.
     pub gaps: Vec<Gap>,
-    /// Whether more was lost than the missing entries.
+    /// Whether data beyond `gaps` was lost: the mark file, or the start or end of the WAL.
     pub has_unnamed_loss: bool,
 }
 
-/// Reads all records in order, valid or not.
+/// Visits all segments, records and corrupt ranges of the WAL in order.
 ///
 /// # Errors
-/// Errors of the disk, except for unreadable parts; [`Error::Version`].
+/// Disk errors other than unreadable sectors; [`Error::Version`].
 pub fn dump(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(Item)) -> Result<(), Error> {
     let names = disk.list(dir)?;
     let mut seqs: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
@@ -140,22 +137,21 @@ fn dump_segment(segment: &Segment, visit: &mut dyn FnMut(Item)) {
     }
 }
 
-/// Walks a log as an opening would, and reports the result. Nothing is changed. The log must not be
-/// in use.
+/// Scans a WAL as recovery would, without modifying it. The WAL must not be in use.
 ///
 /// # Errors
-/// [`Error::Locked`], [`Error::Foreign`] for a segment of another node than the mark,
-/// [`Error::Version`], [`Error::Empty`] if there is no log, and errors of the disk.
+/// [`Error::Locked`], [`Error::Foreign`] if a segment and the mark belong to different nodes,
+/// [`Error::Version`], [`Error::Empty`] if there is no WAL, and disk errors.
 pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Report, Error> {
     let _lock = disk.lock(&dir.join("LOCK"))?;
     Ok(examine(disk, dir, None)?.0)
 }
 
-/// Reads the log after `covered`, which a sound snapshot covers. Gives all its entries in
+/// Visits the entries after `covered`, the last entry of a valid snapshot. Entries are visited in
 /// order, committed or not, up to the first lost one.
 ///
 /// # Errors
-/// As [`verify`], and the error of `take`.
+/// As [`verify`], and any error from `visit`.
 pub fn read<E: From<Error>>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -212,11 +208,11 @@ fn examine(
     Ok((report, scan))
 }
 
-/// The header of each segment as a line for people. The log may be in use, and nothing but the
-/// headers is read.
+/// Formats each segment's header as a human-readable line. Only the headers are read, so the WAL
+/// may be in use.
 ///
 /// # Errors
-/// Errors of the disk for the directory. Those for a segment stand in its line.
+/// If the directory cannot be listed. An error for a single segment is reported in its line.
 pub fn heads(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Error> {
     let segments = disk.list(dir)?.into_iter().filter(|name| parse_name(name).is_some());
     let head = |name: &String| {
@@ -225,7 +221,7 @@ pub fn heads(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Error> {
         match (read, SegmentHeader::decode(&block)) {
             (Err(error), _) => error.to_string(),
             (Ok(()), Header::Good(header) | Header::Older(header)) => format!(
-                "opening {}, from record {} on, {} bytes",
+                "incarnation {}, first record {}, {} bytes",
                 header.incarnation, header.first_ordinal, header.bytes
             ),
             (Ok(()), Header::Bad) => "no valid header".to_owned(),
@@ -235,10 +231,10 @@ pub fn heads(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Error> {
     Ok(segments.map(|name| format!("{name}: {}", head(&name))).collect())
 }
 
-/// The owner of a log, by its mark or else by any segment.
+/// Reads the owner of a WAL from its mark file or, failing that, from any segment header.
 ///
 /// # Errors
-/// [`Error::Empty`] if no file names the owner; errors of the disk.
+/// [`Error::Empty`] if no file identifies the owner; disk errors.
 pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Error> {
     if let Some(mark) = MarkFile::open(disk, dir)? {
         return Ok(mark.mark().identity);

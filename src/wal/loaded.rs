@@ -1,5 +1,5 @@
-//! One segment in memory, for recovery and the offline tools. It is read from the device, never
-//! through a map.
+//! Loads a WAL segment into memory, for recovery and the offline tools. The segment is read from
+//! the device, never through a memory map.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,72 +10,72 @@ use super::{Error, SegmentMap};
 use crate::disk::{Access, Disk, File};
 use crate::raft::Index;
 
-/// A segment with a valid header, of which nothing else was read yet.
+/// An open segment file with a valid header, whose records have not been read yet.
 pub(super) struct Unread {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
-    /// Whether it is of the version before.
+    /// Whether the segment uses the previous format version.
     pub(super) is_older: bool,
     file: Arc<dyn File>,
     /// The file's length.
     length: usize,
 }
 
-/// A segment that was read.
+/// A segment loaded into memory.
 pub(super) struct Segment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     pub(super) codec: Codec,
     pub(super) bytes: Vec<u8>,
-    /// Whether the device refused to read a part. `bytes` then has [`UNREADABLE`] there.
+    /// Whether some pages could not be read. They are filled with [`UNREADABLE`] in `bytes`.
     has_unreadable: bool,
 }
 
-/// The state of a file that should be a segment.
+/// The result of opening a segment file.
 pub(super) enum Found {
     Segment(Unread),
     /// There is no such file.
     Missing,
-    /// No valid header: both copies are damaged, or the file is not a segment.
+    /// No valid header: both copies are corrupt, or the file is not a segment.
     Headless(&'static str),
 }
 
 impl Unread {
-    /// Opens a file of the log, drops its pages from the system's cache, and reads its header.
+    /// Opens a segment file, evicts it from the page cache, and reads its header.
     ///
     /// # Errors
-    /// Errors of the disk, except for unreadable parts; [`Error::Version`].
+    /// Disk errors other than unreadable sectors; [`Error::Version`].
     pub(super) fn open(disk: &dyn Disk, path: PathBuf) -> Result<Found, Error> {
         let file = match disk.open(&path) {
             Ok(file) => file,
             Err(error) if error.is_not_found() => return Ok(Found::Missing),
             Err(error) => return Err(error.into()),
         };
-        // Unsynced writes of an earlier process become durable here, or are not seen. A failure
-        // does not matter, because only bytes from the device count.
+        // Unsynced writes of an earlier process either become durable here or are never seen. An
+        // fsync error can be ignored, because recovery trusts only what it reads from the device.
         let _ = file.sync();
         file.forget_cache()?;
         let length = file.bytes()?;
         if length < SEGMENT_HEADER_BYTES as u64 {
-            return Ok(Found::Headless("the file is shorter than the header of a segment"));
+            return Ok(Found::Headless("the file is shorter than a segment header"));
         }
         if length > u64::from(u32::MAX) {
-            return Ok(Found::Headless("the file is longer than any segment"));
+            return Ok(Found::Headless("the file exceeds the maximum segment size"));
         }
         let (bytes, _) = read(&*file, SEGMENT_HEADER_BYTES, Vec::new())?;
         let (header, is_older) = match SegmentHeader::decode(&bytes) {
             Header::Good(header) => (header, false),
             Header::Older(header) => (header, true),
-            Header::Bad => return Ok(Found::Headless("both copies of the header are damaged")),
+            Header::Bad => return Ok(Found::Headless("both copies of the header are corrupt")),
             Header::Version(version) => return Err(Error::Version { path, version }),
         };
         if header.bytes > u64::from(u32::MAX) {
-            return Ok(Found::Headless("the header is not possible"));
+            return Ok(Found::Headless("the header has an invalid segment length"));
         }
         Ok(Found::Segment(Unread { path, header, is_older, file, length: length as usize }))
     }
 
-    /// Checks that a node may go on from it. An older one may only be read.
+    /// Rejects a segment in the previous format version, unless it is only being read.
     ///
     /// # Errors
     /// [`Error::Version`].
@@ -86,11 +86,11 @@ impl Unread {
         }
     }
 
-    /// The last index before it, which each segment repeats at its beginning; `None` if that is
-    /// unreadable.
+    /// The last log index before this segment, from the segment's `Position` record. `None` if that
+    /// record is unreadable.
     ///
     /// # Errors
-    /// Errors of the disk, except for unreadable parts.
+    /// Disk errors other than unreadable sectors.
     pub(super) fn position(&self) -> Result<Option<Index>, Error> {
         let length = self.length.min(SEGMENT_HEADER_BYTES + OPENING_BYTES);
         let (bytes, has_unreadable) = read(&*self.file, length, Vec::new())?;
@@ -107,26 +107,26 @@ impl Unread {
         Ok(None)
     }
 
-    /// Reads it into `memory`.
+    /// Loads the segment, reusing the allocation of `memory`.
     ///
     /// # Errors
-    /// Errors of the disk, except for unreadable parts.
+    /// Disk errors other than unreadable sectors.
     pub(super) fn read(self, memory: Vec<u8>) -> Result<Segment, Error> {
         let Unread { path, header, file, length, .. } = self;
         let (mut bytes, has_unreadable) = read(&*file, length, memory)?;
-        // The missing end of a truncated file reads as never written. Durable records there are
-        // reported as missing anyway.
+        // The missing end of a truncated file is treated as never written. Any durable records it
+        // held are still reported as missing.
         bytes.resize(header.bytes as usize, 0);
         let codec = Codec::new(header.salt);
         Ok(Segment { path, header, codec, bytes, has_unreadable })
     }
 
-    /// Whether reading it takes so long that a thread is worth it.
+    /// Whether the segment is large enough to be worth reading on a separate thread.
     pub(super) fn is_long(&self) -> bool {
         self.length >= LONG_BYTES
     }
 
-    /// The segment as a map, for later reads of entries.
+    /// Memory-maps the segment for later entry reads.
     pub(super) fn shared(&self) -> Result<SegmentMap, Error> {
         let map = self.file.map(Access::Read)?;
         let (seq, path) = (self.header.seq, self.path.as_path().into());
@@ -135,14 +135,14 @@ impl Unread {
 }
 
 impl Segment {
-    /// The record at `offset`: header and body on disk, if both are valid.
+    /// The header and masked body of the record at `offset`, if both are valid.
     pub(super) fn record(&self, offset: usize) -> Option<(Head, &[u8])> {
         let head = self.head(offset)?;
         let masked = self.body(offset, &head)?;
         Some((head, masked))
     }
 
-    /// The body on disk of the record at `offset`, which has this header, if it is valid.
+    /// The masked body of the record at `offset`, if it matches the checksum in `head`.
     pub(super) fn body(&self, offset: usize, head: &Head) -> Option<&[u8]> {
         let masked = self.bytes.get(offset + BLOCK_BYTES..offset + head.record_bytes())?;
         self.codec.body_is_valid(offset as u64, head, masked).then_some(masked)
@@ -154,7 +154,7 @@ impl Segment {
         self.codec.head(offset as u64, header.try_into().expect("the range has 64 bytes"))
     }
 
-    /// The valid headers from `offset` on whose ordinals are above `ordinal`, with their places.
+    /// The offsets and headers of the records at or after `offset` with an ordinal above `ordinal`.
     pub(super) fn heads_after(
         &self,
         offset: usize,
@@ -165,20 +165,20 @@ impl Segment {
         heads.filter(move |(_, head)| head.ordinal > ordinal)
     }
 
-    /// Whether nothing was ever written from `offset` on.
+    /// Whether the segment is all zeros (never written) from `offset` to its end.
     pub(super) fn is_blank_from(&self, offset: usize) -> bool {
         self.bytes[offset..].iter().all(|byte| *byte == 0)
     }
 
-    /// Whether the invalid record at `offset` has a part that was never written: its header, or a
-    /// sector of its body. Written bytes are never all zero (see `format.rs`).
+    /// Whether the invalid record at `offset` is a torn write: its header or a sector of its body
+    /// is still zero. Written records never contain an all-zero sector (see `format.rs`).
     pub(super) fn is_torn(&self, offset: usize) -> bool {
         if self.has_unreadable {
             return false;
         }
         let is_zero = |range: std::ops::Range<usize>| self.bytes[range].iter().all(|b| *b == 0);
-        // A store through a map writes the first word last. A flipped bit in it is no header
-        // either.
+        // A write through a memory map stores the first word last, so that word alone may be zero.
+        // If only the first word is non-zero, that is a bit flip in an unwritten header.
         if is_zero(offset..offset + 8) || is_zero(offset + 8..offset + BLOCK_BYTES) {
             return true;
         }
@@ -189,10 +189,10 @@ impl Segment {
     }
 }
 
-/// Reads a whole file, page by page where the device cannot read it at once.
+/// Reads `length` bytes, retrying page by page on a media error. The flag reports unreadable pages.
 fn read(file: &dyn File, length: usize, mut bytes: Vec<u8>) -> Result<(Vec<u8>, bool), Error> {
     if bytes.capacity() < length {
-        // Zeroed pages of the system, which it provides when they are touched.
+        // A fresh allocation gets lazily zeroed pages from the kernel.
         bytes = vec![0; length];
     }
     bytes.resize(length, 0);
@@ -218,7 +218,7 @@ fn read(file: &dyn File, length: usize, mut bytes: Vec<u8>) -> Result<(Vec<u8>, 
     Ok((bytes, has_unreadable))
 }
 
-/// A byte that is part of no header and not blank.
+/// The fill byte for unreadable pages, which then look neither valid nor unwritten.
 const UNREADABLE: u8 = 0xEE;
 const STEP_BYTES: usize = 1 << 20;
 const LONG_BYTES: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! The half of the log on the node's thread: the order of entries, their memory, and reads.
+//! The node thread's half of the WAL: tracks entries, caches recent ones, and serves reads.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,21 +6,20 @@ use super::terms::Terms;
 use super::{Batch, BatchBuilder, Entry, Error, Ordinal, Persisted, Place, Record, SegmentMap};
 use crate::raft::{HardState, Index, Term};
 
-/// Bytes of durable entries that stay in memory for followers that are almost up to date.
+/// The size limit for caching durable entries, which serves followers that are nearly caught up.
 pub const MEMORY_BYTES: usize = 16 << 20;
 
-/// The log for the node: appends are visible at once, and durable when [`Persisted`] confirms them.
+/// The Raft log. Appends are visible immediately, and durable once [`Persisted`] confirms them.
 ///
-/// Invariants:
-/// - entries are contiguous from [`Log::first_index`] to [`Log::last_index`];
-/// - `places` covers the durable ones from the first on, `resident` the last ones up to the end,
-///   and they meet;
-/// - a batch leaves memory only when it is durable.
+/// # Invariants
+/// - Entries are contiguous from [`Log::first_index`] to [`Log::last_index`].
+/// - `locations` covers the durable prefix and `resident` a suffix, with no gap between them.
+/// - A batch is evicted from memory only after it is durable.
 #[derive(Debug)]
 pub struct Log {
     terms: Terms,
     snapshot: Index,
-    /// The places on disk of the entries from `first_index` on.
+    /// The on-disk locations of the durable entries, starting at `first_index`.
     places: VecDeque<Place>,
     segments: BTreeMap<u32, SegmentMap>,
     resident: VecDeque<Resident>,
@@ -30,7 +29,7 @@ pub struct Log {
     persisted: Ordinal,
 }
 
-/// A batch in memory.
+/// A batch cached in memory.
 #[derive(Debug)]
 struct Resident {
     ordinal: Ordinal,
@@ -39,7 +38,7 @@ struct Resident {
 }
 
 impl Log {
-    /// The log as recovery found it.
+    /// Creates the log from the recovered state.
     pub(super) fn new(
         terms: Terms,
         snapshot: Index,
@@ -59,10 +58,10 @@ impl Log {
         }
     }
 
-    /// Adds entries after the last one.
+    /// Appends entries to the end of the log.
     ///
     /// # Panics
-    /// When they do not follow it.
+    /// If the batch does not start right after the last index.
     pub fn append(&mut self, batch: Batch) -> Ordinal {
         assert_eq!(
             batch.first_index(),
@@ -81,19 +80,19 @@ impl Log {
         self.push(Record::Hard(hard))
     }
 
-    /// Drops the entries from `from` on.
+    /// Drops the entries at and after index `from`.
     ///
     /// # Panics
-    /// When `from` is not after the base, or beyond the entry that comes next.
+    /// If `from` is not in `first_index..=last_index + 1`.
     pub fn truncate(&mut self, from: Index) -> Ordinal {
         assert!(
             from > self.base().0,
-            "truncating at {from}, the log begins after {}",
+            "cannot truncate at {from}: the log starts after {}",
             self.base().0
         );
         assert!(
             from <= self.last_index().next(),
-            "truncating at {from} after {}",
+            "cannot truncate at {from}: the last index is {}",
             self.last_index()
         );
         let keep = (from.0 - self.first_index().0) as usize;
@@ -111,8 +110,8 @@ impl Log {
         self.push(Record::Truncate { from, term_before })
     }
 
-    /// Forgets all entries: the log begins again after `index`, which an installed, durable
-    /// snapshot covers.
+    /// Discards all entries and restarts the log after `index`, the last index of an installed,
+    /// durable snapshot.
     pub fn reset(&mut self, index: Index, term: Term) -> Ordinal {
         self.terms = Terms::new((index, term));
         self.snapshot = self.snapshot.max(index);
@@ -122,14 +121,14 @@ impl Log {
         self.push(Record::Reset { index, term })
     }
 
-    /// Notes that a durable snapshot covers everything up to `index`; only then may it be purged.
+    /// Records that a durable snapshot covers the entries up to `index`, so they may be purged.
     pub fn snapshot_saved(&mut self, index: Index, term: Term) -> Ordinal {
         self.snapshot = self.snapshot.max(index);
         self.push(Record::SnapMark { index, term })
     }
 
-    /// Removes the entries below `below`, as far as they are durable and a snapshot covers them.
-    /// Files go in whole segments, so a restart may bring some entries back.
+    /// Removes the entries before `below` that are durable and covered by a snapshot. Only entire
+    /// segments are deleted from disk, so some purged entries may reappear after a restart.
     pub fn purge(&mut self, below: Index) {
         let durable = self.first_index().plus(self.places.len() as u64);
         let below = below.min(self.snapshot.next()).min(durable);
@@ -144,16 +143,16 @@ impl Log {
         self.push(Record::Purge { below });
     }
 
-    /// Lets the next opening know that everything up to `index` is committed.
+    /// Persists the commit index lazily, as a hint for the next recovery.
     ///
     /// # Panics
-    /// When the log does not have the entry.
+    /// If the log does not contain `index`.
     pub fn note_committed(&mut self, index: Index) {
-        let term = self.terms.term(index).expect("what is committed is in the log");
+        let term = self.terms.term(index).expect("committed entries are in the log");
         self.push(Record::Committed { index, term });
     }
 
-    /// Whether a snapshot up to `index` would allow files to be removed.
+    /// Whether a snapshot at `index` would allow at least one segment to be deleted.
     pub fn is_freed_by(&self, index: Index) -> bool {
         let next = index.next().0.checked_sub(self.first_index().0);
         let kept = next.and_then(|next| self.places.get(next as usize));
@@ -161,31 +160,34 @@ impl Log {
         self.segments.len() > 1 && kept.is_none_or(|kept| Some(&kept.segment) > oldest)
     }
 
-    /// The writer's next records, in order.
+    /// Takes the records queued for the writer, in order.
     pub fn take_pending(&mut self) -> Vec<(Ordinal, Record)> {
         std::mem::take(&mut self.pending)
     }
 
-    /// Handles a report of the writer. Reports come in the order in which the writer made them.
+    /// Handles a durability report from the writer. Reports must arrive in order.
     pub fn on_persisted(&mut self, report: Persisted) {
         assert!(report.durable >= self.persisted, "reports out of order: {:?}", report.durable);
         self.persisted = report.durable;
         self.segments.extend(report.opened.into_iter().map(|segment| (segment.seq, segment)));
         self.segments.retain(|seq, _| *seq >= report.first_segment);
         for located in report.located {
-            // A batch that was truncated or reset away meanwhile is not found, and its places are
-            // useless.
+            // Skip batches that were dropped by a truncation or reset in the meantime.
             let Ok(at) = self.resident.binary_search_by_key(&located.0, |found| found.ordinal)
             else {
                 continue;
             };
             let found = &mut self.resident[at];
             found.is_persisted = true;
-            // A purge never goes beyond the durable entries, so places always continue at the
-            // batch's first entry.
+            // A purge never goes past the durable entries, so `locations` always ends right before
+            // this batch's first entry.
             self.places.extend(located.1.into_iter().take(found.batch.len()));
             let end = self.terms.base().0.plus(self.places.len() as u64);
-            assert_eq!(end, found.batch.last_index(), "places and entries must meet");
+            assert_eq!(
+                end,
+                found.batch.last_index(),
+                "locations must end at the batch's last index"
+            );
         }
         while self.resident_bytes > MEMORY_BYTES
             && self.resident.front().is_some_and(|front| front.is_persisted)
@@ -204,17 +206,17 @@ impl Log {
         self.base().0.plus(self.places.len() as u64)
     }
 
-    /// The place that the log begins after.
+    /// The index and term that precede the first entry.
     pub fn base(&self) -> (Index, Term) {
         self.terms.base()
     }
 
-    /// The first readable entry, or the next one if there is none.
+    /// The index of the first readable entry, or of the next entry if the log is empty.
     pub fn first_index(&self) -> Index {
         self.base().0.next()
     }
 
-    /// The last entry, or the base if there is none.
+    /// The index of the last entry, or the base index if the log is empty.
     pub fn last_index(&self) -> Index {
         self.terms.last().0
     }
@@ -229,18 +231,18 @@ impl Log {
         self.resident_bytes
     }
 
-    /// Bytes of entries that wait for the disk.
+    /// The size of the entries that are not yet durable.
     pub fn unpersisted_bytes(&self) -> usize {
         let waiting = self.resident.iter().rev().take_while(|found| !found.is_persisted);
         waiting.map(|found| found.batch.byte_len()).sum()
     }
 
-    /// Entries from `first` to at most `last`, in order: as many as `bytes_max` allows, but at
-    /// least one. Fresh ones are shared with memory, older ones are read from disk and checked.
+    /// Reads entries from `first..=last`, up to `bytes_max` bytes but at least one entry. Recent
+    /// entries come from the cache without copying; older ones are read from disk and verified.
     ///
     /// # Errors
-    /// [`Error::Purged`] below the first index, [`Error::Corrupt`] if the disk returns other bytes
-    /// than were written.
+    /// [`Error::Purged`] if `first` is before the first index, [`Error::Corrupt`] if an entry on
+    /// disk fails verification.
     ///
     /// # Panics
     /// When `first..=last` is empty or ends after the last index.
@@ -248,7 +250,7 @@ impl Log {
         assert!(first <= last, "reading {first}..={last}");
         assert!(
             last <= self.last_index(),
-            "reading up to {last}, the last is {}",
+            "cannot read up to {last}: the last index is {}",
             self.last_index()
         );
         if first < self.first_index() {
@@ -291,17 +293,17 @@ impl Log {
         Ok(batches)
     }
 
-    /// One entry.
+    /// Reads the entry at `index`.
     ///
     /// # Errors
     /// As [`Log::read`].
     ///
     /// # Panics
-    /// After the last index.
+    /// If `index` is past the last index.
     pub fn entry(&self, index: Index) -> Result<Entry, Error> {
         let batches = self.read(index, index, 0)?;
         let entry = batches.first().and_then(|batch| batch.entries().next());
-        Ok(entry.expect("a read gives at least one entry"))
+        Ok(entry.expect("a read returns at least one entry"))
     }
 
     fn read_disk(&self, first: Index, last: Index, bytes_max: usize) -> Result<Batch, Error> {
@@ -313,7 +315,7 @@ impl Log {
             let bytes_left = bytes_max.saturating_sub(builder.byte_len());
             let limit = if builder.is_empty() { usize::MAX } else { bytes_left };
             let segment =
-                self.segments.get(&place.segment).expect("a segment outlives the places in it");
+                self.segments.get(&place.segment).expect("a segment outlives the locations in it");
             let read = segment.read_entry(place.offset, next, limit, &mut body)?;
             let Some((term, kind)) = read else { break };
             builder.push(term, kind, &body);

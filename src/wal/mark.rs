@@ -1,8 +1,8 @@
-//! `wal.mark`: a second opinion on what was durable, so that a lost end of the log is not taken for
-//! a torn one.
+//! The mark file, `wal.mark`: an independent record of how much of the WAL is durable, so that
+//! recovery can distinguish lost acknowledged records from a torn write.
 //!
-//! Two slots of 4 KiB, at 0 and 4096, written in turn; the valid one with the higher generation
-//! counts:
+//! It has two 4 KiB slots, at offsets 0 and 4096, which are written alternately. The valid slot
+//! with the higher generation is current:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
@@ -11,27 +11,27 @@
 //! | 10 | 6 | zero |
 //! | 16 | 16 | cluster |
 //! | 32 | 8 | node |
-//! | 40 | 8 | generation: counts the writes of the mark |
-//! | 48 | 8 | incarnation: counts the openings of the log |
+//! | 40 | 8 | generation: number of times the mark was written |
+//! | 48 | 8 | incarnation: number of times the WAL was opened |
 //! | 56 | 8 | durable: highest ordinal known to be synced |
 //! | 64 | 8 | first segment that must exist |
 //! | 72 | 8 | last segment that must exist, 0 for none; one more may exist |
 //! | 80 | 8 | term |
-//! | 88 | 8 | voted for, 0 is nobody |
-//! | 96 | 8 | data directory |
+//! | 88 | 8 | voted for, 0 for none |
+//! | 96 | 8 | data directory ID |
 //! | 104 | 3988 | zero |
-//! | 4092 | 4 | CRC-32 of the 4092 bytes before |
+//! | 4092 | 4 | CRC-32 of the preceding 4092 bytes |
 //!
-//! After the slots lies a note on what is committed, for a node that starts without the others. It
-//! is written without a sync, and becomes durable with the next slot. It counts only if the log has
-//! that entry, so it may be lost, late or early:
+//! The slots are followed by a commit hint, for a node that restarts without its peers. The hint is
+//! written without fsync and becomes durable with the next slot. It is used only if the log
+//! contains that entry, so it may safely be lost, stale or ahead of the log:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 8192 | 8 | magic `QCCOMMIT` |
 //! | 8200 | 8 | index of a committed entry |
 //! | 8208 | 8 | its term |
-//! | 8216 | 4 | CRC-32 of the 24 bytes before |
+//! | 8216 | 4 | CRC-32 of the preceding 24 bytes |
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -51,7 +51,7 @@ const NOTE_MAGIC: &[u8; 8] = b"QCCOMMIT";
 const NOTE_OFFSET: u64 = 2 * SLOT_BYTES as u64;
 pub(super) const NOTE_BYTES: usize = 28;
 
-/// The content of the mark.
+/// The content of one slot of the mark file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) identity: Identity,
@@ -65,7 +65,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// The mark of a log without records.
+    /// The mark of an empty WAL.
     pub(super) fn new(identity: Identity) -> Mark {
         Mark {
             identity,
@@ -79,7 +79,7 @@ impl Mark {
         }
     }
 
-    /// Replaces a lost mark: all segments that exist must exist.
+    /// A substitute for a lost mark that requires all segments in the directory listing `names`.
     pub(super) fn of_all(identity: Identity, names: &[String]) -> Mark {
         let seqs: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
         Mark {
@@ -89,12 +89,12 @@ impl Mark {
         }
     }
 
-    /// Whether this is [`Mark::of_all`], or the mark of a log without records.
+    /// Whether this mark was inferred by [`Mark::from_listing`], or belongs to an empty WAL.
     pub(super) fn is_guess(&self) -> bool {
         self.incarnation == 0
     }
 
-    /// A new mark for a complete log that lost its own.
+    /// Rebuilds the lost mark of an otherwise intact WAL.
     pub(super) fn of_log(identity: Identity, hard: HardState, extents: &VecDeque<Extent>) -> Mark {
         Mark {
             first_seq: extents.front().map_or(1, |first| first.seq),
@@ -105,7 +105,7 @@ impl Mark {
         }
     }
 
-    /// Where its slot begins.
+    /// The file offset of the slot that this generation uses.
     fn place(&self) -> usize {
         (self.generation % 2) as usize * SLOT_BYTES
     }
@@ -135,7 +135,7 @@ impl Mark {
     }
 
     fn decode(slot: &[u8]) -> Option<Mark> {
-        // The first version is the same without the number of the data directory.
+        // Version 1 differs only in lacking the data directory ID.
         let is_known = [VERSION, 1].iter().any(|version| slot[8..10] == version.to_le_bytes());
         let is_ours = slot[0..8] == *MAGIC && is_known;
         if !is_ours || crc(0, &[&slot[..CRC_OFFSET]]) != u32_at(slot, CRC_OFFSET) {
@@ -164,27 +164,27 @@ impl Mark {
 /// The open mark file and its content.
 #[derive(Debug)]
 pub(super) struct MarkFile {
-    /// `None` after a write that found no room.
+    /// `None` after a write failed on a full disk, because the file must not be written again.
     file: Option<Arc<dyn File>>,
     mark: Mark,
-    /// The last committed entry that is noted.
+    /// The commit hint: the index and term of the latest entry recorded as committed.
     committed: Option<(Index, Term)>,
-    /// Whether the note may not be durable yet.
+    /// Whether the commit hint may not be durable yet.
     has_new_note: bool,
 }
 
 impl MarkFile {
-    /// Opens the mark; `None` when there is none, or neither slot is valid.
+    /// Opens the mark file. `None` if it is missing or neither slot is valid.
     ///
     /// # Errors
-    /// Errors of the disk, except for an unreadable slot.
+    /// Disk errors other than an unreadable slot.
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Option<MarkFile>, Error> {
         let file = match disk.open(&mark_path(dir)) {
             Ok(file) => file,
             Err(e) if e.is_not_found() => return Ok(None),
             Err(e) => return Err(e.into()),
         };
-        // As for segments, only bytes from the device count.
+        // As with segments, trust only what is read from the device, not the page cache.
         let _ = file.sync();
         file.forget_cache()?;
         let mut marks = Vec::new();
@@ -207,35 +207,34 @@ impl MarkFile {
         Ok(newest.map(|mark| MarkFile { file, mark, committed, has_new_note: false }))
     }
 
-    /// Makes the mark of a new log, or a new mark for a log that has lost its own.
+    /// Creates the mark file for a new WAL, or for a WAL whose mark file was lost.
     pub(super) fn create(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<MarkFile, Error> {
         let file = Some(make(disk, dir, &mark, None)?);
         Ok(MarkFile { file, mark, committed: None, has_new_note: false })
     }
 
-    /// Its present content.
     pub(super) fn mark(&self) -> &Mark {
         &self.mark
     }
 
-    /// An entry that is committed, if the log has it.
+    /// The commit hint. It is valid only if the log contains this entry.
     pub(super) fn committed(&self) -> Option<(Index, Term)> {
         self.committed
     }
 
-    /// Notes that this entry is committed, without a sync.
+    /// Writes the commit hint, without fsync.
     pub(super) fn note_committed(&mut self, at: (Index, Term)) -> Result<(), Error> {
         (self.committed, self.has_new_note) = (Some(at), true);
         match self.file.as_ref().map_or(Ok(()), |file| write_note(&**file, at)) {
-            // It is written again at the next sync.
+            // The commit hint is rewritten at the next fsync.
             Err(disk::Error::NoSpace { .. }) => Ok(()),
             written => Ok(written?),
         }
     }
 
-    /// Changes and syncs the mark, in the slot with the older content. Without a change and a new
-    /// note, nothing is written. Without room to overwrite, a new file replaces it. False if there
-    /// is no room for that either.
+    /// Applies `change`, writes the mark to the older slot, and fsyncs. Writes nothing if neither
+    /// the mark nor the commit hint changed. If the overwrite fails on a full disk, the file is
+    /// replaced with a new one; returns false if there is no space for that either.
     pub(super) fn update(
         &mut self,
         disk: &dyn Disk,
@@ -257,7 +256,7 @@ impl MarkFile {
                     None => make(disk, dir, &mark, self.committed),
                 };
                 match synced {
-                    // It is tried again, with a new file.
+                    // The next update retries with a new file.
                     Err(disk::Error::NoSpace { .. }) => {}
                     synced => (self.file, self.has_new_note) = (Some(synced?), false),
                 }
@@ -265,7 +264,7 @@ impl MarkFile {
             return Ok(true);
         }
         mark.generation += 1;
-        // The note may have found no room before.
+        // Rewrite the commit hint, since its earlier write may have failed on a full disk.
         let (note, mut is_noted) = (self.committed.filter(|_| self.has_new_note), true);
         let overwritten = self.file.take().map(|file| {
             file.write_at(mark.place() as u64, &mark.encode())?;
@@ -289,7 +288,7 @@ impl MarkFile {
     }
 }
 
-/// Makes a file with this mark and note. It takes the place of the present one when it is durable.
+/// Atomically replaces the mark file with a new one that holds `mark` and the commit hint.
 fn make(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,10 +1,9 @@
-//! The write-ahead log: acknowledged writes survive a crash because they are here.
+//! The write-ahead log (WAL), which makes Raft log entries and the hard state durable.
 //!
-//! Entries and the hard state of the consensus core become durable here. One sync covers everything
-//! that gathered since the last. Fresh entries are read from memory, older ones from the mapped
-//! files.
+//! One fsync covers all records queued since the previous one (group commit). Recent entries are
+//! read from memory, older ones from the memory-mapped segment files.
 //!
-//! **In and out:** [`open`] recovers a directory and gives two halves, one for each thread:
+//! [`open`] recovers a directory and returns two halves, one for each thread:
 //!
 //! ```text
 //!  node thread                                        sync thread
@@ -12,36 +11,37 @@
 //!       on_persisted             <----Persisted---
 //! ```
 //!
-//! The owner carries records and reports between them, and the halves share no lock. [`Log`] takes
-//! [`Batch`]es in the form in which peers send them. [`Writer`] turns them into records in
-//! segments.
+//! The caller passes records and reports between the halves, which share no lock. [`Log`] accepts
+//! [`Batch`]es in wire format, and [`Writer`] encodes them as records in segment files.
 //!
-//! **Always:**
-//! - Records become durable in the order in which they were handed over: the synced ones are a
-//!   prefix.
-//! - Every byte is covered by a CRC, seeded by the place where it belongs. Damage is an error,
-//!   never an entry.
-//! - A torn end was never acknowledged; it is cut and kept aside. Everything else that does not fit
-//!   is damage, which [`open`] reports and never cuts. [`Damaged`] names the missing entries, and
-//!   writes the log anew once it has them.
-//! - A recovered segment is never appended to: each opening begins a new one, which repeats the
-//!   hard state.
-//! - A full disk is no failure: records wait in order until there is room. A write that found none
-//!   is repeated in another file, never in the same one.
-//! - A segment under its final name has a durable header, and all segments before it are complete
-//!   and synced.
-//! - The first failure of a [`Writer`] is final: it returns the same error ever after.
-//! - Entries that are not durable yet are never dropped from memory.
-//! - Of the disk the log assumes three things. Sectors of 512 bytes are written whole or not at
-//!   all. A sync that succeeded is durable. Bytes outside of a write do not change.
+//! `format.rs`, `segment.rs` and `mark.rs` define the on-disk formats; `scan.rs`, `replay.rs` and
+//! `repair.rs` define recovery. Fetching lost entries from peers and taking snapshots are up to the
+//! caller. The WAL's only long-running thread preallocates the next segment.
 //!
-//! **Left out:** the search for missing entries on other nodes, roles, snapshots, and all threads
-//! but the one that prepares the next segment. Only the next record or the mark attests the last
-//! acknowledged batch before a crash. If a disk loses exactly that batch, the loss looks like a
-//! torn end.
+//! # Invariants
 //!
-//! **More:** `format.rs`, `segment.rs` and `mark.rs` have the byte tables, `scan.rs`, `replay.rs`
-//! and `repair.rs` the rules of recovery.
+//! - Records become durable in submission order, so the durable records are always a prefix.
+//! - Every byte is covered by a CRC seeded with its location. Corrupt data is reported as an error
+//!   and never returned as an entry.
+//! - A torn tail was never acknowledged, so recovery discards it and saves a copy. Any other
+//!   inconsistency is corruption, which [`open`] reports and never truncates. [`CorruptLog`] lists
+//!   the missing entries and rewrites the WAL once they are supplied.
+//! - A recovered segment is never appended to: each [`open`] starts a new segment, which repeats
+//!   the hard state.
+//! - A full disk is not a failure: records are queued in order until space is available. A write
+//!   that failed for lack of space is retried in another file, never in the same one.
+//! - A segment with its final name has a durable header, and all earlier segments are complete and
+//!   synced.
+//! - The first failure of a [`Writer`] is permanent: every later call returns the same error.
+//! - Entries are never evicted from memory before they are durable.
+//!
+//! # Assumptions
+//!
+//! The disk writes 512-byte sectors atomically, a successful fsync is durable, and a write does not
+//! change bytes outside its range.
+//!
+//! The last acknowledged batch is known to be durable only once a later record or the mark file
+//! says so. If the disk loses exactly that batch in a crash, the loss looks like a torn tail.
 
 mod active;
 mod batch;
@@ -83,19 +83,17 @@ pub use writer::{Persisted, Room, Writer};
 use crate::disk::{self, Disk};
 use crate::raft::{DataId, EntryKind, HardState, Index, NodeId, Term};
 
-/// The owner of a log. A directory of another owner is refused.
+/// The owner of a WAL. A directory with a different owner cannot be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster's id.
     pub cluster: [u8; 16],
-    /// The node's id.
     pub node: NodeId,
-    /// The data directory, by the number that was drawn when it was made.
+    /// The random ID generated when the data directory was created.
     pub data: DataId,
 }
 
 impl Identity {
-    /// Refuses files of another owner.
+    /// Checks that `found`, the owner recorded in the file at `path`, is this identity.
     ///
     /// # Errors
     /// [`Error::Foreign`].
@@ -107,7 +105,7 @@ impl Identity {
     }
 }
 
-/// Where a log lies, and whose it is.
+/// The directory of a WAL, with its disk and its owner.
 #[derive(Clone, Debug)]
 struct Home {
     disk: Arc<dyn Disk>,
@@ -115,7 +113,7 @@ struct Home {
     identity: Identity,
 }
 
-/// How bytes are written to the disk. Both ways write the same bytes.
+/// How the WAL is written. Both modes produce identical files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogIo {
     /// pwrite and fdatasync.
@@ -125,28 +123,27 @@ pub enum LogIo {
     Map,
 }
 
-/// Options of a log.
+/// WAL options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Length of a segment, from [`SEGMENT_BYTES_MIN`] to [`SEGMENT_BYTES_MAX`]. An entry that is
-    /// longer gets a longer segment.
+    /// The segment size, from [`SEGMENT_BYTES_MIN`] to [`SEGMENT_BYTES_MAX`]. A segment is made
+    /// larger if a single entry would not fit.
     pub segment_bytes: u64,
-    /// How bytes are written to the disk.
     pub io: LogIo,
-    /// Whether a thread prepares the next segment. Otherwise the writer does, as simulations need.
+    /// Whether the next segment is preallocated in the background. Simulations do it inline.
     pub prepare_on_thread: bool,
-    /// Seed of the segments' salts: random in production, chosen in simulations.
+    /// The seed for segment salts: random in production, fixed in simulations.
     pub salt_seed: u64,
-    /// Entries that are recovered although a snapshot covers them, for followers that lag behind
-    /// it.
+    /// How many entries to recover even though a snapshot covers them, so that lagging followers
+    /// can catch up from the log.
     pub entries_kept: u64,
 }
 
 impl Options {
-    /// Segments of 64 MiB, prepared by a thread.
+    /// The default options: 64 MiB segments, preallocated in the background.
     pub fn new(io: LogIo) -> Options {
         let mut seed = [0; 8];
-        // Without the system's randomness the salts still differ by incarnation and segment.
+        // If the system RNG fails, the salts still differ by incarnation and segment number.
         let _ =
             aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut seed);
         let salt_seed = u64::from_le_bytes(seed);
@@ -155,35 +152,35 @@ impl Options {
     }
 }
 
-/// A follower may lack this many for a moment.
+/// The number of entries by which a healthy follower may briefly lag.
 const ENTRIES_KEPT: u64 = 4096;
-/// Length of a segment unless chosen otherwise.
+/// The default segment size.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
-/// Shortest segment: header, opening records and a few small entries.
+/// The minimum segment size: enough for the header, the preamble and a few small entries.
 pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
-/// Longest segment that can be chosen; recovery holds one in memory.
+/// The maximum configurable segment size. Recovery loads an entire segment into memory.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// The number of a [`Record`], in the order in which this process handed them to the log. The first
-/// is 1. Records on disk have other numbers, one for each entry.
+/// The sequence number of a [`Record`] in this process, starting at 1. It is unrelated to on-disk
+/// ordinals, which count each entry separately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ordinal(pub u64);
 
-/// A task for the writer.
+/// An operation queued for the WAL writer.
 #[derive(Clone, Debug)]
 pub enum Record {
-    /// Entries that follow the last one.
+    /// Entries to append.
     Entries(Batch),
     /// Term, vote and the commit hint.
     Hard(HardState),
-    /// Entries from here on are dropped.
+    /// Drops a suffix of the log.
     Truncate {
         /// The first dropped entry.
         from: Index,
-        /// The term of the entry before it.
+        /// The term of the entry that precedes `from`.
         term_before: Term,
     },
-    /// A snapshot was installed: the log begins again after it.
+    /// A snapshot was installed, and the log restarts after it.
     Reset {
         /// The last index that the snapshot covers.
         index: Index,
@@ -191,83 +188,80 @@ pub enum Record {
     },
     /// A durable snapshot exists.
     SnapMark {
-        /// The last index that it covers.
+        /// The last index that the snapshot covers.
         index: Index,
         term: Term,
     },
-    /// Segments whose entries all lie below may be removed, as far as a snapshot covers them.
+    /// Allows deleting the segments whose entries are all below `below` and covered by a snapshot.
     Purge {
-        /// The first index that must stay.
+        /// The first index that must be retained.
         below: Index,
     },
-    /// Everything up to an entry is committed. The next opening shall know that. It causes no sync.
+    /// A commit hint for the next recovery. It does not trigger an fsync.
     Committed {
-        /// The entry.
+        /// The index of the last committed entry.
         index: Index,
         term: Term,
     },
 }
 
-/// The log's two halves and the recovered state.
+/// The two halves of an open WAL, and the recovered state.
 #[derive(Debug)]
 pub struct Opened {
-    /// For the node's thread.
+    /// The half used by the node thread.
     pub log: Log,
-    /// For the sync thread.
+    /// The half used by the sync thread.
     pub writer: Writer,
-    /// The consensus core starts from this.
+    /// The state from which Raft is initialized.
     pub recovered: Recovered,
 }
 
-/// The recovered state. All of it is durable.
+/// The state recovered from the WAL. All of it is durable.
 #[derive(Clone, Debug)]
 pub struct Recovered {
     /// Whether the directory is new.
     pub is_new: bool,
     /// Term, vote and the commit hint.
     pub hard_state: HardState,
-    /// The log begins after this place.
+    /// The index and term that precede the first entry.
     pub base: (Index, Term),
     /// The newest snapshot that was reported durable, if any.
     pub snapshot: Option<(Index, Term)>,
     /// All entries after the base.
     pub entries: Vec<EntryMeta>,
-    /// Messages for the operator about the recovery: cut ends, files that were set aside.
+    /// Recovery messages for the operator, such as a discarded torn tail or files moved aside.
     pub notes: Vec<String>,
 }
 
-/// Why the log cannot go on. `Clone`, because a writer returns its first failure again and again.
+/// A WAL error. It is `Clone` because a failed writer returns the same error on every call.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk is full. From [`open`]: make room and start again. From the writer: final.
+    /// The disk is full. From [`open`], retry after freeing space. From the writer, it is
+    /// permanent.
     #[error("cannot {op} {}: {full}", path.display())]
     NoSpace {
         /// The failed operation.
         op: &'static str,
-        /// Its file.
+        /// The file that the operation failed on.
         path: PathBuf,
-        /// What is used up.
+        /// The exhausted resource.
         full: disk::Full,
     },
     /// Another process has the directory open.
     #[error(
-        "{} is locked: another process runs on this data directory; stop it first",
+        "{} is locked: another process is using this data directory; stop it first",
         path.display()
     )]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
-    /// Bytes that this node wrote and may have acknowledged are missing or changed.
+    /// Data that this node wrote, and may have acknowledged, is missing or corrupt.
     #[error("{0}. Nothing was changed")]
     Corrupt(Damage),
-    /// Another version of this program wrote it.
+    /// The WAL was written in an unsupported format version.
     #[error("{} {}", path.display(), version_text(*version))]
-    Version {
-        /// The file with the other version.
-        path: PathBuf,
-        version: u16,
-    },
+    Version { path: PathBuf, version: u16 },
     /// The directory belongs to another node or cluster.
     #[error(
         "{} belongs to node {} of cluster {}, but this is node {} of cluster {}: check the data \
@@ -275,25 +269,25 @@ pub enum Error {
         path.display(), found.node, hex(&found.cluster), expected.node, hex(&expected.cluster)
     )]
     Foreign {
-        /// The file with another owner.
+        /// The file that belongs to another owner.
         path: PathBuf,
-        /// The starting node.
+        /// The identity of the node that is starting.
         expected: Identity,
-        /// The owner in the file.
+        /// The identity recorded in the file.
         found: Identity,
     },
-    /// There is no log.
-    #[error("there is no log in {}", .0.display())]
+    /// The directory contains no WAL.
+    #[error("no WAL found in {}", .0.display())]
     Empty(PathBuf),
-    /// The entry was purged; a snapshot holds it.
-    #[error("entry {index} was purged, the log begins at {first}")]
+    /// The entry was purged because a snapshot covers it.
+    #[error("entry {index} was purged (first available: {first})")]
     Purged {
         /// The requested entry.
         index: Index,
         /// The first readable entry.
         first: Index,
     },
-    /// The disk failed. Its content is unknown until the next start.
+    /// A disk operation failed. The state on disk is unknown until the next recovery.
     #[error(transparent)]
     Disk(disk::Error),
 }
@@ -309,7 +303,7 @@ impl From<disk::Error> for Error {
 }
 
 impl Error {
-    /// Whether a later version of the program wrote the log.
+    /// Whether the WAL was written by a newer version of Quicraft.
     pub fn needs_newer(&self) -> bool {
         matches!(self, Error::Version { version, .. } if *version > segment::OLDER_VERSION)
     }
@@ -318,24 +312,24 @@ impl Error {
 fn version_text(version: u16) -> String {
     match version <= segment::OLDER_VERSION {
         true => format!(
-            "is of an older quicraft (version {version} of the log's format): `quicraft snapshot \
-             restore` takes the data directory over into a new cluster"
+            "was written by an older quicraft (WAL format version {version}): use `quicraft \
+             snapshot restore` to import the data directory into a new cluster"
         ),
         false => format!(
-            "was written in version {version} of the log's format, which this program does not \
-             know: use the one that wrote it, or a later one"
+            "uses WAL format version {version}, which this binary does not support: use the \
+             quicraft version that wrote it, or a later one"
         ),
     }
 }
 
-/// The place of an entry on disk.
+/// The segment and byte offset at which a record is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     segment: u32,
     offset: u32,
 }
 
-/// A segment for the reading half.
+/// A memory-mapped segment, from which [`Log`] reads entries.
 #[derive(Clone, Debug)]
 struct SegmentMap {
     seq: u32,
@@ -345,11 +339,11 @@ struct SegmentMap {
 }
 
 impl SegmentMap {
-    /// Reads the entry at `offset`, with its body into `body`. `None` if the entry is longer than
-    /// `limit` in the wire form.
+    /// Reads the entry at `offset`, and stores its body in `body`. `None` if the entry exceeds
+    /// `limit` bytes in wire format.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the disk returns other bytes than were written.
+    /// [`Error::Corrupt`] if the record fails verification or is not the entry `index`.
     fn read_entry(
         &self,
         offset: u32,
@@ -362,14 +356,13 @@ impl SegmentMap {
         let mut header = [0; format::BLOCK_BYTES];
         self.map.read_at(place, &mut header);
         let head = self.codec.head(offset.into(), &header);
-        let head = head.ok_or_else(|| corrupt("the header of a record changed"))?;
+        let head = head.ok_or_else(|| corrupt("invalid record header"))?;
         let body_bytes = head.body_bytes as usize;
         let is_expected = head.kind == format::Kind::Entry
             && head.index == index
             && place + head.record_bytes() <= self.map.bytes();
         let kind = EntryKind::from_u8(head.flags).filter(|_| is_expected);
-        let kind =
-            kind.ok_or_else(|| corrupt("another record than the one that was written here"))?;
+        let kind = kind.ok_or_else(|| corrupt("the record is not the expected entry"))?;
         if body_bytes + ENTRY_HEADER_BYTES > limit {
             return Ok(None);
         }
@@ -377,7 +370,7 @@ impl SegmentMap {
         body.resize(head.record_bytes() - format::BLOCK_BYTES, 0);
         self.map.read_at(place + format::BLOCK_BYTES, body);
         if !self.codec.body_is_valid(offset.into(), &head, body) {
-            return Err(corrupt("the body of an entry changed"));
+            return Err(corrupt("checksum mismatch in the entry body"));
         }
         self.codec.mask(body);
         body.truncate(body_bytes);
@@ -389,7 +382,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-// Offsets inside a segment have 32 bits, also in a segment for the longest entry.
+// Offsets within a segment must fit in 32 bits, even in a segment enlarged for the largest entry.
 const _: () =
     assert!(SEGMENT_BYTES_MAX < u32::MAX as u64 && (BODY_BYTES_MAX as u64) < SEGMENT_BYTES_MAX);
 const _: () = assert!(SEGMENT_BYTES_MIN <= SEGMENT_BYTES && SEGMENT_BYTES <= SEGMENT_BYTES_MAX);

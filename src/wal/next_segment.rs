@@ -1,5 +1,5 @@
-//! Prepares the next segment while the present one fills, because zeroing 64 MiB takes far longer
-//! than a sync may.
+//! Preallocates the next WAL segment while the active one fills, because zeroing 64 MiB takes far
+//! too long for the write path.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use super::segment::{self, TEMPORARY};
 use super::{Error, Home, LogIo};
 use crate::disk::{Access, File, Map, Reserve};
 
-/// A zeroed, synced file under a temporary name.
+/// A zeroed, synced segment file that still has a temporary name.
 #[derive(Debug)]
 pub(super) struct Blank {
     pub(super) path: PathBuf,
@@ -18,7 +18,7 @@ pub(super) struct Blank {
     pub(super) bytes: u64,
 }
 
-/// The segment to prepare.
+/// The parameters of a segment to preallocate.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) home: Home,
@@ -28,11 +28,11 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Makes the file. After a failure nothing is left behind.
+    /// Creates and zeroes the segment file. On failure the file is removed.
     pub(super) fn carry_out(&self) -> Result<Blank, Error> {
         let path = segment::path(&self.home.dir, self.seq, TEMPORARY);
         self.make(&path).inspect_err(|_| {
-            // Best effort: the next opening removes temporary files too.
+            // Best effort: recovery also removes temporary files.
             let _ = self.home.disk.remove(&path);
         })
     }
@@ -49,21 +49,21 @@ impl Plan {
     }
 }
 
-/// The preparation of one segment.
+/// The preallocation state of the next segment.
 #[derive(Debug)]
 pub(super) enum NextSegment {
-    /// Not begun, or taken already.
+    /// Preallocation has not started, or its result was already taken.
     Idle,
-    /// A thread prepares it. The flag tells whether the last try failed.
+    /// A thread is preallocating the segment. The flag is set if the previous attempt failed.
     Working(Worker, bool),
     Ready(Blank),
-    /// There was no room for it. Another try may find some.
+    /// The disk was full. A later attempt may succeed.
     Failed,
 }
 
 impl NextSegment {
-    /// Begins the preparation, on a thread of its own if asked for. `again` is whether the last try
-    /// failed. The reserve comes first: otherwise the log could fill the disk for good.
+    /// Starts preallocation, in the background if `on_thread`. `is_retry` means the last attempt
+    /// failed. The disk reserve is refilled first, or the WAL could fill the disk permanently.
     pub(super) fn start(
         plan: Plan,
         reserve: Arc<Reserve>,
@@ -84,25 +84,26 @@ impl NextSegment {
         NextSegment::done(prepare())
     }
 
-    /// Checks whether the thread has finished.
+    /// Collects the result if the preallocation thread has finished. Does not block.
     pub(super) fn poll(&mut self) {
         if matches!(self, NextSegment::Working(Worker(Some(handle)), _) if handle.is_finished()) {
             self.wait();
         }
     }
 
-    /// Whether the last finished try failed. Another try that has begun finds no room yet, and a
-    /// full disk would otherwise seem to have some ten times a second.
+    /// Whether the last completed attempt failed. This stays true during a retry; otherwise a full
+    /// disk would appear to have space ten times per second.
     pub(super) fn has_failed(&self) -> bool {
         matches!(self, NextSegment::Failed | NextSegment::Working(_, true))
     }
 
-    /// Whether another try should begin.
+    /// Whether preallocation failed and no retry is in progress.
     pub(super) fn is_given_up(&self) -> bool {
         matches!(self, NextSegment::Failed)
     }
 
-    /// Waits for the thread and returns the segment, if it could be made. The next state is `Idle`.
+    /// Waits for preallocation and returns the segment, if it succeeded. Resets the state to
+    /// `Idle`.
     pub(super) fn take(&mut self) -> Option<Blank> {
         self.wait();
         match std::mem::replace(self, NextSegment::Idle) {
@@ -120,20 +121,20 @@ impl NextSegment {
         }
     }
 
-    /// A failure here has no effect yet: the rotation tries again, and reports its own error.
+    /// A preallocation error is not fatal: rotation retries and reports its own error.
     fn done(outcome: Result<Option<Blank>, Error>) -> NextSegment {
         match outcome {
             Ok(Some(blank)) => NextSegment::Ready(blank),
             Ok(None) | Err(Error::NoSpace { .. }) => NextSegment::Failed,
             Err(error) => {
-                tracing::warn!("the next segment of the log is not prepared: {error}");
+                tracing::warn!("cannot preallocate the next WAL segment: {error}");
                 NextSegment::Idle
             }
         }
     }
 }
 
-/// The thread of a preparation; dropping it waits for its end.
+/// The preallocation thread, which is joined on drop.
 #[derive(Debug)]
 pub(super) struct Worker(Option<JoinHandle<Result<Option<Blank>, Error>>>);
 

@@ -1,4 +1,4 @@
-//! Removes segments that are no longer needed.
+//! Deletes WAL segments that are no longer needed.
 
 use super::Error;
 use super::segment::{Extent, TORN, path, segment_path};
@@ -6,14 +6,14 @@ use super::writer::Writer;
 use crate::raft::Index;
 
 impl Writer {
-    /// Removes the oldest segments, if that was asked for. All their entries must lie below the
-    /// index that was named and under a durable snapshot, or a reset made them void. The mark is
-    /// raised first: a crash in between leaves files that the next opening removes.
+    /// Carries out a pending purge. A segment is deleted if a reset made it obsolete, or if all its
+    /// entries are below the purge index and covered by a durable snapshot. The mark is updated
+    /// first, so a crash leaves only files that the next recovery deletes.
     pub(super) fn purge(&mut self) -> Result<(), Error> {
         let Some(below) = self.undone.purge_below else { return Ok(()) };
         let covered = self.snapshot.map_or(Index(0), |snapshot| snapshot.0.next());
         let below = below.min(covered);
-        // A reset that waits for room is not durable.
+        // A reset that is still waiting for disk space is not durable.
         let dead_before = if self.undone.carried.is_empty() { self.dead_before } else { 0 };
         let others = self.segments.len().saturating_sub(1);
         let is_needless = |it: &&Extent| it.seq < dead_before || it.index_max < below;

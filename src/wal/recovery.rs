@@ -1,13 +1,13 @@
-//! Opens a log: reads its segments, checks that they are complete, and cuts a torn end.
+//! Opens a WAL: reads its segments, verifies that they are complete, and discards a torn tail.
 //!
-//! Recovery takes the lock and reads from the mark which segments must exist. The walk through
-//! their records (`scan.rs`) rebuilds the state and tells a torn end from damage. Then a new
-//! segment begins. It repeats the hard state and those records at the end that nothing attests. If
-//! the last segment holds nothing else, the new one replaces it, so a node that starts over and
-//! over does not fill the disk.
+//! Recovery locks the directory and reads from the mark file which segments must exist. Scanning
+//! their records (`scan.rs`) rebuilds the state and distinguishes a torn tail from corruption.
+//! Recovery then starts a new segment, which repeats the hard state and any trailing records not
+//! known to be durable. If the last segment holds nothing but its preamble, the new one replaces
+//! it, so a node in a restart loop does not fill the disk.
 //!
-//! **Always:** an opened log never appends to an old segment. A damaged log is not opened:
-//! [`Damaged`] names the missing entries, and repairs the log once it has them.
+//! An existing segment is never appended to. A corrupt WAL is not opened: [`CorruptLog`] lists the
+//! missing entries and repairs the WAL once they are supplied.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -32,24 +32,24 @@ use super::{
 use crate::disk::{BLOCK_BYTES, Disk, Lock, Reserve};
 use crate::raft::{HardState, Index};
 
-/// The state of a directory.
+/// The result of opening a WAL directory.
 #[derive(Debug)]
 pub enum Opening {
-    /// A complete log, or a new one.
+    /// The WAL is intact or new.
     Whole(Box<Opened>),
-    /// A log with missing or damaged records. Nothing was changed.
+    /// The WAL has missing or corrupt records. Nothing was changed.
     Damaged(Box<Damaged>),
 }
 
-/// Opens the log in `dir` and recovers its content; a missing directory is created. Everything
-/// returned is durable, and a fresh segment is ready.
+/// Opens and recovers the WAL in `dir`, creating the directory if needed. All returned state is
+/// durable, and a new segment is ready for writing.
 ///
 /// # Errors
 /// [`Error::Locked`], [`Error::Foreign`], [`Error::Version`], [`Error::NoSpace`], [`Error::Disk`].
-/// No opening ever changes acknowledged records, whether it succeeds or fails.
+/// Acknowledged records are never modified, whether opening succeeds or fails.
 ///
 /// # Panics
-/// When `options` are outside of their limits.
+/// If `options` are out of range.
 pub fn open(
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -59,8 +59,8 @@ pub fn open(
     open_above(disk, dir, identity, options, Index(0))
 }
 
-/// Opens a log without the segments that a sound snapshot at index `covered` makes superfluous,
-/// unless anything is damaged; see `skip.rs`.
+/// Like [`open`], but skips the segments covered by a valid snapshot at index `covered`, unless
+/// corruption is found. See `skip.rs`.
 ///
 /// # Errors
 /// As [`open`].
@@ -105,10 +105,10 @@ pub fn open_above(
     Ok(Opening::Damaged(Box::new(damaged)))
 }
 
-/// Walks the remaining segments, and compares the hard state with the mark.
+/// Scans the segments that are not skipped, and checks the hard state against the mark.
 fn walk(home: &Home, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Error> {
     let (Home { disk, dir, .. }, first_seq) = (home, skip.first_seq);
-    // A segment that cannot be opened is found on the walk.
+    // Ignore open errors here: the scan reports them.
     let length = |seq| disk.open(&segment_path(dir, seq))?.bytes();
     disk.announce(&|| (first_seq..=last_seq).filter_map(|seq| length(seq).ok()).sum());
     let mut scan = Scan::new(home.clone(), Mark { first_seq, ..mark });
@@ -117,7 +117,7 @@ fn walk(home: &Home, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Erro
     let has_other_vote = mark.voted_for.is_some_and(|_| mark.voted_for != hard.voted_for);
     let is_behind = mark.term > hard.term || (mark.term == hard.term && has_other_vote);
     if is_behind && scan.damages.is_empty() {
-        let reason = "the log lost a term or vote that the mark knows";
+        let reason = "the WAL is missing a term or vote recorded in the mark file";
         scan.damages.push(Damage::new(&mark_path(dir), 0, reason));
         scan.replay.lose(1);
     }
@@ -125,7 +125,7 @@ fn walk(home: &Home, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Erro
     Ok(scan)
 }
 
-/// Begins to write to a complete log.
+/// Opens an intact WAL for writing, in a new segment.
 fn begin(
     home: Home,
     options: Options,
@@ -159,7 +159,7 @@ fn begin(
         segments: extents,
         dead_before: replay.dead_before,
         last_ordinal: ordinal,
-        last_crc: crc.expect("a whole log has an end"),
+        last_crc: crc.expect("the last CRC of an intact WAL is known"),
         durable: ordinal,
         hard: replay.hard,
         snapshot: replay.snapshot,
@@ -203,14 +203,14 @@ fn begin(
 fn lost_mark(dir: &Path) -> String {
     let path = mark_path(dir);
     let path = path.display();
-    format!("{path} was missing or damaged; it is written anew from the log, which is whole")
+    format!("{path} was missing or corrupt and has been rebuilt from the WAL, which is intact")
 }
 
-/// Frees the end of the last segment, to which no opening writes again.
+/// Truncates the unused end of the last segment, which is never appended to again.
 fn cut_unused(disk: &dyn Disk, scan: &Scan) {
     if let Some((path, used)) = &scan.unused {
         let used = used.next_multiple_of(BLOCK_BYTES as u64);
-        // If it fails, the room is free when the log is cut.
+        // Best effort: otherwise the space is freed when the segment is purged.
         let _ = disk.open(path).and_then(|file| file.cut(used));
     }
 }
@@ -223,7 +223,7 @@ fn last_hard(scan: &Scan) -> HardState {
     decoded.next().unwrap_or(scan.replay.hard)
 }
 
-/// Opens the mark, or makes it for a directory without a log. `None` if it is lost.
+/// Opens the mark file, or creates it if the directory has no WAL. `None` if it was lost.
 fn open_mark(home: &Home, names: &[String]) -> Result<Option<MarkFile>, Error> {
     let Home { disk, dir, identity } = home;
     if let Some(mark) = MarkFile::open(&**disk, dir)? {
@@ -240,15 +240,15 @@ fn open_mark(home: &Home, names: &[String]) -> Result<Option<MarkFile>, Error> {
     MarkFile::create(&**disk, dir, Mark::new(*identity)).map(Some)
 }
 
-/// Completes an interrupted repair. Segments that the mark names get their final names. The others
-/// are of an unfinished repair. Segments before the named ones are left over from a purge.
+/// Cleans up after an interrupted repair or purge. Repaired segments in the mark's range get their
+/// final names, and other repaired segments are deleted, as are all segments before that range.
 fn finish_mending(home: &Home, mark: &Mark, names: &[String]) -> Result<(), Error> {
     let Home { disk, dir, .. } = home;
     let mut is_changed = false;
     for seq in names.iter().filter_map(|name| parse(name, MENDING)) {
         let path = segment::path(dir, seq, MENDING);
         if mark.is_guess() {
-            // The mark is lost, so it is unknown whether these segments are the log.
+            // Without the mark it is unknown whether the repair was completed.
             continue;
         }
         match (mark.first_seq..=mark.last_seq).contains(&seq) {
@@ -269,8 +269,8 @@ fn finish_mending(home: &Home, mark: &Mark, names: &[String]) -> Result<(), Erro
     Ok(())
 }
 
-/// The last segment. One more than the mark names may exist, without acknowledged records. If it is
-/// not sound it is set aside, with a note.
+/// Finds the last segment. One segment past the mark's range may exist, without acknowledged
+/// records. Any other or invalid file past the range is moved aside, and a message is returned.
 fn last_segment(home: &Home, mark: &Mark) -> Result<(u32, Option<String>), Error> {
     let Home { disk, dir, identity } = home;
     let seqs: Vec<u32> = disk.list(dir)?.iter().filter_map(|name| parse_name(name)).collect();
@@ -289,7 +289,7 @@ fn last_segment(home: &Home, mark: &Mark) -> Result<(u32, Option<String>), Error
         disk.rename(&path, &aside)?;
         disk.sync_dir(dir)?;
         stray = Some(format!(
-            "{} is no part of this log and was moved to {}",
+            "{} does not belong to this WAL and was moved to {}",
             path.display(),
             aside.display()
         ));

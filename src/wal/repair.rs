@@ -1,11 +1,11 @@
-//! Repairs a log that lost entries.
+//! Repairs a WAL that has lost entries.
 //!
-//! **In and out:** [`Damaged::wanted`] names the missing entries, and [`Damaged::supply`] takes
-//! them from logs that have them. [`Damaged::mend`] then writes the whole log anew beside the old
-//! one, and one write of the mark switches to it.
+//! [`CorruptLog::missing`] lists the missing entries, and [`CorruptLog::supply`] accepts copies
+//! from other nodes. [`CorruptLog::repair`] then rewrites the entire WAL next to the old one, and
+//! switches to it atomically with one write of the mark file.
 //!
-//! **Always:** nothing is repaired in place. A crash before the switch leaves the damaged log as it
-//! was, a crash after it the whole one. Damaged files are kept under another name for inspection.
+//! Nothing is repaired in place: a crash before the switch leaves the corrupt WAL unchanged, and a
+//! crash after it leaves the repaired one. Corrupt files are renamed and kept for inspection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ use super::{Batch, BatchBuilder, Error, Home, Options, Ordinal, Record, SegmentM
 use crate::disk::{Full, Lock, Reserve};
 use crate::raft::{HardState, Index, Term};
 
-/// A damaged log; the directory stays locked while it lives, and nothing in it changes before
-/// [`Damaged::mend`].
+/// A corrupt WAL. The directory stays locked while this value exists, and its segments are not
+/// modified until [`CorruptLog::repair`].
 #[derive(Debug)]
 pub struct Damaged {
     home: Home,
@@ -40,9 +40,9 @@ pub struct Damaged {
     lock: Box<dyn Lock>,
 }
 
-/// Why entries were refused.
+/// The error for supplied entries that do not match a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("these entries are not those that are missing")]
+#[error("the supplied entries are not the missing ones")]
 pub struct NotWanted;
 
 impl Damaged {
@@ -56,8 +56,8 @@ impl Damaged {
         let Scan { mut replay, segments, damages, incarnation, ordinal, durable, .. } = scan;
         let known = mark.as_ref().map(|mark| *mark.mark());
         let hard = replay.hard;
-        // The mark is written at each change of term or vote, before any message that depends on
-        // it.
+        // The mark has the latest term and vote: it is written whenever they change, before any
+        // message that depends on the change is sent.
         if let Some(mark) = known.filter(|mark| mark.term >= hard.term) {
             let voted_for = match mark.term > hard.term {
                 true => mark.voted_for,
@@ -81,39 +81,39 @@ impl Damaged {
         }
     }
 
-    /// All damages, in the order of the log; at least one.
+    /// All corruption found, in log order. Never empty.
     pub fn damages(&self) -> &[Damage] {
         &self.damages
     }
 
-    /// The first damage as an error.
+    /// The first corruption, as an error.
     pub fn error(&self) -> Error {
         let first = self.damages.first().cloned();
-        Error::Corrupt(first.unwrap_or_else(|| Damage::new(&self.home.dir, 0, "damaged")))
+        Error::Corrupt(first.unwrap_or_else(|| Damage::new(&self.home.dir, 0, "unknown cause")))
     }
 
-    /// A sound snapshot covers everything up to here, so nothing below it is needed.
+    /// Discards the entries and gaps up to `at`, which a valid snapshot covers.
     pub fn forget(&mut self, at: (Index, Term)) {
         self.replay.forget(at);
     }
 
-    /// Whether the missing entries are known. If not, nobody can say which entries this node has
-    /// confirmed, or for whom it has voted.
+    /// Whether it is known exactly which entries are missing. If not, there is no way to know which
+    /// entries this node acknowledged or how it voted.
     pub fn is_mendable(&self) -> bool {
         self.mark.is_some() && !self.replay.has_lost_end() && !self.replay.is_baseless
     }
 
-    /// The missing entries, the lowest first. None if the log can be repaired as it is.
+    /// The missing entries, in ascending order. Empty if the repair needs no entries from peers.
     pub fn wanted(&self) -> &[Gap] {
         &self.replay.gaps
     }
 
-    /// Gives up everything from the first loss on, for good. An operator decides this if no other
-    /// node has the lost entries. Returns the last index that stays, or `None` if the whole log is
-    /// lost, its beginning included.
+    /// Permanently discards everything from the first lost entry on. An operator chooses this when
+    /// no other node has the lost entries. Returns the last retained index, or `None` if the start
+    /// of the WAL is lost too.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Disk errors.
     pub fn give_up(&mut self) -> Result<Option<Index>, Error> {
         if self.replay.is_baseless {
             return Ok(None);
@@ -127,10 +127,10 @@ impl Damaged {
         Ok(Some(self.replay.last_index()))
     }
 
-    /// Takes missing entries, from the first of a gap on, from a log that has the gap's anchor.
+    /// Accepts the leading entries of a gap. They must come from a log that has the gap's anchor.
     ///
     /// # Errors
-    /// [`NotWanted`] for any other entries.
+    /// [`UnexpectedEntries`] if the batch does not match a gap.
     pub fn supply(&mut self, batch: Batch) -> Result<(), NotWanted> {
         let (first, last) = (batch.first_index(), batch.last_index());
         let place = self.replay.gaps.iter().position(|gap| gap.first == first).ok_or(NotWanted)?;
@@ -150,8 +150,8 @@ impl Damaged {
         Ok(())
     }
 
-    /// Reads `first..=last` for another log that has the entry `anchor` too: at most `bytes_max`
-    /// bytes, but at least one entry. `None` if this log lacks the anchor or the first entry.
+    /// Reads `first..=last` for a peer whose log also contains `anchor`: about `bytes_max` bytes,
+    /// but at least one entry. `None` if this log lacks the anchor or the entry `first`.
     pub fn read(
         &self,
         anchor: (Index, Term),
@@ -181,17 +181,17 @@ impl Damaged {
         (!builder.is_empty()).then(|| builder.finish())
     }
 
-    /// Writes the log anew and makes it the node's log, which must be opened again.
+    /// Rewrites the WAL and switches to the new copy. The caller must then reopen the WAL.
     ///
     /// # Errors
-    /// [`Error::NoSpace`] and other errors of the disk, further damage included. The damaged log is
-    /// then unchanged.
+    /// [`Error::NoSpace`], other disk errors, and newly found corruption. The corrupt WAL is then
+    /// unchanged.
     ///
     /// # Panics
     /// If entries are still missing, or if it is unknown which ones are lost.
     pub fn mend(mut self) -> Result<(), Error> {
         assert!(self.replay.gaps.is_empty() && self.is_mendable(), "{:?}", self.replay.gaps);
-        let mark = self.mark.take().expect("a log without mark is not mendable");
+        let mark = self.mark.take().expect("a WAL without a mark is not repairable");
         let last = self.replay.last_index();
         self.replay.hard.commit_index = self.replay.hard.commit_index.min(last);
         let mut writer = self.writer(mark)?;
@@ -207,18 +207,18 @@ impl Damaged {
             ordinal.0 += 1;
             let persisted = writer.write_all(vec![(ordinal, Record::Entries(builder.finish()))])?;
             if persisted.room == Room::None {
-                return Err(Error::NoSpace { op: "mend", path: self.home.dir, full: Full::Disk });
+                return Err(Error::NoSpace { op: "repair", path: self.home.dir, full: Full::Disk });
             }
         }
         if !writer.write_mark()? {
-            return Err(Error::NoSpace { op: "mend", path: self.home.dir, full: Full::Disk });
+            return Err(Error::NoSpace { op: "repair", path: self.home.dir, full: Full::Disk });
         }
         self.keep_damaged()
     }
 
-    /// A writer for segments beside the log.
+    /// Creates a writer for the repaired segments, which are stored next to the existing ones.
     fn writer(&mut self, mark: MarkFile) -> Result<Writer, Error> {
-        // The writer holds it meanwhile.
+        // The writer holds the directory lock during the repair.
         let lock = std::mem::replace(&mut self.lock, Box::new(()));
         let reserve =
             Reserve::open(Arc::clone(&self.home.disk), &self.home.dir, self.options.segment_bytes)?;
@@ -251,7 +251,7 @@ impl Damaged {
         })
     }
 
-    /// Renames the damaged segments. Those of an earlier repair are removed.
+    /// Renames the corrupt segments for inspection, and deletes those kept by an earlier repair.
     fn keep_damaged(&self) -> Result<(), Error> {
         for name in
             self.home.disk.list(&self.home.dir)?.iter().filter(|name| name.ends_with(DAMAGED))
@@ -276,13 +276,13 @@ impl Damaged {
         self.replay.slots.get(place as usize).copied()
     }
 
-    /// Adds an entry to a batch.
+    /// Copies the entry at `index` into `builder`, from the supplied entries or from disk.
     fn copy(&self, index: Index, builder: &mut BatchBuilder) -> Result<(), Error> {
         let supplied = self.supplied.range(..=index).next_back();
         if let Some((first, batch)) = supplied
             && index <= batch.last_index()
         {
-            let (meta, body) = batch.lent().nth((index.0 - first.0) as usize).expect("inside");
+            let (meta, body) = batch.lent().nth((index.0 - first.0) as usize).expect("in range");
             builder.push(meta.term, meta.kind, body);
             return Ok(());
         }
@@ -290,7 +290,7 @@ impl Damaged {
         let Some(segment) = self.segments.get(&place.segment) else { return Err(self.error()) };
         let mut body = Vec::new();
         let read = segment.read_entry(place.offset, index, usize::MAX, &mut body)?;
-        let (term, kind) = read.expect("any length is allowed");
+        let (term, kind) = read.expect("the read has no size limit");
         builder.push(term, kind, &body);
         Ok(())
     }

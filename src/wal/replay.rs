@@ -1,10 +1,10 @@
-//! Adds up the records of all segments to the state of the log, also when some records are lost.
+//! Rebuilds the state of the Raft log by replaying WAL records, even if some are lost.
 //!
-//! The content of a lost record is unknown, but later records narrow it down. An entry or a
-//! position names a place (index and term). By the Log Matching property (Raft 5.3), every log with
-//! this place has the same entries below it. So a loss becomes a [`Gap`]: entries that any node
-//! with this anchor can supply. If more records than entries are missing, a truncation may be among
-//! them. Then nothing below the anchor is certain.
+//! The content of a lost record is unknown, but later records constrain it. An `Entry` or
+//! `Position` record gives an index and term, the anchor. By the Log Matching property (Raft 5.3),
+//! all logs that contain the anchor agree on the entries before it. A loss therefore becomes a
+//! [`Gap`], which any node that has the anchor can fill. If more records than entries are missing,
+//! a truncation may have been lost, and then no entry before the anchor can be trusted.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use super::terms::Terms;
 use super::{EntryMeta, Place};
 use crate::raft::{EntryKind, HardState, Index, Term};
 
-/// The state after the records so far.
+/// The log state after the records replayed so far.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     pub(super) hard: HardState,
@@ -21,36 +21,36 @@ pub(super) struct Replay {
     pub(super) base: (Index, Term),
     /// The entries after the base.
     pub(super) slots: VecDeque<Slot>,
-    /// The missing ones among them, ascending and apart from each other.
+    /// The ranges of missing entries, ascending and disjoint.
     pub(super) gaps: Vec<Gap>,
-    /// A reset made everything in the segments before this one void.
+    /// Segments with a lower sequence number were made obsolete by a reset.
     pub(super) dead_before: u32,
-    /// Whether records before the base were lost. Only a snapshot that covers the base makes up for
-    /// that.
+    /// Whether records before the base were lost. Only a snapshot that covers the base can
+    /// compensate for that.
     pub(super) is_baseless: bool,
-    /// Whether a Position was seen. Before that the beginning of the log is unknown.
+    /// Whether a `Position` record was seen. Until then the start of the log is unknown.
     is_placed: bool,
-    /// Records lost since the last known place.
+    /// The number of records lost since the last known log position.
     pending: u64,
 }
 
-/// The knowledge about an entry.
+/// What recovery knows about the entry at one index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
-    /// Everything.
+    /// The entry is intact.
     Whole(EntryMeta, Place),
-    /// Perhaps its term.
+    /// The entry is lost, but its term may be known.
     Lost(Option<Term>),
 }
 
-/// Entries that are missing, or may differ from this node's own.
+/// A range of entries that are lost, or whose local copies may have been superseded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The first of them.
+    /// The first index of the gap.
     pub first: Index,
-    /// The last of them.
+    /// The last index of the gap, inclusive.
     pub last: Index,
-    /// A log that has this entry has them.
+    /// The index and term of an entry that a peer's log must contain in order to fill the gap.
     pub anchor: (Index, Term),
 }
 
@@ -59,8 +59,8 @@ impl Replay {
         self.base.0.plus(self.slots.len() as u64)
     }
 
-    /// The last index that is known to be committed; `noted`: an entry that was noted beside the
-    /// log. A log that has this entry equals the committed one up to there (Raft 5.3).
+    /// The highest index known to be committed. `hint` is the mark file's commit hint: a log that
+    /// contains that entry matches the committed log up to it (Raft 5.3).
     pub(super) fn committed(&self, noted: Option<(Index, Term)>) -> Index {
         let has_it = |at: &(Index, Term)| match at.0.0.checked_sub(self.base.0.0) {
             Some(0) => at.1 == self.base.1,
@@ -75,19 +75,19 @@ impl Replay {
         self.hard.commit_index.max(noted).min(self.last_index())
     }
 
-    /// Whether records were lost after the last known place.
+    /// Whether records were lost after the last known log position.
     pub(super) fn has_lost_end(&self) -> bool {
         self.pending > 0
     }
 
-    /// The entries of a log without gaps, and their places.
+    /// The entries and their on-disk locations, for a log without gaps.
     ///
     /// # Panics
     /// If entries are lost.
     pub(super) fn whole(&self) -> impl Iterator<Item = (EntryMeta, Place)> + '_ {
         self.slots.iter().map(|slot| match slot {
             Slot::Whole(meta, place) => (*meta, *place),
-            Slot::Lost(_) => unreachable!("a log with gaps is not run"),
+            Slot::Lost(_) => unreachable!("a log with gaps is never opened"),
         })
     }
 
@@ -101,7 +101,7 @@ impl Replay {
         terms
     }
 
-    /// Counts lost records whose content is unknown.
+    /// Registers lost records whose content is unknown.
     pub(super) fn lose(&mut self, records: u64) {
         self.pending += records;
     }
@@ -109,7 +109,7 @@ impl Replay {
     /// Applies the next record, which has valid checksums.
     ///
     /// # Errors
-    /// The contradiction to the records before it.
+    /// A description of how the record contradicts the preceding ones.
     pub(super) fn apply(
         &mut self,
         head: &Head,
@@ -119,17 +119,18 @@ impl Replay {
         match head.kind {
             Kind::Entry => {
                 self.land_before(head.index)?;
-                let kind = EntryKind::from_u8(head.flags).ok_or("an entry of unknown kind")?;
+                let kind = EntryKind::from_u8(head.flags).ok_or("unknown entry kind")?;
                 let (index, term) = (head.index, head.term);
                 let meta = EntryMeta { index, term, kind, body_bytes: head.body_bytes };
                 self.slots.push_back(Slot::Whole(meta, place));
                 self.anchor((index, term));
             }
             Kind::Hard => {
-                self.hard = decode_hard(head, body).ok_or("a hard state of wrong length")?;
+                self.hard =
+                    decode_hard(head, body).ok_or("hard state record has the wrong length")?;
             }
             Kind::Truncate => {
-                let before = head.index.0.checked_sub(1).ok_or("a truncation at index 0")?;
+                let before = head.index.0.checked_sub(1).ok_or("truncation at index 0")?;
                 self.land_at((Index(before), head.term))?;
             }
             Kind::SnapMark => self.snapshot = self.snapshot.max(Some((head.index, head.term))),
@@ -142,7 +143,7 @@ impl Replay {
             Kind::Position if self.is_placed => {
                 let at = (head.index, head.term);
                 if self.pending == 0 && self.last_place() != (at.0, Some(at.1)) {
-                    return Err("a segment that does not continue the one before it");
+                    return Err("the segment does not continue the previous one");
                 }
                 self.land_at(at)?;
             }
@@ -154,13 +155,13 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a record with a valid header and a damaged body.
+    /// Applies a record that has a valid header but a corrupt body.
     ///
     /// # Errors
     /// As [`Replay::apply`].
     pub(super) fn apply_bodiless(&mut self, head: &Head) -> Result<(), &'static str> {
         if head.kind != Kind::Entry {
-            // A hard state, which the mark has too.
+            // The only other record with a body is the hard state, which the mark duplicates.
             self.lose(1);
             return Ok(());
         }
@@ -170,7 +171,7 @@ impl Replay {
         Ok(())
     }
 
-    /// A snapshot covers everything up to here.
+    /// Discards the entries and gaps up to `index`, which a snapshot covers.
     pub(super) fn forget(&mut self, (index, term): (Index, Term)) {
         if index < self.base.0 {
             return;
@@ -179,7 +180,7 @@ impl Replay {
         let slot =
             index.0.checked_sub(self.base.0.0 + 1).and_then(|at| self.slots.get(at as usize));
         if index >= self.last_index() || slot.is_some_and(is_other) {
-            // A loss at the end remains: it may be later than the snapshot.
+            // Records lost at the end still count as lost: they may be newer than the snapshot.
             let pending = self.pending;
             self.restart((index, term), false);
             self.pending = pending;
@@ -213,30 +214,30 @@ impl Replay {
         (self.last_index(), term)
     }
 
-    /// Makes `index` the next one. After a loss this shows which entries were lost.
+    /// Prepares to append entry `index`. After lost records, this determines the missing entries.
     fn land_before(&mut self, index: Index) -> Result<(), &'static str> {
-        let before = index.0.checked_sub(1).map(Index).ok_or("an entry with index 0")?;
+        let before = index.0.checked_sub(1).map(Index).ok_or("entry with index 0")?;
         if self.pending == 0 {
             let follows = self.is_placed && before == self.last_index();
-            return follows.then_some(()).ok_or("an entry that does not follow the one before it");
+            return follows.then_some(()).ok_or("non-consecutive entry index");
         }
         self.fill_up_to(before);
         Ok(())
     }
 
-    /// Makes this the log's last place. It is in the log, or a record after a loss named it.
+    /// Makes `at` the end of the log. It is either in the log or given by a record after a loss.
     fn land_at(&mut self, at: (Index, Term)) -> Result<(), &'static str> {
         let (index, term) = at;
         if self.pending == 0 {
             if index > self.last_index() {
-                return Err("a truncation after the last entry");
+                return Err("truncation past the last entry");
             }
             self.truncate(at);
             return Ok(());
         }
         if self.is_placed && index <= self.last_index() {
             self.truncate(at);
-            // Our own log has the same place, above any gap, so nothing below it was lost since.
+            // The local log contains `at`, above all gaps, so the loss affected no earlier entry.
             let is_ours = self.last_place() == (index, Some(term));
             if is_ours && self.gaps.last().is_none_or(|gap| gap.anchor.0 <= index) {
                 self.pending = 0;
@@ -244,8 +245,8 @@ impl Replay {
             }
         }
         if matches!(self.slots.back(), Some(Slot::Whole(meta, _)) if meta.index == index) {
-            // Another entry is there than ours. So a truncation was lost, even if too few records
-            // seem to be missing for one.
+            // The local entry at this index differs, so a truncation was lost, even if too few
+            // records appear to be missing for that.
             self.pending = self.pending.max(2);
         }
         self.fill_up_to(index);
@@ -257,27 +258,27 @@ impl Replay {
         Ok(())
     }
 
-    /// After a loss: the last index is now this one.
+    /// After lost records, makes `index` the last index and records the resulting gap.
     fn fill_up_to(&mut self, index: Index) {
         let last = self.last_index();
         let missing = index.0.saturating_sub(last.0);
         if !self.is_placed || missing > self.pending {
-            // The beginning of the log was lost, or a reset was.
+            // Either the start of the log or a reset was lost.
             self.restart((index, Term(0)), true);
             return;
         }
-        // A truncation is one more record, and each truncated entry appears twice.
+        // A lost truncation implies at least two extra records: itself and a replaced entry.
         let is_sure = index >= last && self.pending <= missing + 1;
         let first = if is_sure { last.next() } else { self.base.0.next() };
         self.slots.resize((index.0 - self.base.0.0) as usize, Slot::Lost(None));
         self.gaps.retain(|gap| gap.first < first);
         if first <= index {
-            // The anchor follows at once.
+            // The caller sets the real anchor next.
             self.gaps.push(Gap { first, last: index, anchor: (index, Term(0)) });
         }
     }
 
-    /// The last entry is known now, so it can serve as the anchor of a gap right before it.
+    /// Uses the last entry, `at`, as the anchor of the gap that precedes or includes it.
     fn anchor(&mut self, at: (Index, Term)) {
         let is_lost = matches!(self.slots.back(), Some(Slot::Lost(_)));
         match self.gaps.last_mut() {
@@ -294,7 +295,7 @@ impl Replay {
         self.pending = 0;
     }
 
-    /// Drops the entries after `at`; below the base, the base moves back.
+    /// Drops the entries after `at`. If `at` is before the base, it becomes the new base.
     fn truncate(&mut self, at: (Index, Term)) {
         if at.0 < self.base.0 {
             self.base = at;

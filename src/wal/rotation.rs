@@ -1,4 +1,4 @@
-//! The step from one segment to the next, and the mark that names them.
+//! Segment rotation, and updates of the mark file that lists the segments.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::disk::{self, BLOCK_BYTES, Blocks, Full};
 use crate::raft::{HardState, Index, Term};
 
 impl Writer {
-    /// Brings the mark up to date. False if there is no room for it.
+    /// Updates the mark file, except during a repair. Returns false if the disk is full.
     pub(super) fn sync_mark(&mut self) -> Result<bool, Error> {
         if self.is_mending { Ok(true) } else { self.write_mark() }
     }
@@ -33,20 +33,20 @@ impl Writer {
             (mark.first_seq, mark.last_seq) = (first, last);
             (mark.term, mark.voted_for) = (hard.term, hard.voted_for);
         };
-        // Without a mark nothing can be removed, so this comes first.
+        // No segment can be deleted without a mark update, so the mark may use up the reserve.
         Ok(self.mark.update(disk, dir, change)?
             || self.reserve.spend(MARK_BYTES.min(self.reserve.held_bytes()), 0)
                 && self.mark.update(disk, dir, change)?)
     }
 
-    /// Lets the mark know of a new term or vote. False if there is no room for that.
+    /// Writes a changed term or vote to the mark file. Returns false if the disk is full.
     pub(super) fn mark_vote(&mut self) -> Result<bool, Error> {
         let (mark, hard) = (self.mark.mark(), self.hard);
         Ok((mark.term, mark.voted_for) == (hard.term, hard.voted_for) || self.sync_mark()?)
     }
 
-    /// Lets the next opening know what is committed. A hard state tells that, if other records are
-    /// written anyway. Otherwise a note beside the mark does.
+    /// Persists the commit index for the next recovery: in a `Hard` record if other records are
+    /// being written anyway, and otherwise as the commit hint in the mark file.
     pub(super) fn keep_committed(&mut self, (index, term): (Index, Term)) -> Result<(), Error> {
         self.hard.commit_index = self.hard.commit_index.max(index);
         let hard = self.hard;
@@ -59,11 +59,11 @@ impl Writer {
         self.mark.note_committed((index, term))
     }
 
-    /// Begins the next segment, with room for a record of `bytes_min`; false if the disk is full.
-    /// The segment gets its name once the repeated records are durable in it: hard state, snapshot
-    /// mark and position.
+    /// Starts the next segment, with space for a record of `bytes_min` bytes. Returns false if the
+    /// disk is full. The segment gets its final name only once its preamble (hard state, snapshot
+    /// mark and position) is durable.
     pub(super) fn rotate(&mut self, bytes_min: usize) -> Result<bool, Error> {
-        // Only one segment may exist that the mark does not name.
+        // At most one segment may exist that the mark does not list.
         let is_named = self.mark.mark().last_seq == self.next_seq - 1;
         if !is_named && !self.sync_mark()? {
             return Ok(false);
@@ -74,7 +74,7 @@ impl Writer {
             Some(blank) => self.enter(blank)?,
             None => None,
         };
-        // A snapshot frees more than it takes, if the log leaves it the room.
+        // While a snapshot borrows the reserve, leave it the space: it frees more than it uses.
         if moved.is_none() && !self.reserve.is_lent() {
             moved = self.make(needed, self.options.segment_bytes, self.reserve.bytes() / 2)?;
         }
@@ -89,23 +89,23 @@ impl Writer {
         Ok(true)
     }
 
-    /// Begins the first segment of this process. The records of `tail` are copied into it before it
-    /// gets its name, because nothing attests that the device has the originals. Returns them with
-    /// their new places.
+    /// Starts the first segment after recovery. The `tail` records are copied into it before it
+    /// gets its final name, because the originals are not known to be durable. Returns those
+    /// records with their new locations.
     ///
     /// # Errors
-    /// [`Error::NoSpace`] and other errors of the disk.
+    /// [`Error::NoSpace`] and other disk errors.
     pub(super) fn begin(&mut self, tail: Vec<Tail>, hard: HardState) -> Result<Moved, Error> {
         self.settle();
         self.undone.carried = tail;
-        // A short one, so that a starting node does not wait long for it.
+        // Keep the first segment small, so that zeroing it does not delay startup.
         let usual = self.options.segment_bytes.min(FIRST_SEGMENT_BYTES_MAX);
-        let (op, path, full) = ("begin a segment in", self.home.dir.clone(), Full::Disk);
+        let (op, path, full) = ("create a segment in", self.home.dir.clone(), Full::Disk);
         let no_room = Error::NoSpace { op, path, full };
         let Some(moved) = self.make(self.needed_bytes(0), usual, 0)? else { return Err(no_room) };
         self.hard = hard;
         self.undone.synced.hard = hard;
-        // Only one segment may exist that the mark does not name.
+        // At most one segment may exist that the mark does not list.
         let is_named = self.mark.mark().last_seq + 2 >= self.next_seq;
         if !self.sync_mark()? && !is_named {
             return Err(no_room);
@@ -114,7 +114,7 @@ impl Writer {
         Ok(moved)
     }
 
-    /// The length of a segment with the carried records and one more.
+    /// The segment size needed for the carried-over records plus a record of `bytes_min` bytes.
     fn needed_bytes(&self, bytes_min: usize) -> u64 {
         let carried: usize =
             self.undone.carried.iter().map(|record| record.head.record_bytes()).sum();
@@ -122,10 +122,10 @@ impl Writer {
         needed.next_multiple_of(BLOCK_BYTES) as u64
     }
 
-    /// Makes and begins a segment of the usual length. On a full disk it is a short one, for which
-    /// the reserve gives room as long as it keeps `kept` bytes.
+    /// Creates and activates a segment of `usual` bytes. On a full disk it falls back to a smaller
+    /// one, and takes space from the reserve as long as `reserve_min` bytes remain there.
     fn make(&mut self, needed: u64, usual: u64, kept: u64) -> Result<Option<Moved>, Error> {
-        // Whole blocks, as in the file. Otherwise the freed room would be a little too small.
+        // Round up to blocks as the file does, or the space freed from the reserve falls short.
         let part = (self.reserve.bytes() / SHORT_PART).next_multiple_of(BLOCK_BYTES as u64);
         let short = needed.max(part).min(needed.max(usual));
         let tries =
@@ -146,8 +146,8 @@ impl Writer {
         Ok(None)
     }
 
-    /// Goes on in this file, with the carried records first. Returns them with their new places, or
-    /// nothing if there is no room: then nothing has changed.
+    /// Makes `blank` the active segment and writes the carried-over records to it. Returns those
+    /// records with their new locations, or `None`, with nothing changed, if the disk is full.
     fn enter(&mut self, blank: Blank) -> Result<Option<Moved>, Error> {
         let seq = self.next_seq;
         let salt = mix(self.options.salt_seed ^ mix(u64::from(seq)) ^ mix(!self.incarnation));
@@ -188,7 +188,7 @@ impl Writer {
         let written = blank.file.write_durable(0, blocks.padded());
         match written.and_then(|()| self.home.disk.rename(&blank.path, &path)) {
             Err(disk::Error::NoSpace { .. }) => {
-                // Best effort: the next opening removes temporary files too.
+                // Best effort: recovery also removes temporary files.
                 let _ = self.home.disk.remove(&blank.path);
                 (self.last_ordinal, self.last_crc) = (self.durable, crc);
                 self.undone.carried = carried;
@@ -212,7 +212,7 @@ impl Writer {
         Ok(Some(carried.into_iter().zip(places.split_off(repeated)).collect()))
     }
 
-    /// Entries that were carried to another segment are found there.
+    /// Updates the locations of entries that were carried over to a new segment.
     fn relocate(&mut self, moved: &Moved) {
         let all =
             self.undone.located.iter_mut().flat_map(|(_, places)| places).chain(&mut self.partial);
@@ -237,12 +237,12 @@ impl Writer {
     }
 }
 
-/// Records with their new places, in their order.
+/// Carried-over records, in log order, with their new locations.
 pub(super) type Moved = Vec<(Tail, Place)>;
 
 /// Large enough that the next segment is ready before this one is full, also under load.
 const FIRST_SEGMENT_BYTES_MAX: u64 = 8 << 20;
-/// On a full disk a segment is as long as this part of the reserve.
+/// On a full disk, the size of a segment is the reserve's size divided by this.
 const SHORT_PART: u64 = 8;
-/// A mark with its entry in the directory takes less.
+/// An upper bound on the disk space for a mark file and its directory entry.
 const MARK_BYTES: u64 = 64 << 10;

@@ -1,22 +1,22 @@
-//! The walk through all records: which are whole, which may be cut, and which are damaged.
+//! The recovery scan, which classifies WAL records as intact, torn or corrupt.
 //!
-//! Every file is synced, dropped from the page cache and read with pread, never through a map: only
-//! the device's content counts. The records are walked in order. All segments but the last must be
-//! whole up to the start of the next. In the last segment, the walk stops at the first place
-//! without a valid record of the expected ordinal `b`. `D` is the highest ordinal that any valid
-//! record, the mark or a segment's header attests as durable:
+//! Every file is synced, evicted from the page cache and read with pread, never through a memory
+//! map, because only what is on the device can be trusted. Records are scanned in order. Each
+//! segment but the last must be intact up to the start of the next. In the last segment, the scan
+//! stops at the first offset without a valid record of the expected ordinal `b`. `D` is the highest
+//! ordinal that any valid record, the mark or a segment header attests to be durable:
 //!
-//! | at that place | verdict |
+//! | at that offset | verdict |
 //! |---|---|
-//! | `b <= D` | damage among acknowledged records: noted, and the walk goes on at the next valid record |
+//! | `b <= D` | acknowledged records are corrupt: report them and resume at the next valid record |
 //! | only zeros up to the end | clean end |
-//! | header never written (zero), or valid records after it | torn, or written out of order: cut from `b` |
-//! | header valid, and a sector of the body never written | torn: cut from `b` |
-//! | anything else | wrong bytes where no write was torn: damage at the end |
+//! | header never written (zero), or valid records after it | torn or reordered write: discard from `b` |
+//! | header valid, and a sector of the body never written | torn write: discard from `b` |
+//! | anything else | invalid bytes that no torn write explains: the tail is corrupt |
 //!
-//! The cut bytes are copied to `{seq}.torn` first. They stay in the segment too, and the next
-//! segment's header says where the valid records end. The records after `D` are [`Scan::tail`].
-//! They are written once more before any of them is confirmed, since nothing else attests them.
+//! Discarded bytes are first copied to `{seq}.torn`. They also stay in the segment, and the next
+//! segment's header says where the valid records end. The valid records after `D` form
+//! [`Scan::tail`]. They may not be durable, so they are rewritten before any is acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::resume_unwind;
@@ -31,7 +31,7 @@ use super::segment::{self, Extent, SEGMENT_HEADER_BYTES, SegmentHeader, TORN, se
 use super::{Error, Home, Place, SegmentMap};
 use crate::raft::Index;
 
-/// A record that nothing attests.
+/// A valid record that is not known to be durable, and must be rewritten to a new segment.
 #[derive(Debug)]
 pub(super) struct Tail {
     pub(super) head: Head,
@@ -39,7 +39,7 @@ pub(super) struct Tail {
     pub(super) body: Vec<u8>,
 }
 
-/// The walk through all segments.
+/// The state of the recovery scan over all segments.
 pub(super) struct Scan {
     home: Home,
     mark: Mark,
@@ -49,22 +49,22 @@ pub(super) struct Scan {
     /// Ordinal and `body_crc` of the last record in `replay`; the CRC is not known after a loss.
     pub(super) ordinal: u64,
     pub(super) crc: Option<u32>,
-    /// The highest ordinal that something attests as durable.
+    /// The highest ordinal known to be durable, from a record, a segment header or the mark.
     pub(super) durable: u64,
     pub(super) incarnation: u64,
     pub(super) torn: Option<String>,
-    /// Changes nothing: a torn end is not copied aside.
+    /// If set, the scan writes nothing, not even the copy of a torn tail.
     pub(super) is_read_only: bool,
     pub(super) damages: Vec<Damage>,
-    /// Records that nothing attests, in order; they are not in `replay`.
+    /// The trailing records not known to be durable, in order. They are not yet in `replay`.
     pub(super) tail: Vec<Tail>,
-    /// Whether the bytes after them are suspect.
+    /// Whether corrupt bytes follow the records in `tail`.
     suspect: bool,
-    /// The memory of the last segment, for the next one: fresh pages cost more than reading.
+    /// The previous segment's buffer, reused because faulting in new pages costs more than reading.
     memory: Vec<u8>,
-    /// The last segment, and the place from which on nothing was ever written to it.
+    /// The path of the last segment, and the offset at which its never-written end starts.
     pub(super) unused: Option<(PathBuf, u64)>,
-    /// The beginning of the last segment, if it holds only the records that every segment repeats.
+    /// The ordinal and CRC that precede the last segment, if it holds only its preamble.
     empty_last: Option<(u64, Option<u32>)>,
 }
 
@@ -91,10 +91,10 @@ impl Scan {
         }
     }
 
-    /// Walks the segments that the mark names, and one more if it is there.
+    /// Scans the segments `first_seq..=last_seq`.
     ///
     /// # Errors
-    /// Errors of the disk; [`Error::Foreign`], [`Error::Version`]. Damage is no error here.
+    /// Disk errors, [`Error::Foreign`], [`Error::Version`]. Corruption is collected, not returned.
     pub(super) fn run(&mut self, first_seq: u32, last_seq: u32) -> Result<(), Error> {
         let mut segment = match first_seq <= last_seq {
             true => self.open(first_seq)?.map(|first| first.read(Vec::new())).transpose()?,
@@ -106,7 +106,7 @@ impl Scan {
             let memory = std::mem::take(&mut self.memory);
             segment = match next {
                 Some(next) if next.is_long() => {
-                    // It is read while the one before it is walked.
+                    // Read the next segment in the background while scanning the current one.
                     Some(std::thread::scope(|scope| {
                         let reading = scope.spawn(|| next.read(memory));
                         self.visit(segment, end, false)?;
@@ -132,8 +132,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Walks a segment, if it exists. `end` is the last record before the next segment, if that
-    /// exists.
+    /// Scans a segment, if it exists. `end` is the ordinal of its last record according to the next
+    /// segment's header, if there is one.
     fn visit(
         &mut self,
         segment: Option<Segment>,
@@ -142,7 +142,7 @@ impl Scan {
     ) -> Result<(), Error> {
         let Some(segment) = segment else {
             if is_last {
-                // Its length is unknown: at least one record of it is lost.
+                // The missing segment's length is unknown, but at least one record is lost.
                 self.lose_up_to(self.durable.max(self.ordinal + 1));
             }
             return Ok(());
@@ -150,15 +150,15 @@ impl Scan {
         self.enter(&segment.header, &segment.path);
         match end {
             _ if is_last => self.walk_last(&segment)?,
-            // Without the next segment, all valid records of this one count.
+            // If the next segment is missing, accept all valid records of this one.
             end => self.walk(&segment, end.unwrap_or(u64::MAX)),
         }
         self.memory = segment.bytes;
         Ok(())
     }
 
-    /// Leaves out a last segment that holds only repeated records. The new segment takes its
-    /// number, and replaces the file in one rename.
+    /// Drops the last segment if it holds only its preamble. The new segment reuses its sequence
+    /// number and replaces the file with an atomic rename.
     pub(super) fn drop_empty_last(&mut self) {
         if let Some((ordinal, crc)) = self.empty_last.take()
             && let Some(last) = self.extents.pop_back()
@@ -168,12 +168,12 @@ impl Scan {
         }
     }
 
-    /// Opens the segment. If it is gone, notes that and returns `None`.
+    /// Opens a segment. If it is missing or has a bad header, records that and returns `None`.
     fn open(&mut self, seq: u32) -> Result<Option<Unread>, Error> {
         let path = segment_path(&self.home.dir, seq);
         let lost = match Unread::open(&*self.home.disk, path.clone())? {
             Found::Segment(segment) if segment.header.seq != seq => {
-                format!("the header is that of segment {:x}", segment.header.seq)
+                format!("the header belongs to segment {:x}", segment.header.seq)
             }
             Found::Segment(segment) => {
                 self.home.identity.check(&path, segment.header.identity)?;
@@ -181,7 +181,7 @@ impl Scan {
                 let shared = segment.shared()?;
                 self.segments.insert(seq, shared);
                 self.extents.push_back(Extent { seq, index_max: Index(0) });
-                // It got its name when all before it, and its own first records, were durable.
+                // A segment is renamed only after its initial and all earlier records are durable.
                 let header = &segment.header;
                 self.durable = self.durable.max(header.first_ordinal - 1).max(header.born_ordinal);
                 self.incarnation = self.incarnation.max(header.incarnation);
@@ -194,11 +194,11 @@ impl Scan {
         Ok(None)
     }
 
-    /// The records continue in this segment.
+    /// Checks that a segment continues the records scanned so far, and accounts for any loss.
     fn enter(&mut self, header: &SegmentHeader, path: &Path) {
         let before = header.first_ordinal - 1;
         if self.extents.front().is_some_and(|first| first.seq == header.seq) {
-            // The first segment: those before it were purged, unless the mark knows of them.
+            // Segments before the first one found were purged, unless the mark still lists them.
             if header.seq == self.mark.first_seq {
                 (self.ordinal, self.crc) = (before, Some(header.prev_crc));
             } else {
@@ -209,20 +209,20 @@ impl Scan {
             self.lose_up_to(before);
         }
         if before < self.ordinal || self.crc.is_some_and(|crc| crc != header.prev_crc) {
-            let reason = "the segment does not continue the one before it";
+            let reason = "the segment does not continue the previous one";
             self.damages.push(Damage::new(path, 0, reason));
             self.replay.lose(2);
         }
         (self.ordinal, self.crc) = (before, Some(header.prev_crc));
     }
 
-    /// Walks a segment that is followed by another: to the record `end`.
+    /// Scans a segment other than the last, up to the record with ordinal `end`.
     fn walk(&mut self, segment: &Segment, end: u64) {
         let mut offset = SEGMENT_HEADER_BYTES;
         while self.ordinal < end {
             offset = match self.step(segment, offset) {
                 Some(next) => next,
-                // Without its successor, the length of a segment is unknown.
+                // Without the next segment's header, only the zeros show where the records end.
                 None if end == u64::MAX && segment.is_blank_from(offset) => return,
                 None => match self.pass(segment, offset, end) {
                     Some(next) => next,
@@ -232,7 +232,7 @@ impl Scan {
         }
     }
 
-    /// Walks the records of the last segment, and decides about its end.
+    /// Scans the last segment and classifies its tail.
     fn walk_last(&mut self, segment: &Segment) -> Result<(), Error> {
         let heads = segment.heads_after(SEGMENT_HEADER_BYTES, self.ordinal);
         let attested = heads.map(|(_, head)| head.durable).max().unwrap_or(0);
@@ -251,8 +251,8 @@ impl Scan {
         }
         offset = self.take_tail(segment, offset);
         self.judge_end(segment, offset)?;
-        // With more records than the next segment will repeat, its ordinals would fall behind the
-        // mark.
+        // Replace the segment only if the new preamble has at least as many records. Otherwise the
+        // ordinals would fall behind the mark.
         let is_whole = self.torn.is_none() && self.damages.len() == damages;
         let repeated = 2 + u64::from(self.replay.snapshot.is_some());
         let is_empty = self.tail.is_empty() && is_opening && self.ordinal - start.0 <= repeated;
@@ -260,7 +260,7 @@ impl Scan {
         Ok(())
     }
 
-    /// Takes the valid records that nothing attests, and returns the place after them.
+    /// Collects the valid records that are not known to be durable. Returns the offset after them.
     fn take_tail(&mut self, segment: &Segment, mut offset: usize) -> usize {
         let (mut ordinal, mut crc) = (self.ordinal, self.crc);
         while let Some((head, masked)) = segment.record(offset)
@@ -276,7 +276,8 @@ impl Scan {
         offset
     }
 
-    /// Applies the tail in its old place, for a log that will not be continued.
+    /// Replays the tail records at their original locations, for a WAL that will not be appended
+    /// to.
     pub(super) fn apply_tail(&mut self) {
         for Tail { head, place, body } in std::mem::take(&mut self.tail) {
             if let Err(reason) = self.replay.apply(&head, &body, place) {
@@ -291,7 +292,7 @@ impl Scan {
         }
     }
 
-    /// Applies the record at `offset` if it is the next one, and returns the place after it.
+    /// Replays the record at `offset` if it is the expected one, and returns the offset after it.
     fn step(&mut self, segment: &Segment, offset: usize) -> Option<usize> {
         let head = segment.head(offset)?;
         let follows = self.crc.is_none_or(|crc| crc == head.prev_crc);
@@ -301,19 +302,19 @@ impl Scan {
         let place = Place { segment: segment.header.seq, offset: offset as u32 };
         let applied = match segment.body(offset, &head) {
             Some(masked) => {
-                // Only hard states are read; the bodies of entries stay on the disk.
+                // Replay needs only hard state bodies, so entry bodies are not copied.
                 let wanted = if head.kind == Kind::Hard { head.body_bytes as usize } else { 0 };
                 self.replay.apply(&head, &segment.codec.plain(masked, wanted), place)
             }
             None => {
-                let reason = format!("the body of record {} changed", head.ordinal);
+                let reason = format!("checksum mismatch in the body of record {}", head.ordinal);
                 self.damages.push(Damage::new(&segment.path, offset, reason));
                 self.replay.apply_bodiless(&head)
             }
         };
         if let Err(reason) = applied {
             self.damages.push(Damage::new(&segment.path, offset, reason));
-            // The contradiction has another cause than a loss.
+            // No known loss explains the inconsistency, so distrust the earlier entries too.
             self.replay.lose(2);
         }
         self.durable = self.durable.max(head.durable);
@@ -326,8 +327,8 @@ impl Scan {
         Some(offset + head.record_bytes())
     }
 
-    /// Skips damage at `offset`. Returns the place of the next record up to number `end`, if there
-    /// is one.
+    /// Records and skips the corruption at `offset`. Returns the offset of the next valid record
+    /// header with an ordinal of at most `end`, if any.
     fn pass(&mut self, segment: &Segment, offset: usize, end: u64) -> Option<usize> {
         let next = segment
             .heads_after(offset + BLOCK_BYTES, self.ordinal + 1)
@@ -336,8 +337,8 @@ impl Scan {
         let (first, end_is_known) = (self.ordinal + 1, last < u64::MAX);
         let last = if end_is_known { last } else { first };
         let reason = match first == last {
-            true => format!("record {first} is missing or damaged"),
-            false => format!("records {first} to {last} are missing or damaged"),
+            true => format!("record {first} is missing or corrupt"),
+            false => format!("records {first} to {last} are missing or corrupt"),
         };
         self.damages.push(Damage::new(&segment.path, offset, reason));
         self.lose_up_to(last);
@@ -351,8 +352,8 @@ impl Scan {
         }
     }
 
-    /// Decides about the end of the last segment by the table above. All attested records lie
-    /// before it.
+    /// Classifies the end of the last segment according to the table in the module docs. All
+    /// records known to be durable precede `offset`.
     fn judge_end(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
         let expected = self.tail.last().map_or(self.ordinal, |last| last.head.ordinal) + 1;
         if offset >= segment.bytes.len() || segment.is_blank_from(offset) {
@@ -362,8 +363,8 @@ impl Scan {
         let is_out_of_order = segment.heads_after(offset, expected).next().is_some();
         if !is_out_of_order && !segment.is_torn(offset) {
             let reason = format!(
-                "record {expected} is wrong in a way that no crash explains; it may have been \
-                 acknowledged"
+                "record {expected} is corrupt in a way that a crash cannot explain, and may have \
+                 been acknowledged"
             );
             self.damages.push(Damage::new(&segment.path, offset, reason));
             self.suspect = true;
@@ -372,21 +373,21 @@ impl Scan {
         self.cut(segment, offset)
     }
 
-    /// Copies the cut bytes aside.
+    /// Saves a copy of the torn bytes that start at `offset`, and records a message about them.
     fn cut(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
         let rest = &segment.bytes[offset..];
         let length = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         let copy = segment::path(&self.home.dir, segment.header.seq, TORN);
         let mut torn = format!(
-            "{} ended in {length} bytes at offset {offset} that a crash tore before they were \
-             acknowledged; they are left out",
+            "{} ends with a torn write ({length} bytes at offset {offset}) that was never \
+             acknowledged; it was ignored",
             segment.path.display(),
         );
         if !self.is_read_only {
             let file = self.home.disk.create(&copy)?;
             file.write_at(0, &rest[..length])?;
             file.sync()?;
-            torn += &format!(", and kept in {}", copy.display());
+            torn += &format!(" and saved to {}", copy.display());
         }
         self.torn = Some(torn);
         Ok(())

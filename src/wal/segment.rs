@@ -1,6 +1,6 @@
-//! Segment files: their names and headers.
+//! File names and headers of WAL segments.
 //!
-//! `{seq:016x}.wal` begins with a block of 4 KiB that holds two copies of the header, at 0 and at
+//! `{seq:016x}.wal` starts with a 4 KiB block that holds two copies of the header, at offsets 0 and
 //! 2048:
 //!
 //! | offset | size | meaning |
@@ -11,15 +11,15 @@
 //! | 12 | 4 | `body_crc` of the record before this segment, 0 for the first |
 //! | 16 | 16 | cluster |
 //! | 32 | 8 | node |
-//! | 40 | 8 | incarnation: counts the openings of the log |
+//! | 40 | 8 | incarnation: number of times the WAL was opened |
 //! | 48 | 8 | seq, as in the name |
 //! | 56 | 8 | ordinal of the first record |
 //! | 64 | 8 | salt, random |
 //! | 72 | 8 | length of the file |
-//! | 80 | 8 | ordinal of the last record that was in it when it got its name |
-//! | 88 | 8 | data directory |
+//! | 80 | 8 | ordinal of its last record when it was given its final name |
+//! | 88 | 8 | data directory ID |
 //! | 96 | 1948 | zero |
-//! | 2044 | 4 | CRC-32 of the 2044 bytes before |
+//! | 2044 | 4 | CRC-32 of the preceding 2044 bytes |
 
 use std::path::{Path, PathBuf};
 
@@ -27,19 +27,19 @@ use super::Identity;
 use super::format::{BLOCK_BYTES, crc, u32_at, u64_at};
 use crate::raft::{DataId, Index, NodeId};
 
-/// Where the records begin.
+/// The size of a segment's header block, and so the offset of its first record.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4096;
-/// The records that open a segment: Hard with its body, SnapMark, Position.
+/// The maximum size of a segment's preamble: its `Hard`, `SnapMark` and `Position` records.
 pub(super) const OPENING_BYTES: usize = 4 * BLOCK_BYTES;
 
 const MAGIC: &[u8; 8] = b"QCWALSEG";
 const VERSION: u16 = 2;
-/// Its entries have no owners, and its header has zeros for the data directory.
+/// The previous format version, which has no entry owners and no data directory ID.
 pub(super) const OLDER_VERSION: u16 = 1;
 const COPY_BYTES: usize = 2048;
 const CRC_OFFSET: usize = COPY_BYTES - 4;
 
-/// The entries that a segment holds.
+/// A segment's sequence number and the highest entry index it contains.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Extent {
     pub(super) seq: u32,
@@ -55,23 +55,23 @@ pub(super) struct SegmentHeader {
     pub(super) first_ordinal: u64,
     pub(super) salt: u64,
     pub(super) bytes: u64,
-    /// The segment gets its name when everything up to here is durable.
+    /// The last ordinal that was durable when the segment was given its final name.
     pub(super) born_ordinal: u64,
 }
 
-/// The verdict on the first 4 KiB of a file.
+/// The result of decoding the first 4 KiB of a segment file.
 pub(super) enum Header {
     Good(SegmentHeader),
-    /// No header, or two damaged copies.
+    /// The header is missing, or both copies are corrupt.
     Bad,
-    /// A header of the version before, which no node continues.
+    /// A header in the previous format version, which can be read but not appended to.
     Older(SegmentHeader),
     /// A valid header of an unknown version.
     Version(u16),
 }
 
 impl SegmentHeader {
-    /// Both copies, as they begin the file.
+    /// Encodes the header block, which contains both copies.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut copy = vec![0; COPY_BYTES];
         copy[0..8].copy_from_slice(MAGIC);
@@ -127,34 +127,34 @@ impl SegmentHeader {
     }
 }
 
-/// The ending of a segment's name.
+/// File suffix of a segment.
 pub(super) const SEGMENT: &str = ".wal";
-/// That of a segment which is being made.
+/// File suffix of a segment that is being preallocated.
 pub(super) const TEMPORARY: &str = ".tmp";
-/// That of a segment of a mended log which is not yet the node's log.
+/// File suffix of a repaired segment before the switch to the repaired WAL.
 pub(super) const MENDING: &str = ".mend";
-/// That of a file with the name of a segment which is not part of this log.
+/// File suffix of a file that was named like a segment but does not belong to this WAL.
 pub(super) const STRAY: &str = ".stray";
-/// That of a damaged segment which is kept for inspection.
+/// File suffix of a corrupt segment that is kept for inspection.
 pub(super) const DAMAGED: &str = ".damaged";
-/// That of the tail which was cut off a segment.
+/// File suffix of the saved copy of a segment's torn tail.
 pub(super) const TORN: &str = ".torn";
 
 pub(super) fn segment_path(dir: &Path, seq: u32) -> PathBuf {
     path(dir, seq, SEGMENT)
 }
 
-/// The path of a segment, or of a file that belongs to it.
+/// The path of the file with this sequence number and suffix.
 pub(super) fn path(dir: &Path, seq: u32, ending: &str) -> PathBuf {
     dir.join(format!("{seq:016x}{ending}"))
 }
 
-/// The number in a segment's name, if it is one.
+/// Parses the sequence number from a segment's file name.
 pub(super) fn parse_name(name: &str) -> Option<u32> {
     parse(name, SEGMENT)
 }
 
-/// The number in a name with this ending.
+/// Parses the sequence number from a file name with this suffix.
 pub(super) fn parse(name: &str, ending: &str) -> Option<u32> {
     let digits = name.strip_suffix(ending).filter(|digits| digits.len() == 16)?;
     u32::from_str_radix(digits, 16).ok()

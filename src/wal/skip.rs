@@ -1,12 +1,9 @@
-//! The place where recovery begins: records that a snapshot covers are not walked again at each
-//! start.
+//! Chooses the segment at which recovery starts, so that records covered by a snapshot are not
+//! rescanned on every start.
 //!
-//! **In and out:** [`Skip::find`] looks at the beginnings of segments, from the last one back.
-//!
-//! **Always:** skipped segments stay on disk. They are walked if the snapshot or anything else
-//! turns out to be damaged.
-//!
-//! **Left out:** whether the snapshot is good, which the caller checks.
+//! [`Skip::find`] reads the preambles of the segments, newest first. The caller is responsible for
+//! verifying the snapshot. Skipped segments stay on disk, and are scanned after all if the snapshot
+//! or a later segment turns out to be corrupt.
 
 use super::loaded::{Found, Unread};
 use super::mark::Mark;
@@ -14,11 +11,11 @@ use super::segment::{Extent, parse_name, segment_path};
 use super::{Error, Home};
 use crate::raft::Index;
 
-/// The skipped segments.
+/// The segments that recovery does not scan.
 pub(super) struct Skip {
     /// The first segment that is not skipped.
     pub(super) first_seq: u32,
-    /// The skipped ones.
+    /// The skipped segments, oldest first.
     pub(super) extents: Vec<Extent>,
 }
 
@@ -27,10 +24,10 @@ impl Skip {
         Skip { first_seq: mark.first_seq, extents: Vec::new() }
     }
 
-    /// Skips the segments whose entries lie up to `covered`.
+    /// Finds the leading segments that contain no entry after index `covered`.
     ///
     /// # Errors
-    /// Errors of the disk; [`Error::Version`].
+    /// Disk errors; [`Error::Version`].
     pub(super) fn find(
         home: &Home,
         mark: &Mark,

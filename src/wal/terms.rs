@@ -1,12 +1,12 @@
-//! The term of each index, as runs: terms change rarely, and entries come by the million.
+//! A run-length encoded map from log index to term: entries are many, but terms change rarely.
 
 use std::collections::VecDeque;
 
 use crate::raft::{Index, Term};
 
-/// The terms of a contiguous log, and of the place just before it.
+/// The terms of a contiguous range of entries, and of the base index that precedes it.
 ///
-/// Invariants: there is always a base; runs begin after it and ascend in index.
+/// Runs start after the base and are sorted by index.
 #[derive(Clone, Debug)]
 pub(super) struct Terms {
     base: (Index, Term),
@@ -21,17 +21,17 @@ impl Terms {
         Terms { base, last: base.0, runs: VecDeque::new() }
     }
 
-    /// The place that the log begins after.
+    /// The index and term that precede the first entry.
     pub(super) fn base(&self) -> (Index, Term) {
         self.base
     }
 
-    /// The last place: index and term.
+    /// The index and term of the last entry, or the base if there are no entries.
     pub(super) fn last(&self) -> (Index, Term) {
         (self.last, self.runs.back().map_or(self.base.1, |run| run.1))
     }
 
-    /// The term at an index from the base to the last.
+    /// The term at `index`. `None` before the base or after the last entry.
     pub(super) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -43,7 +43,7 @@ impl Terms {
         run.checked_sub(1).map(|run| self.runs[run].1)
     }
 
-    /// Adds the entry after the last.
+    /// Appends an entry with this term.
     pub(super) fn push(&mut self, term: Term) {
         self.last = self.last.next();
         if self.runs.back().is_none_or(|run| run.1 != term) {
@@ -51,7 +51,7 @@ impl Terms {
         }
     }
 
-    /// Drops entries from `from` on, which is above the base.
+    /// Drops the entries at and after `from`, which must be greater than the base index.
     pub(super) fn truncate(&mut self, from: Index) {
         self.last = self.last.min(from.previous());
         while self.runs.back().is_some_and(|run| run.0 >= from) {

@@ -1,8 +1,7 @@
-//! The writer's work that is not durable yet: its way to the disk, or to the next segment if there
-//! is no room.
+//! Flushes the writer's buffered records, and carries them over to a new segment on a full disk.
 //!
-//! **Always:** after a write that found no room, nothing is written to the same file again. The
-//! system may report success for what it has lost.
+//! A file is never written again after a write to it failed for lack of space, because the kernel
+//! may later report success for pages that it has dropped.
 
 use super::active::State;
 use super::writer::Writer;
@@ -10,8 +9,8 @@ use super::{Error, Record};
 use crate::disk;
 
 impl Writer {
-    /// Records that free room do not wait for it: snapshots and purges in the backlog take effect
-    /// at once, and so does what a reset makes needless.
+    /// Applies the snapshot marks, purges and resets in the backlog early. They free disk space, so
+    /// they must not wait behind records that need space.
     pub(super) fn overtake(&mut self) {
         for (_, record) in &self.backlog {
             match *record {
@@ -21,7 +20,7 @@ impl Writer {
                 Record::Purge { below } => {
                     self.undone.purge_below = self.undone.purge_below.max(Some(below));
                 }
-                // Its snapshot is durable.
+                // The snapshot behind a reset is already durable.
                 Record::Reset { index, term } => {
                     self.snapshot = self.snapshot.max(Some((index, term)));
                     self.undone.purge_below = self.undone.purge_below.max(Some(index.next()));
@@ -34,14 +33,14 @@ impl Writer {
         }
     }
 
-    /// Whether the active segment takes a record of so many bytes.
+    /// Whether a record of `bytes` bytes can be appended to the active segment.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         self.undone.carried.is_empty()
             && self.active.as_ref().is_some_and(|active| active.fits(bytes))
     }
 
-    /// Writes and syncs the encoded records. Without room for that, they go to the next segment.
-    /// False if there is no room for that either.
+    /// Writes and fsyncs the buffered records. On a full disk they are carried over to the next
+    /// segment. Returns false if there is no space for that either.
     pub(super) fn sync(&mut self) -> Result<bool, Error> {
         if self.undone.carried.is_empty()
             && let Some(active) = &mut self.active
@@ -58,7 +57,7 @@ impl Writer {
         Ok(true)
     }
 
-    /// All encoded records are durable.
+    /// Marks all encoded records as durable.
     pub(super) fn settle(&mut self) {
         self.durable = self.last_ordinal;
         let Writer { hard, snapshot, last, last_crc: crc, .. } = *self;

@@ -1,5 +1,4 @@
-//! The half of the log on the sync thread: it encodes, writes, syncs, and moves on to the next
-//! segment.
+//! The sync thread's half of the WAL: encodes, writes and fsyncs records, and rotates segments.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,40 +12,39 @@ use super::{Batch, Error, Home, Options, Ordinal, Place, Record, SegmentMap};
 use crate::disk::{Lock, Reserve};
 use crate::raft::{HardState, Index, Term};
 
-/// A report of the writer for [`super::Log::on_persisted`].
+/// The writer's durability report, which is passed to [`super::Log::on_persisted`].
 #[derive(Debug)]
 pub struct Persisted {
-    /// All records up to here are durable.
+    /// All records up to this ordinal are durable.
     pub durable: Ordinal,
-    /// Whether there is room for more.
+    /// Whether the disk has space for more records.
     pub room: Room,
-    /// The places of each batch's entries.
+    /// The on-disk locations of the entries of each newly durable batch.
     pub(super) located: Vec<(Ordinal, Vec<Place>)>,
     pub(super) opened: Vec<SegmentMap>,
-    /// Segments before this one are removed.
+    /// The oldest remaining segment. Earlier segments have been deleted.
     pub(super) first_segment: u32,
 }
 
-/// The room for further records.
+/// How much disk space the WAL has for further records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Room {
-    /// The next segment is ready, or being made.
+    /// The next segment is ready or being preallocated.
     #[default]
     Ample,
-    /// The next segment cannot be made, because the disk is full. The rest of the present one is
-    /// the reserve: growth must be refused.
+    /// The disk is too full to preallocate the next segment. Only the rest of the active segment
+    /// remains, so writes that add data must be rejected.
     Reserve,
-    /// The reserve is used up too. Records wait in order until there is room, and [`Writer::idle`]
-    /// then writes them. Nothing was lost and nothing failed.
+    /// The active segment is full too. Records are queued in order, and [`Writer::idle`] writes
+    /// them once space is available. This is not a failure, and nothing is lost.
     None,
 }
 
-/// Writes records to the disk. It has one owner and one thread. The directory stays locked while it
-/// lives.
+/// Writes WAL records to disk from a single thread, and holds the directory lock.
 ///
-/// Invariants: records are numbered without gaps; `durable` is the last one that a sync covered;
-/// the first error is final. A segment to which a write failed for want of room is never written to
-/// again: what it may lack is in `carried`, and goes into the next one first.
+/// Records are numbered consecutively, and the first error is permanent. A segment is never written
+/// again after a write to it failed for lack of space: the records that it may lack are kept in
+/// `carried` and written first to the next segment.
 #[derive(Debug)]
 pub struct Writer {
     pub(super) home: Home,
@@ -54,57 +52,57 @@ pub struct Writer {
     pub(super) incarnation: u64,
     pub(super) mark: MarkFile,
     pub(super) reserve: Arc<Reserve>,
-    /// The number of the next segment.
+    /// The sequence number of the next segment.
     pub(super) next_seq: u32,
-    /// Whether the segments belong to a repaired log that is not yet the node's log, see
-    /// [`super::Damaged::mend`].
+    /// Whether this writer is producing a repaired WAL that is not in use yet. See
+    /// [`super::CorruptLog::repair`].
     pub(super) is_mending: bool,
-    /// `None` only until the first segment, which [`super::open`] begins.
+    /// The segment being written. `None` only until [`super::open`] creates the first one.
     pub(super) active: Option<Active>,
     pub(super) ahead: NextSegment,
     /// All segments, oldest first; the last is the active one.
     pub(super) segments: VecDeque<Extent>,
-    /// A reset made everything in the segments before this one void.
+    /// Segments with a lower sequence number were made obsolete by a reset.
     pub(super) dead_before: u32,
-    /// Ordinal on disk and `body_crc` of the last record.
+    /// The on-disk ordinal and `body_crc` of the last encoded record.
     pub(super) last_ordinal: u64,
     pub(super) last_crc: u32,
-    /// The last ordinal on disk that a sync covered.
+    /// The last on-disk ordinal covered by an fsync.
     pub(super) durable: u64,
     pub(super) hard: HardState,
     pub(super) snapshot: Option<(Index, Term)>,
-    /// The last entry, or the place before the first one.
+    /// The index and term of the last entry, or the log's base if there are no entries.
     pub(super) last: (Index, Term),
     pub(super) opened: Vec<SegmentMap>,
-    /// The last record that is durable.
+    /// The ordinal of the last durable [`Record`].
     pub(super) done: Ordinal,
     pub(super) undone: Undone,
-    /// Records that wait for room.
+    /// Records that are waiting for disk space.
     pub(super) backlog: VecDeque<(Ordinal, Record)>,
-    /// The places of the first one's entries that are written already.
+    /// The locations of the entries already encoded from the first batch in `backlog`.
     pub(super) partial: Vec<Place>,
-    /// What the last report said about room, and its first segment.
+    /// The disk space state and first segment in the last report.
     pub(super) reported: (Room, u32),
     pub(super) failure: Option<Error>,
     pub(super) _lock: Box<dyn Lock>,
 }
 
 impl Writer {
-    /// Writes the records and makes them durable with one sync (one more for each segment that
-    /// fills, and one for the mark when term or vote change). Nothing may be acknowledged before
-    /// this returns.
+    /// Writes the records and makes them durable with one fsync, plus one per filled segment and
+    /// one for the mark if the term or vote changed. Nothing may be acknowledged before this
+    /// returns.
     ///
     /// # Errors
-    /// The first failure is final: the state of the disk is unknown until the next start, and every
-    /// later call returns the same error.
+    /// The first failure is permanent: the state on disk is unknown until the next recovery, and
+    /// every later call returns the same error.
     pub fn write_and_sync(&mut self, records: Vec<(Ordinal, Record)>) -> Result<Persisted, Error> {
         self.latched(|writer| writer.write_all(records))
     }
 
-    /// Brings the mark up to date, so that a loss of the log's end is noticed. The caller calls it
-    /// about 100 ms after the last write. It also prepares the next segment again if that failed,
-    /// so it is called now and then until the disk has room. It returns a report if the room has
-    /// changed since the last one.
+    /// Updates the mark file, so that recovery can detect the loss of the last records. Call this
+    /// about 100 ms after the last write, and periodically while the disk is full, because it also
+    /// retries preallocation and queued records. Returns a report if anything changed since the
+    /// last one.
     ///
     /// # Errors
     /// As [`Writer::write_and_sync`].
@@ -126,12 +124,12 @@ impl Writer {
         })
     }
 
-    /// The room that it holds for the way out of a full disk.
+    /// The disk space reserved for recovering from a full disk.
     pub fn reserve(&self) -> &Arc<Reserve> {
         &self.reserve
     }
 
-    /// Whether there is room for more.
+    /// Whether the disk has space for more records.
     pub(super) fn room(&mut self) -> Room {
         self.ahead.poll();
         match self.ahead.has_failed() {
@@ -141,7 +139,7 @@ impl Writer {
         }
     }
 
-    /// Whether records wait for room.
+    /// Whether any records are waiting for disk space.
     fn waits(&self) -> bool {
         !self.backlog.is_empty() || self.done < self.undone.taken
     }
@@ -197,13 +195,14 @@ impl Writer {
         let room = self.room();
         if room != self.reported.0 {
             match room {
-                Room::Ample => tracing::info!("there is room for the log again"),
+                Room::Ample => tracing::info!("disk space is available for the WAL again"),
                 Room::Reserve => tracing::warn!(
-                    "the disk of {} is full: growth is refused until some space is free",
+                    "the disk of {} is full: writes that add data are rejected until space is \
+                     freed",
                     self.home.dir.display()
                 ),
                 Room::None => tracing::warn!(
-                    "the disk of {} is full: the log waits for some space",
+                    "the disk of {} is full: WAL writes are blocked until space is freed",
                     self.home.dir.display()
                 ),
             }
@@ -220,7 +219,7 @@ impl Writer {
         }
     }
 
-    /// Does what a record asks for; false if there is no room for that.
+    /// Processes one queued record. Returns false if the disk is full.
     fn take(&mut self, ordinal: Ordinal, record: &Record) -> Result<bool, Error> {
         match *record {
             Record::Entries(ref batch) => {
@@ -258,13 +257,13 @@ impl Writer {
             Record::Purge { below } => {
                 self.undone.purge_below = self.undone.purge_below.max(Some(below));
             }
-            // It is noted after all others, and needs no room.
+            // The commit hint is written after all other records, and never waits for space.
             Record::Committed { .. } => {}
         }
         Ok(true)
     }
 
-    /// Writes the rest of a batch's entries; false if there is no room for all.
+    /// Encodes the remaining entries of a batch. Returns false if the disk fills up first.
     fn write_entries(&mut self, batch: &Batch) -> Result<bool, Error> {
         self.partial.reserve(batch.len() - self.partial.len());
         for (entry, body) in batch.lent().skip(self.partial.len()) {
@@ -281,8 +280,8 @@ impl Writer {
         Ok(true)
     }
 
-    /// Encodes one record into the active segment, or into the next if it does not fit. `None` if
-    /// there is no room for that.
+    /// Encodes one record into the active segment, rotating first if it does not fit. `None` if the
+    /// disk is full.
     pub(super) fn write(
         &mut self,
         kind: Kind,
@@ -291,12 +290,12 @@ impl Writer {
         body: &[u8],
     ) -> Result<Option<Place>, Error> {
         let bytes = record_bytes(body.len());
-        // The sync may go on in another segment.
+        // `sync` may itself rotate, so check again whether the record fits.
         if !self.fits(bytes) && !(self.sync()? && (self.fits(bytes) || self.rotate(bytes)?)) {
             return Ok(None);
         }
         let head = self.head(kind, flags, at);
-        let active = self.active.as_mut().expect("there is a segment after a rotation");
+        let active = self.active.as_mut().expect("a segment is active after rotation");
         let offset = active.end + active.buffer.len();
         self.last_crc = active.codec.encode(&mut active.buffer, offset as u64, head, body);
         self.last_ordinal += 1;

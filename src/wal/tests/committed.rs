@@ -1,8 +1,8 @@
-//! What a log knows to be committed when it is opened again.
+//! Recovery of the commit index when the WAL is reopened.
 
 use super::*;
 
-/// Ways in which a process ends.
+/// The ways a process can stop: a kill and a power failure.
 const ENDS: [fn(&MemDisk); 2] = [MemDisk::kill, MemDisk::crash];
 
 fn commit_after(end: fn(&MemDisk), disk: &MemDisk, rig: &Rig) -> u64 {
@@ -23,7 +23,7 @@ fn a_commit_is_known_without_a_sync_of_its_own() {
         let syncs = disk.syncs();
         rig.log.note_committed(Index(3));
         rig.sync();
-        assert_eq!(disk.syncs(), syncs, "a note alone");
+        assert_eq!(disk.syncs(), syncs, "a commit hint alone");
         assert_eq!(ENDS.map(|end| commit_after(end, &disk, &rig)), [3, 0]);
 
         rig.log.note_committed(Index(5));
@@ -59,12 +59,12 @@ fn a_note_counts_only_for_a_log_that_has_its_entry() {
     };
     let good = mark::encode_note((Index(4), Term(2)));
     assert_eq!(noted(good), 4);
-    assert_eq!(noted(mark::encode_note((Index(4), Term(1)))), 0, "of another term");
-    assert_eq!(noted(mark::encode_note((Index(6), Term(2)))), 0, "after the end");
+    assert_eq!(noted(mark::encode_note((Index(4), Term(1)))), 0, "wrong term");
+    assert_eq!(noted(mark::encode_note((Index(6), Term(2)))), 0, "past the end of the log");
     for place in 0..good.len() {
         let mut bad = good;
         bad[place] ^= 1;
-        assert_eq!(noted(bad), 0, "damaged at {place}");
+        assert_eq!(noted(bad), 0, "corrupt at {place}");
     }
 }
 
@@ -81,7 +81,7 @@ fn a_log_without_its_end_counts_no_later_entries_as_committed() {
     drop(rig);
     disk.kill();
     let opening = open(Arc::new(disk.clone()), &dir, OWNER, options(LogIo::Write)).unwrap();
-    let Opening::Damaged(mut damaged) = opening else { panic!("the damage is not found") };
+    let Opening::Damaged(mut damaged) = opening else { panic!("undetected corruption") };
     let last = damaged.give_up().unwrap().unwrap();
     damaged.mend().unwrap();
     let mut rig = Rig::open(Arc::new(disk), &dir, options(LogIo::Write)).unwrap();

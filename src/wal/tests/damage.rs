@@ -1,4 +1,4 @@
-//! The log on a disk that returns wrong bytes, tears writes, fails or fills up.
+//! The WAL on a disk that corrupts data, tears writes, fails or fills up.
 
 use super::*;
 
@@ -41,7 +41,7 @@ fn a_flipped_byte_is_harmless_or_refused() {
             }
         }
     }
-    assert!(refused > 1000, "only {refused} flips were noticed");
+    assert!(refused > 1000, "only {refused} flips were detected");
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn a_record_torn_at_any_sector_is_cut() {
     rig.append(1, 1, 2000);
     rig.sync();
     let new = disk.dump(&last).unwrap();
-    assert_ne!(old, new, "the record lies in the same segment");
+    assert_ne!(old, new, "the record is in the same segment");
     let changed: Vec<_> = (0..old.len()).filter(|at| old[*at] != new[*at]).collect();
     let (first, end) = (changed[0], changed[changed.len() - 1] + 1);
     let sectors: Vec<_> = (first.div_ceil(512)..=end / 512).map(|sector| sector * 512).collect();
@@ -61,11 +61,11 @@ fn a_record_torn_at_any_sector_is_cut() {
         let copy = disk.fork();
         copy.tamper(&last, |bytes| bytes[cut..].fill(0));
         let rig = reopen_copy(&copy).unwrap();
-        assert_eq!(rig.contents(), before, "cut at {cut}");
-        assert_eq!(!rig.recovered.notes.is_empty(), cut > first, "cut at {cut}");
+        assert_eq!(rig.contents(), before, "torn at {cut}");
+        assert_eq!(!rig.recovered.notes.is_empty(), cut > first, "torn at {cut}");
         assert_eq!(rig.files(".torn").len(), usize::from(cut > first));
         let mut rig = rig.reopen();
-        assert!(rig.recovered.notes.is_empty(), "told once");
+        assert!(rig.recovered.notes.is_empty(), "reported only once");
         rig.append(1, 2, 10);
         rig.sync();
         let after = rig.contents();
@@ -82,7 +82,7 @@ fn a_power_cut_that_keeps_any_sectors_loses_nothing_synced() {
         rig.log.save_hard_state(hard(3, 1, 0));
         rig.sync();
         let durable = rig.contents();
-        // Written, not synced.
+        // This batch is written but not synced.
         rig.append(1 + seed % 7, 2, 100 + 37 * (seed as usize % 50));
         disk.fail_sync(1);
         let failed = rig.try_sync().unwrap_err();
@@ -134,7 +134,7 @@ fn a_missing_segment_is_refused_and_a_missing_mark_made_anew() {
     let copy = disk.fork();
     copy.remove(&rig.dir.join("wal.mark")).unwrap();
     let rig = reopen_copy(&copy).unwrap();
-    assert!(rig.recovered.notes[0].contains("written anew"), "{:?}", rig.recovered.notes);
+    assert!(rig.recovered.notes[0].contains("rebuilt"), "{:?}", rig.recovered.notes);
     assert_eq!((rig.contents(), rig.recovered.hard_state), (before, hard(1, 2, 24)));
     assert!(rig.reopen().recovered.notes.is_empty());
 }
@@ -175,11 +175,11 @@ fn a_full_disk_is_told_before_the_reserve_is_gone() {
     rig.append(3, 1, 1000);
     rig.sync();
     assert_eq!(rig.log.persisted_index(), Index(appended + 3), "there is a reserve");
-    assert_eq!(reopen_copy(&disk).unwrap().contents(), rig.contents(), "it starts without room");
+    assert_eq!(reopen_copy(&disk).unwrap().contents(), rig.contents(), "opens on a full disk");
     disk.set_capacity(None);
-    let report = rig.writer.idle().unwrap().expect("room is news");
+    let report = rig.writer.idle().unwrap().expect("freed space is reported");
     assert_eq!((report.room, rig.writer.room()), (Room::Ample, Room::Ample));
-    assert!(rig.writer.idle().unwrap().is_none(), "told once");
+    assert!(rig.writer.idle().unwrap().is_none(), "reported only once");
     rig.append(30, 1, 1000);
     rig.sync();
     let before = rig.contents();
@@ -260,5 +260,5 @@ fn a_crash_during_an_opening_loses_nothing() {
         assert_eq!(rig.recovered.hard_state, hard(1, 2, 24));
         assert_eq!(rig.reopen().contents(), before);
     }
-    assert!(failed > 2, "only {failed} syncs are part of the opening");
+    assert!(failed > 2, "recovery performed only {failed} fsyncs");
 }

@@ -1,7 +1,7 @@
-//! The golden log: files of format version 2 that every later version of this program must read.
+//! Golden WAL files in format version 2, which every later release must be able to read.
 //!
-//! They lie in `tests/golden/log-v2` and were made once. `UPDATE_GOLDENFILES=1` makes missing
-//! files, and never changes existing ones.
+//! They are stored in `tests/golden/log-v2`. `UPDATE_GOLDENFILES=1` creates missing files, but
+//! never changes existing ones.
 
 use std::fs;
 
@@ -47,7 +47,7 @@ fn the_golden_log_is_written_and_read_as_ever() {
             fs::create_dir_all(&golden).unwrap();
             fs::write(&path, &bytes).unwrap();
         }
-        assert!(fs::read(&path).unwrap() == bytes, "{name} is written in another way than ever");
+        assert!(fs::read(&path).unwrap() == bytes, "{name} differs from the golden file");
     }
 
     let dir = tempfile::tempdir().unwrap();

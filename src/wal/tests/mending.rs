@@ -1,9 +1,9 @@
-//! Damaged logs that are repaired from another log with the same entries.
+//! Repair of a corrupt WAL from a replica with the same entries.
 
 use super::*;
 
-/// Two logs with the same 60 entries in three terms. Some entries were written twice, and the bytes
-/// on disk differ.
+/// Two WALs with the same 60 entries in three terms. Their bytes on disk differ, and one also
+/// contains entries that were truncated and replaced.
 fn twins() -> [(MemDisk, Rig); 2] {
     [1, 2].map(|number| {
         let disk = MemDisk::new();
@@ -14,7 +14,7 @@ fn twins() -> [(MemDisk, Rig); 2] {
         rig.append(20, 1, 300);
         rig.sync();
         if number == 1 {
-            // Entries of another leader that were replaced.
+            // These entries are later replaced by a new leader.
             rig.append(7, 1, 500);
             rig.sync();
             rig.log.truncate(Index(21));
@@ -32,14 +32,14 @@ fn twins() -> [(MemDisk, Rig); 2] {
     })
 }
 
-/// The result of repairing a damaged log.
+/// The result of trying to repair a WAL.
 #[derive(Debug, PartialEq, Eq)]
 enum Mended {
-    /// It was complete.
+    /// The WAL was intact.
     Whole,
-    /// It was repaired with so many entries of the other one.
+    /// The WAL was repaired with this many entries from the replica.
     With(usize),
-    /// The lost entries are unknown.
+    /// It is unknown which entries were lost, so the WAL cannot be repaired.
     Unknown,
 }
 
@@ -47,7 +47,7 @@ fn open_damaged(disk: &MemDisk, rig: &Rig) -> Opening {
     open(Arc::new(disk.clone()), &rig.dir, OWNER, rig.options).unwrap()
 }
 
-/// Repairs a log from its twin and compares it with its old content.
+/// Repairs a WAL from its replica and compares the result with the original content.
 fn mend(disk: &MemDisk, rig: &Rig, twin: &Rig, chunk: usize) -> Mended {
     let mut damaged = match open_damaged(disk, rig) {
         Opening::Whole(_) => return Mended::Whole,
@@ -105,8 +105,8 @@ fn a_damaged_log_is_mended_from_one_that_has_the_same_entries() {
             }
         }
     }
-    assert!(with > 100, "{with} mended, {unknown} not");
-    assert!(unknown < with / 5, "{with} mended, {unknown} not");
+    assert!(with > 100, "{with} repaired, {unknown} not");
+    assert!(unknown < with / 5, "{with} repaired, {unknown} not");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn whole_segments_may_be_gone() {
 #[test]
 fn two_places_are_mended_one_after_the_other() {
     let [(disk, rig), (_, twin)] = twins();
-    // The first one holds its lock.
+    // Fork the disk, because `rig` still holds the directory lock.
     let disk = disk.fork();
     let names = rig.files(".wal");
     for name in &names[..2] {
@@ -149,11 +149,11 @@ fn two_places_are_mended_one_after_the_other() {
 #[test]
 fn what_a_snapshot_covers_is_not_wanted() {
     let [(disk, rig), _] = twins();
-    // The first one holds its lock.
+    // Fork the disk, because `rig` still holds the directory lock.
     let disk = disk.fork();
     let names = rig.files(".wal");
     disk.tamper(&rig.dir.join(&names[0]), |bytes| bytes[4096..9000].fill(1));
-    let Opening::Damaged(mut damaged) = open_damaged(&disk, &rig) else { panic!("whole") };
+    let Opening::Damaged(mut damaged) = open_damaged(&disk, &rig) else { panic!("intact") };
     damaged.forget((Index(25), Term(2)));
     assert!(damaged.is_mendable() && damaged.wanted().is_empty(), "{:?}", damaged.wanted());
     damaged.mend().unwrap();
@@ -165,10 +165,10 @@ fn what_a_snapshot_covers_is_not_wanted() {
 #[test]
 fn foreign_entries_are_not_taken() {
     let [(disk, rig), (_, twin)] = twins();
-    // The first one holds its lock.
+    // Fork the disk, because `rig` still holds the directory lock.
     let disk = disk.fork();
     disk.tamper(&rig.dir.join(&rig.files(".wal")[0]), |bytes| bytes[6000..6700].fill(1));
-    let Opening::Damaged(mut damaged) = open_damaged(&disk, &rig) else { panic!("whole") };
+    let Opening::Damaged(mut damaged) = open_damaged(&disk, &rig) else { panic!("intact") };
     let gap = damaged.wanted()[0];
     let wrong = twin.log.read(gap.first.next(), gap.last.next(), usize::MAX).unwrap().remove(0);
     assert_eq!(damaged.supply(wrong).unwrap_err(), NotWanted);
@@ -180,10 +180,10 @@ fn foreign_entries_are_not_taken() {
 #[test]
 fn a_damaged_log_gives_what_it_surely_has() {
     let [(disk, rig), (_, twin)] = twins();
-    // The first one holds its lock.
+    // Fork the disk, because `rig` still holds the directory lock.
     let disk = disk.fork();
     disk.tamper(&rig.dir.join(&rig.files(".wal")[0]), |bytes| bytes[6000..6700].fill(1));
-    let Opening::Damaged(damaged) = open_damaged(&disk, &rig) else { panic!("whole") };
+    let Opening::Damaged(damaged) = open_damaged(&disk, &rig) else { panic!("intact") };
     let gap = damaged.wanted()[0];
     let anchor = (Index(60), Term(3));
     let read = |first, last| damaged.read(anchor, (first, last), usize::MAX);
@@ -206,7 +206,7 @@ fn a_crash_anywhere_in_a_mending_leaves_a_log_that_can_be_mended_or_is() {
     let (mut before, mut after) = (0, 0);
     for changes in 0.. {
         let copy = disk.fork();
-        let Opening::Damaged(mut damaged) = open_damaged(&copy, &rig) else { panic!("whole") };
+        let Opening::Damaged(mut damaged) = open_damaged(&copy, &rig) else { panic!("intact") };
         while let Some(gap) = damaged.wanted().first().copied() {
             for batch in twin.log.read(gap.first, gap.last, usize::MAX).unwrap() {
                 damaged.supply(batch).unwrap();
@@ -218,11 +218,11 @@ fn a_crash_anywhere_in_a_mending_leaves_a_log_that_can_be_mended_or_is() {
         match mend(&copy, &rig, &twin, 50) {
             Mended::Whole => {
                 let healed = Rig::open(Arc::new(copy), &rig.dir, rig.options).unwrap();
-                assert_eq!(healed.contents(), rig.contents(), "cut after {changes}");
+                assert_eq!(healed.contents(), rig.contents(), "power cut after {changes}");
                 after += 1;
             }
             Mended::With(_) => before += 1,
-            Mended::Unknown => panic!("cut after {changes}"),
+            Mended::Unknown => panic!("power cut after {changes}"),
         }
         if done {
             break;

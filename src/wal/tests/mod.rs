@@ -1,4 +1,4 @@
-//! Tests of the log, on the disk in memory and on the machine's.
+//! WAL tests, on the in-memory disk and on the real file system.
 
 mod committed;
 mod damage;
@@ -16,7 +16,7 @@ use super::*;
 use crate::disk::{Disk, MemDisk};
 use crate::raft::{DataId, EntryKind};
 
-/// A log with both halves on one thread, and its expected content.
+/// A test fixture that drives both halves of a WAL from one thread.
 struct Rig {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -95,7 +95,7 @@ impl Rig {
         entries
     }
 
-    /// The files of the log with this ending.
+    /// The names of the files in the WAL directory with this suffix.
     fn files(&self, ending: &str) -> Vec<String> {
         let mut names = self.disk.list(&self.dir).unwrap();
         names.retain(|name| name.ends_with(ending));

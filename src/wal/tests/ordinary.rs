@@ -1,4 +1,4 @@
-//! The log in ordinary use, and across power cuts.
+//! The WAL in normal operation and across power failures.
 
 use bytes::Bytes;
 
@@ -52,7 +52,7 @@ fn an_overwritten_tail_stays_overwritten() {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(10, 1, 500);
         rig.sync();
-        // The second batch is cut in the middle before it is even written.
+        // The second batch is truncated in the middle before it is written.
         rig.append(10, 2, 500);
         rig.log.truncate(Index(15));
         rig.append(4, 3, 500);
@@ -163,7 +163,7 @@ fn old_entries_leave_memory_and_are_read_from_disk() {
     rig.append(1, 1, MEMORY_BYTES / 2);
     rig.append(1, 1, MEMORY_BYTES / 2);
     rig.append(5, 1, 50);
-    assert!(rig.log.memory_bytes() > MEMORY_BYTES, "what is not durable stays");
+    assert!(rig.log.memory_bytes() > MEMORY_BYTES, "unsynced entries stay in memory");
     let before = rig.contents();
     rig.sync();
     assert!(rig.log.memory_bytes() < MEMORY_BYTES);
@@ -226,7 +226,7 @@ fn opening_over_and_over_does_not_fill_the_disk() {
     }
 }
 
-/// Whether two batches hold the same entries at the same place.
+/// Whether two batches hold the same entries at the same indexes.
 fn is_same(one: &Batch, other: &Batch) -> bool {
     one.first_index() == other.first_index() && one.bytes() == other.bytes()
 }

@@ -1,8 +1,8 @@
-//! The single-fault proof: one fault of each kind at each place of a log of 200 records, and the
-//! table of verdicts (`cargo test --release --lib proof -- --nocapture`).
+//! Exhaustive single-fault test: injects each kind of fault at each offset of a 200-record WAL, and
+//! prints a table of outcomes (`cargo test --release --lib proof -- --nocapture`).
 //!
-//! **Always:** no acknowledged record is lost in silence. A log in which no acknowledged record was
-//! touched is never refused.
+//! No acknowledged record may be lost silently, and a WAL whose acknowledged records are untouched
+//! must always open.
 
 #[path = "proof_table.rs"]
 mod table;
@@ -11,23 +11,23 @@ use self::table::{Row, Table};
 use super::*;
 use crate::disk::Fate;
 
-/// The records that a fault may have touched.
+/// Whether a fault may have affected acknowledged records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Touched {
-    /// No acknowledged record: the log must open.
+    /// No acknowledged record is affected, so the WAL must open.
     Nothing,
-    /// Perhaps an acknowledged record: the log may be refused.
+    /// An acknowledged record may be affected, so the WAL may be rejected as corrupt.
     Perhaps,
 }
 
-/// A log of 200 acknowledged records, attested by its mark.
+/// A WAL of 200 acknowledged records, all covered by its mark file.
 struct Subject {
     disk: MemDisk,
     dir: PathBuf,
     options: Options,
     contents: Vec<Entry>,
     hard: HardState,
-    /// Its files, and how far each was written.
+    /// Each file of the WAL, with the length of its written prefix.
     files: Vec<(PathBuf, usize)>,
 }
 
@@ -59,7 +59,7 @@ fn subject(io: LogIo, owner: u64) -> Subject {
 }
 
 impl Subject {
-    /// Opens a copy with a fault, and records the verdict.
+    /// Injects a fault into a copy of the WAL, opens the copy, and records the outcome.
     fn judge(&self, row: &mut Row, touched: Touched, fault: impl FnOnce(&MemDisk)) {
         let copy = self.disk.fork();
         fault(&copy);
@@ -79,7 +79,7 @@ impl Subject {
                     Ok(Opening::Whole(opened)) => {
                         row.silent_losses += u64::from(!self.is_all_there(*opened));
                     }
-                    other => panic!("mended, and then {other:?}"),
+                    other => panic!("reopening after repair gave {other:?}"),
                 }
             }
             Ok(Opening::Damaged(_)) | Err(Error::Foreign { .. }) => {
@@ -105,8 +105,8 @@ impl Subject {
         is_long && hard == self.hard && rig.contents() == self.contents
     }
 
-    /// Whether a fault at `from..to` of a file can have touched an acknowledged record. Each header
-    /// and the mark have two copies.
+    /// Whether a fault in `range` of a file can affect an acknowledged record. Segment headers and
+    /// the mark are stored twice.
     fn touches(&self, place: usize, range: std::ops::Range<usize>) -> Touched {
         let (path, written) = &self.files[place];
         let is_mark = path.ends_with("wal.mark");
@@ -122,7 +122,7 @@ impl Subject {
     }
 }
 
-/// Every byte flipped, one bit of it or all, in the files with this parity.
+/// Flips one or all bits of each byte whose offset has the parity `half`.
 fn flips(half: usize) -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
     for place in 0..subject.files.len() {
@@ -138,7 +138,7 @@ fn flips(half: usize) -> Table {
     table
 }
 
-/// Every file cut off at every place, in steps of two.
+/// Truncates each file to every length that has the parity `half`.
 fn prefixes(half: usize) -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
     for (place, (path, written)) in subject.files.iter().enumerate() {
@@ -146,7 +146,7 @@ fn prefixes(half: usize) -> Table {
             let is_mark = path.ends_with("wal.mark");
             let touched =
                 if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };
-            subject.judge(table.row("a file cut off"), touched, |disk| {
+            subject.judge(table.row("a file truncated"), touched, |disk| {
                 disk.tamper(path, |bytes| bytes.truncate(length));
             });
         }
@@ -168,8 +168,8 @@ fn sectors() -> Table {
             for other in [(sector + 1) % count, (sector * 7 + 3) % count] {
                 let second = other * 512..other * 512 + 512;
                 let both = [touched, subject.touches(place, second.clone())];
-                // Both copies of a header may be hit. A record behind the end looks like a damaged
-                // one.
+                // A swap may hit both copies of a header. A record moved past the end of the WAL
+                // looks like corruption.
                 let is_apart = sector * 512 >= subject.files[place].1
                     && second.start >= subject.files[place].1;
                 let touched = match both == [Touched::Nothing; 2] && is_apart {
@@ -196,7 +196,7 @@ fn segments() -> Table {
     let Ok(Opening::Whole(_)) =
         open(Arc::new(stranger.clone()), &subject.dir, owner, subject.options)
     else {
-        panic!("a new log")
+        panic!("cannot create a WAL")
     };
     let segments: Vec<&PathBuf> = subject
         .files
@@ -221,26 +221,26 @@ fn segments() -> Table {
                 put(disk, path, &theirs);
                 put(disk, other, &own);
             });
-            subject.judge(table.row("a segment in another's place"), Touched::Perhaps, |disk| {
+            subject.judge(table.row("a segment copied over another"), Touched::Perhaps, |disk| {
                 put(disk, other, &own);
             });
         }
-        let row = table.row("a segment once more, after the last");
+        let row = table.row("a segment duplicated after the last");
         subject.judge(row, Touched::Nothing, |disk| put(disk, &next, &own));
-        let row = table.row("a segment of another node in its place");
+        let row = table.row("a segment replaced by another node's");
         subject.judge(row, Touched::Perhaps, |disk| put(disk, path, &foreign));
-        let row = table.row("a segment gone");
+        let row = table.row("a segment deleted");
         subject.judge(row, Touched::Perhaps, |disk| disk.remove(path).unwrap());
     }
-    let row = table.row("a segment of another node after the last");
+    let row = table.row("another node's segment after the last");
     subject.judge(row, Touched::Nothing, |disk| put(disk, &next, &foreign));
-    let row = table.row("the mark gone");
+    let row = table.row("the mark deleted");
     subject
         .judge(row, Touched::Nothing, |disk| disk.remove(&mark::mark_path(&subject.dir)).unwrap());
     table
 }
 
-/// Runs the whole life of a log with the sync that fails at each place, and a power cut after it.
+/// Runs a workload once per fsync in it, failing that fsync and then cutting the power.
 fn syncs(io: LogIo) -> Table {
     let mut table = Table::default();
     for nth in 1.. {
@@ -291,8 +291,8 @@ fn syncs(io: LogIo) -> Table {
     table
 }
 
-/// A last batch over eight sectors that was not synced before a power cut. Each set of its sectors
-/// is lost once.
+/// Cuts the power while an unsynced batch spans eight sectors, and loses each subset of those
+/// sectors in turn.
 fn subsets(io: LogIo) -> Table {
     let mut table = Table::default();
     let (disk, mut rig) = Rig::memory(io);
@@ -310,7 +310,7 @@ fn subsets(io: LogIo) -> Table {
         dirty.push(sector);
         false
     });
-    assert_eq!(dirty.len(), 9, "the first one also holds what is durable");
+    assert_eq!(dirty.len(), 9, "the first sector also holds durable records");
     for lost in 0..1_u32 << 8 {
         let copy = disk.fork();
         copy.crash_keeping(|_, sector| {
@@ -338,7 +338,7 @@ fn subsets(io: LogIo) -> Table {
 
 #[test]
 fn no_single_fault_loses_what_was_acknowledged() {
-    // Faults of stored bytes need only one way of writing, because both give the same bytes.
+    // Both I/O modes produce identical files, so corruption needs testing in only one.
     let [write, map] = [LogIo::Write, LogIo::Map].map(|io| subject(io, 42));
     assert_eq!(write.files, map.files);
     for place in 0..write.files.len() {

@@ -1,9 +1,9 @@
-//! The table of faults and their verdicts.
+//! The table of injected faults and their outcomes.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// One line of the table.
+/// The outcome counts for one kind of fault.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Row {
     pub(super) cases: u64,
@@ -25,7 +25,7 @@ impl Row {
     }
 }
 
-/// All lines.
+/// The outcome counts, by kind of fault.
 #[derive(Debug, Default)]
 pub(super) struct Table(BTreeMap<&'static str, Row>);
 
@@ -50,7 +50,7 @@ impl Table {
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let head =
-            ["fault", "cases", "whole", "mended", "refused", "silent losses", "wrong refusals"];
+            ["fault", "cases", "intact", "repair", "rejected", "silent losses", "false alarms"];
         writeln!(
             f,
             "{:<42} {:>7} {:>7} {:>7} {:>8} {:>14} {:>15}",

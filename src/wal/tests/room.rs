@@ -1,17 +1,17 @@
-//! Disks without room: what was reported is never lost, and the log goes on when there is room.
+//! The WAL on a full disk: durable records are never lost, and writes resume once space is freed.
 
 use std::io;
 
 use super::*;
 use crate::disk::Fate;
 
-/// Lets the disk take so many bytes more.
+/// Limits the disk's capacity so that `bytes` remain free.
 fn leave(disk: &MemDisk, bytes: u64) {
     disk.set_capacity(Some(disk.used_bytes() + bytes));
 }
 
 impl Rig {
-    /// One entry, which must not become durable.
+    /// Appends one entry and asserts that it does not become durable.
     fn append_in_vain(&mut self) {
         let before = self.log.persisted_index();
         self.append(1, 1, 500);
@@ -20,7 +20,7 @@ impl Rig {
         assert_eq!(self.writer.room(), Room::None);
     }
 
-    /// Many segments, and no room for more.
+    /// Writes several segments, then fills the disk until the writer is blocked.
     fn fill(&mut self, disk: &MemDisk) {
         self.append(90, 1, 1000);
         self.sync();
@@ -47,7 +47,7 @@ fn an_overwrite_that_needs_room_waits_for_it() {
         rig.log.save_hard_state(hard(1, 2, 0));
         rig.sync();
         let acknowledged = rig.contents();
-        // Another program takes all room, also that of the reserve and of the next segment.
+        // Simulate another process taking all space, including the reserve and the next segment.
         let reserve = rig.writer.reserve().lend();
         disk.set_capacity(Some(0));
         rig.append_in_vain();
@@ -75,8 +75,8 @@ fn an_overwrite_that_needs_room_waits_for_it() {
     });
 }
 
-/// After a failed sync the system counts the lost bytes as written. Another sync of the same file
-/// would succeed, and confirm what is not there.
+/// After a failed fsync the kernel marks the lost pages clean, so a second fsync of the same file
+/// would succeed and acknowledge data that is not on disk.
 #[test]
 fn what_a_failed_sync_lost_goes_to_another_file() {
     both(|io| {
@@ -105,9 +105,9 @@ fn what_went_to_another_file_is_read_from_there() {
         let (before, old) = (rig.contents(), rig.files(".wal"));
         disk.fail_sync_with(1, io::ErrorKind::StorageFull);
         rig.sync();
-        // The system may drop what it could not write.
+        // The kernel may drop the pages that it failed to write.
         old.iter().for_each(|old| disk.tamper(&rig.dir.join(old), |bytes| bytes.fill(0)));
-        // The log keeps no more than this in memory.
+        // Append enough to evict the earlier entries from the cache.
         rig.append(17, 1, 1 << 20);
         rig.sync();
         assert_eq!(rig.contents()[..before.len()], before);
@@ -163,7 +163,7 @@ fn a_snapshot_frees_a_disk_that_the_log_has_filled() {
     });
 }
 
-/// The leader sends a snapshot because its own log begins later.
+/// A leader sends a snapshot when it has already purged the entries that the follower needs.
 #[test]
 fn a_received_snapshot_frees_a_disk_that_the_log_has_filled() {
     both(|io| {
@@ -183,7 +183,7 @@ fn a_received_snapshot_frees_a_disk_that_the_log_has_filled() {
     });
 }
 
-/// One log, its disk, and what the writer has reported.
+/// The state of a randomized test: a WAL, its disk, and the votes it has saved.
 struct Life {
     disk: MemDisk,
     rig: Rig,
@@ -233,7 +233,7 @@ impl Life {
         self.rig.sync();
     }
 
-    /// A power cut keeps some of what was not synced, and everything that was reported.
+    /// Cuts the power, losing random unsynced sectors, and checks that all durable records survive.
     fn restart(&mut self) {
         let (wanted, last) = (self.rig.contents(), self.rig.log.persisted_index());
         let persisted = self.rig.log.persisted();
@@ -280,7 +280,7 @@ fn nothing_that_was_reported_is_lost_on_disks_that_are_full_now_and_then() {
         life.disk.set_capacity(None);
         (0..3).for_each(|_| life.rig.idle());
         let last = life.rig.log.last_index();
-        assert_eq!(life.rig.log.persisted_index(), last, "seed {seed}: it has room, and waits");
+        assert_eq!(life.rig.log.persisted_index(), last, "seed {seed}: blocked despite free space");
         life.restart();
     }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A log of some segments and 90 entries of term 2, whose hard state has a vote.
+/// A WAL of several segments, with 90 entries of term 2 and a vote in its hard state.
 fn rig() -> (MemDisk, Rig) {
     let (disk, mut rig) = Rig::memory(LogIo::Write);
     for round in 1..=30 {
@@ -18,7 +18,7 @@ fn reopen_above(rig: Rig, covered: u64) -> Rig {
     let Rig { disk, dir, options, log, writer, .. } = rig;
     drop((log, writer));
     let opening = open_above(disk.clone(), &dir, OWNER, options, Index(covered)).unwrap();
-    let Opening::Whole(opened) = opening else { panic!("the log is whole") };
+    let Opening::Whole(opened) = opening else { panic!("the WAL is corrupt") };
     let Opened { log, writer, recovered } = *opened;
     Rig { disk, dir, options, log, writer, recovered }
 }
@@ -31,7 +31,7 @@ fn what_a_snapshot_covers_is_left_out_and_still_there() {
         let mut rig = reopen_above(rig, covered);
         let base = rig.recovered.base.0;
         assert!(base.0 <= covered);
-        assert_eq!(base == Index(0), covered < 20, "{covered}: from {base} on");
+        assert_eq!(base == Index(0), covered < 20, "{covered}: base {base}");
         assert_eq!(rig.contents(), before[base.0 as usize..]);
         assert_eq!(rig.recovered.hard_state, hard(2, 1, 30));
         rig.append(5, 3, 100);
@@ -48,7 +48,7 @@ fn as_many_entries_are_kept_as_followers_may_lack() {
     let (_, rig) = self::rig();
     let options = Options { entries_kept: 40, ..rig.options };
     let rig = reopen_above(Rig { options, ..rig }, 90);
-    assert!((1..=50).contains(&rig.recovered.base.0.0), "from {} on", rig.recovered.base.0);
+    assert!((1..=50).contains(&rig.recovered.base.0.0), "base {}", rig.recovered.base.0);
 }
 
 #[test]
