@@ -1,19 +1,19 @@
-//! Memory in whole blocks, aligned to a block, as devices demand it.
+//! A block-aligned write buffer, as direct I/O requires.
 
 use super::BLOCK_BYTES;
 
-/// Bytes to be written from a block boundary of a file on. The last, incomplete block is kept,
-/// because it is written again with the next bytes.
+/// A buffer of bytes to be written at a block boundary of a file. The last, partial block is
+/// retained, because it is rewritten together with the next bytes.
 #[derive(Debug, Default)]
 pub struct Blocks {
     memory: Vec<u8>,
-    /// The offset of the boundary in `memory`.
+    /// The offset of the first block-aligned address in `memory`.
     skip: usize,
     len: usize,
 }
 
 impl Blocks {
-    /// Adds bytes.
+    /// Appends bytes to the buffer.
     pub fn extend(&mut self, bytes: &[u8]) {
         let end = self.len + bytes.len();
         if self.skip + end.next_multiple_of(BLOCK_BYTES) > self.memory.len() {
@@ -23,14 +23,14 @@ impl Blocks {
         self.len = end;
     }
 
-    /// All bytes, with zeros up to the end of the last block.
+    /// The buffered bytes, zero-padded to a multiple of the block size.
     pub fn padded(&mut self) -> &[u8] {
         let end = self.len.next_multiple_of(BLOCK_BYTES);
         self.memory[self.skip + self.len..self.skip + end].fill(0);
         &self.memory[self.skip..self.skip + end]
     }
 
-    /// Drops the full blocks, and memory above `kept_max`.
+    /// Drops all but the partial last block, and shrinks the buffer to about `capacity_max`.
     pub fn keep_last(&mut self, kept_max: usize) {
         let full = self.len / BLOCK_BYTES * BLOCK_BYTES;
         self.memory.copy_within(self.skip + full..self.skip + self.len, self.skip);
@@ -40,7 +40,7 @@ impl Blocks {
         }
     }
 
-    /// Moves to memory of another size, which has another boundary.
+    /// Reallocates the buffer with a capacity of `bytes`, and realigns its content.
     fn move_to(&mut self, bytes: usize) {
         let mut memory = vec![0; bytes + BLOCK_BYTES];
         let skip = memory.as_ptr().align_offset(BLOCK_BYTES);

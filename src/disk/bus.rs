@@ -1,20 +1,18 @@
-//! Handles the signals with which the kernel reports a failed access to a file: SIGBUS when a
-//! mapped file can no longer be read or written, SIGXFSZ when a file reaches the limit of the
-//! process.
+//! Handlers for the signals that report a failed file access: SIGBUS when a mapped file can no
+//! longer be read or written, and SIGXFSZ when a file reaches the process's file size limit.
 
 use std::io;
 
-/// Exit code of a process whose mapped file lost its bytes: the file was truncated, or the device
-/// failed.
+/// The exit code after SIGBUS, which means that a mapped file was truncated or its device failed.
 pub const EXIT_BUS: i32 = 75;
 
-/// From now on SIGBUS ends this process with [`EXIT_BUS`] and this line on standard error, instead
-/// of in silence. The process cannot continue, because the failed instruction cannot be completed.
+/// Installs a SIGBUS handler that prints `line` to standard error and exits with [`EXIT_BUS`]. The
+/// process cannot continue, because the faulting instruction cannot be completed.
 ///
 /// # Errors
-/// If the system refuses the handler.
+/// If the handler cannot be installed.
 pub fn explain_bus_errors(line: String) -> io::Result<()> {
-    // The handler may allocate nothing, and lasts as long as the process.
+    // Leak the message: the handler must not allocate, and lives as long as the process.
     let line: &'static str = line.leak();
     // SAFETY: the handler calls write and _exit only, which are async-signal-safe (POSIX.1-2017,
     // 2.4.3).
@@ -27,17 +25,17 @@ pub fn explain_bus_errors(line: String) -> io::Result<()> {
     .map(|_| ())
 }
 
-/// From now on a write beyond `ulimit -f` is an error, and does not end the process. A handler does
-/// that, because programs which this one starts would inherit an ignored signal.
+/// Makes a write beyond `ulimit -f` return an error instead of killing the process. This installs a
+/// no-op SIGXFSZ handler rather than `SIG_IGN`, which child processes would inherit.
 ///
 /// # Errors
-/// If the system refuses the handler.
+/// If the handler cannot be installed.
 pub fn survive_file_limits() -> io::Result<()> {
     // SAFETY: the handler does nothing.
     unsafe { signal_hook_registry::register(libc::SIGXFSZ, || {}) }.map(|_| ())
 }
 
-/// What SIGBUS means for a node.
-pub const BUS_ERROR: &str = "a mapped file of this node cannot be accessed any more (SIGBUS): it \
-    was cut off by somebody, or its disk failed; the node stops. Nothing that was acknowledged \
-    depends on this process: check the disk and start the node again";
+/// The message that a node prints on SIGBUS.
+pub const BUS_ERROR: &str = "a memory-mapped file is no longer accessible (SIGBUS): it was truncated or its disk failed; \
+     the node is exiting. No acknowledged write depends on this process: check the disk and \
+     restart the node";

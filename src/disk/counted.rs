@@ -1,13 +1,12 @@
-//! A count of the work on the machine's disk. Others see by it how far a long recovery is, and
-//! whether it goes on.
+//! I/O counters for the real disk, used to report the progress of a long recovery and to detect
+//! whether it has stalled.
 //!
-//! **Always:** counting costs an addition for each call, and none for bytes that are read through a
-//! map.
+//! Counting costs one atomic addition per call. Reads through a memory map are not counted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The work on a [`CountedDisk`] so far.
+/// The I/O counters of a [`CountedDisk`].
 #[derive(Debug, Default)]
 pub struct Work {
     steps: AtomicU64,
@@ -16,12 +15,12 @@ pub struct Work {
 }
 
 impl Work {
-    /// Grows with each finished operation on a file.
+    /// The number of completed file operations.
     pub fn steps(&self) -> u64 {
         self.steps.load(Ordering::Relaxed)
     }
 
-    /// Bytes that were read, and those that were announced.
+    /// The bytes read so far, and the total that recovery announced it would read.
     pub fn read_bytes(&self) -> (u64, u64) {
         (self.read_bytes.load(Ordering::Relaxed), self.announced_bytes.load(Ordering::Relaxed))
     }
@@ -39,12 +38,12 @@ impl Work {
     }
 }
 
-/// The disk of this machine, with a count of the work on it.
+/// The real disk, with I/O counters.
 #[derive(Clone, Debug, Default)]
 pub struct CountedDisk(Arc<Work>);
 
 impl CountedDisk {
-    /// The work on it. Clones share the count.
+    /// The I/O counters, which clones of this disk share.
     pub fn work(&self) -> &Arc<Work> {
         &self.0
     }
@@ -64,7 +63,7 @@ mod tests {
         file.write_at(0, b"0123456789").unwrap();
         let before = disk.work().steps();
         disk.clone().open(&path).unwrap().read_at(3, &mut [0; 7]).unwrap();
-        assert!(file.read_at(9, &mut [0; 2]).is_err(), "the file ends there");
+        assert!(file.read_at(9, &mut [0; 2]).is_err(), "a read past the end fails");
         assert_eq!(disk.work().read_bytes(), (7, 10));
         assert_eq!(disk.work().steps(), before + 2);
     }

@@ -1,9 +1,8 @@
-//! Open files and maps that are closed without a wait.
+//! File and memory map handles that are closed on a background thread if closing may be slow.
 //!
-//! The system frees the blocks of a removed file with its last use. That takes milliseconds for
-//! each segment of the log, and longer for a snapshot. So another thread closes what may be that
-//! use. The device may take as long to discard the blocks (TRIM), and all syncs wait for it.
-//! Therefore long files are freed in steps.
+//! The kernel frees an unlinked file's blocks when its last handle is closed, which takes
+//! milliseconds for a WAL segment and longer for a snapshot. Discarding the blocks (TRIM) can take
+//! as long again and stalls every fsync on the device, so large files are freed incrementally.
 
 use std::fs;
 use std::ops::Deref;
@@ -16,7 +15,7 @@ use super::process;
 use super::system::is_alone;
 use crate::lock::Mutex;
 
-/// An open file, or a map of one.
+/// An open file or memory map that is closed in the background if closing may free disk blocks.
 #[derive(Debug)]
 pub(super) struct Handle<T: Close>(Option<T>);
 
@@ -24,12 +23,12 @@ pub(super) trait Close: Send + 'static {
     /// Whether closing it may free the file's blocks.
     fn may_free(&self) -> bool;
 
-    /// The bytes of those blocks.
+    /// The number of bytes that closing would free.
     fn bytes(&self) -> u64 {
         0
     }
 
-    /// Frees the blocks in steps before, if all at once would delay the syncs of other files.
+    /// Frees the blocks incrementally, if freeing them at once would delay other files' fsyncs.
     fn free(&self) {}
 }
 
@@ -39,8 +38,8 @@ impl Close for fs::File {
     }
 }
 
-/// A file that was opened by its name and then removed. It never gets a name again, unlike a file
-/// that was made without one.
+/// A file that was opened by name and then unlinked. Unlike an `O_TMPFILE` file, it can never be
+/// linked again.
 #[derive(Debug)]
 pub(super) struct Removed(pub(super) fs::File);
 
@@ -60,7 +59,7 @@ impl Close for Removed {
         }
         while left > 0 {
             left = left.saturating_sub(STEP_BYTES);
-            // The sync makes the device forget them now, and not all at once later.
+            // Fsync so that the device discards these blocks now, not all at once later.
             if self.0.set_len(left).and_then(|()| self.0.sync_all()).is_err() {
                 return;
             }
@@ -70,7 +69,7 @@ impl Close for Removed {
 }
 
 impl Close for MmapRaw {
-    /// A map does not tell. There are few.
+    /// A map does not expose the link count. Maps are few, so always close them in the background.
     fn may_free(&self) -> bool {
         true
     }
@@ -86,7 +85,7 @@ impl<T: Close> Deref for Handle<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("it is open until it is dropped")
+        self.0.as_ref().expect("open until dropped")
     }
 }
 
@@ -98,16 +97,16 @@ impl<T: Close> Drop for Handle<T> {
     }
 }
 
-/// What waits to be closed, and whether a thread does that.
+/// The queue of handles for the background thread to close.
 struct Waiting {
     open: Vec<Box<dyn Close>>,
-    /// The bytes that they will free.
+    /// The total bytes that closing the queued handles will free.
     bytes: u64,
     is_closed_by_thread: bool,
 }
 
 impl Waiting {
-    /// What waits holds room on the disk, and descriptors. A large snapshot has thousands of files.
+    /// Bounds the disk space and descriptors held by the queue: a snapshot has thousands of files.
     fn has_room(&self, bytes: u64, free_bytes: u64, files_max: Option<u64>) -> bool {
         self.bytes + bytes <= free_bytes / AMPLE
             && files_max.is_none_or(|max| (self.open.len() as u64) < max / AMPLE)
@@ -117,7 +116,7 @@ impl Waiting {
 static WAITING: Mutex<Waiting> =
     Mutex::new(Waiting { open: Vec::new(), bytes: 0, is_closed_by_thread: false });
 
-/// Whether one more removed file, of so many bytes, may wait to be freed.
+/// Whether freeing another unlinked file of `bytes` bytes may be deferred to the background.
 pub(super) fn may_wait(bytes: u64, free_bytes: u64) -> bool {
     WAITING.lock().has_room(bytes, free_bytes, process::files_max())
 }
@@ -128,8 +127,8 @@ fn close_later(open: Box<dyn Close>) {
     waiting.bytes += bytes;
     waiting.open.push(open);
     if !waiting.is_closed_by_thread {
-        // At the end of the process the system closes the rest. Without a thread, the next one that
-        // starts does it.
+        // The thread is detached, because the kernel closes any remaining files at exit. If
+        // spawning fails, the next call retries.
         let thread = std::thread::Builder::new().name("close".into()).spawn(close_all);
         waiting.is_closed_by_thread = thread.is_ok();
     }
@@ -151,9 +150,9 @@ fn close_all() {
     }
 }
 
-/// A shorter file is freed at once.
+/// The minimum size of a file that is freed incrementally.
 pub(super) const LONG_BYTES: u64 = 1 << 20;
-/// Removed files hold at most one in so many of the free bytes, and of the descriptors.
+/// The close queue may hold at most 1/N of the free disk space and of the descriptor limit.
 const AMPLE: u64 = 16;
 /// Bytes that are freed in one step.
 const STEP_BYTES: u64 = 16 << 20;
@@ -166,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    /// Tells who closes it.
+    /// Reports which thread closes it.
     struct Probe(bool, SyncSender<ThreadId>);
 
     impl Close for Probe {
@@ -187,7 +186,7 @@ mod tests {
         let file = Removed(fs::OpenOptions::new().read(true).write(true).open(&path).unwrap());
         file.0.set_len(3 * STEP_BYTES).unwrap();
         file.free();
-        assert_eq!(file.bytes(), 3 * STEP_BYTES, "it has a name");
+        assert_eq!(file.bytes(), 3 * STEP_BYTES, "the file is still linked");
         let reader = fs::File::open(&path).unwrap();
         fs::remove_file(&path).unwrap();
         file.free();

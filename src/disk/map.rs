@@ -1,12 +1,11 @@
-//! Shared memory over a file of the operating system: the one place with raw pointers into the log.
+//! Memory-mapped files. This is the only code that holds raw pointers into the WAL.
 //!
-//! Other parts of the program, and the kernel, may write the same pages at any time. So no Rust
-//! reference to them exists: bytes go in and out by copies. A file that is truncated while it is
-//! mapped kills the process with SIGBUS. The directory's lock and mode 0600 keep other processes
-//! away.
+//! Other threads and the kernel may write the mapped pages at any time, so data is always copied in
+//! and out, and never borrowed. Truncating a mapped file kills the process with SIGBUS; the
+//! directory lock and mode 0600 keep other processes from doing so.
 //!
-//! A store that needs room on a full disk would end in SIGBUS, too. So it only happens on file
-//! systems that overwrite in place, and only if the system could prepare its pages.
+//! A store that needs a new block on a full disk would also raise SIGBUS. Stores are therefore used
+//! only on file systems that overwrite in place, and only after prefaulting the pages succeeds.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,18 +16,18 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use super::handle::Handle;
 use super::{Access, Error, Map, Result};
 
-/// A mapping, alive until the last user drops it, also after the file was removed.
+/// A memory map. It stays valid until its last user drops it, even if the file is deleted.
 #[derive(Debug)]
 pub(super) struct OsMap {
     memory: Handle<MmapRaw>,
     writable: bool,
-    /// For writing: the file, if a store into the map needs no room on the disk.
+    /// The mapped file, if the map is writable and the file system overwrites blocks in place.
     in_place: Option<Handle<fs::File>>,
     path: PathBuf,
 }
 
 impl OsMap {
-    /// Maps the file's present extent.
+    /// Maps the file at its current length.
     pub(super) fn new(file: &fs::File, path: &Path, access: Access) -> Result<OsMap> {
         let memory = match access {
             Access::Read => MmapOptions::new().map_raw_read_only(file),
@@ -54,7 +53,7 @@ impl OsMap {
         let end = offset.checked_add(bytes);
         assert!(
             end.is_some_and(|end| end <= self.memory.len()),
-            "{offset}+{bytes} is outside of a map of {} bytes",
+            "{offset}+{bytes} is outside a map of {} bytes",
             self.memory.len()
         );
     }
@@ -67,10 +66,10 @@ impl Map for OsMap {
 
     fn read_at(&self, offset: usize, buffer: &mut [u8]) {
         self.check(offset, buffer.len());
-        // SAFETY: the source range lies in the mapping (checked), which lives as long as `self`;
-        // the target is an exclusive slice of ours, so they do not overlap. Other writers only ever
-        // touch bytes that no record covers yet, and whatever is read is accepted only if its
-        // checksum fits.
+        // SAFETY: the source range is within the mapping (checked), which lives as long as `self`.
+        // The target is an exclusive slice, so the two do not overlap. Concurrent writers touch
+        // only bytes that no record covers yet, and the bytes read are accepted only if their
+        // checksum matches.
         unsafe {
             let source = self.memory.as_ptr().add(offset);
             std::ptr::copy_nonoverlapping(source, buffer.as_mut_ptr(), buffer.len());
@@ -82,16 +81,16 @@ impl Map for OsMap {
         self.check(offset, bytes.len());
         assert!(offset.is_multiple_of(8) && bytes.len().is_multiple_of(8), "unaligned {offset}");
         let Some(file) = &self.in_place else { return false };
-        // One fault-in for the whole range instead of one per page. Blocks that the file shares
-        // with a copy (`cp --reflink`) are copied here, if there is room.
+        // Prefault the entire range in one call instead of page by page. Blocks shared with a
+        // reflink copy (`cp --reflink`) are unshared here, if there is space.
         let page = offset / PAGE_BYTES * PAGE_BYTES;
         match self.memory.advise_range(Advice::PopulateWrite, page, offset + bytes.len() - page) {
-            // If somebody has cut the file off, acknowledged bytes are lost. The store ends the
-            // process then.
+            // If the file was truncated, acknowledged data is lost, so go ahead and let the store
+            // raise SIGBUS.
             Err(error) if error.raw_os_error() != Some(libc::EINVAL) && self.is_whole(file) => {
                 return false;
             }
-            // Kernels before 5.14 do not know it.
+            // Kernels before 5.14 lack MADV_POPULATE_WRITE and return EINVAL.
             Ok(()) | Err(_) => {}
         }
         for (word, chunk) in bytes.chunks_exact(8).enumerate().rev() {
@@ -113,8 +112,8 @@ impl Map for OsMap {
     }
 }
 
-/// File systems that write to allocated blocks where they are, by their numbers in `statfs(2)`:
-/// ext2 to ext4, XFS and tmpfs.
+/// The `statfs(2)` magic numbers of file systems that overwrite allocated blocks in place: ext2 to
+/// ext4, XFS and tmpfs.
 const IN_PLACE: [u64; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
-/// The smallest page of the machines this runs on; with larger ones some work is done twice.
+/// The smallest page size of the supported platforms. Larger pages only cause some redundant work.
 const PAGE_BYTES: usize = 4096;

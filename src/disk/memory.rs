@@ -1,4 +1,4 @@
-//! A disk for tests: it can forget what was not synced, tear it, fail a sync and be full.
+//! An in-memory disk for tests, which can lose or tear unsynced writes, fail an fsync and fill up.
 
 mod content;
 mod faults;
@@ -12,9 +12,9 @@ use self::content::Content;
 pub use self::faults::Fate;
 use super::{Access, Disk, Error, File, Lock, Map, Result, Space};
 
-/// Files in memory, with the state that a crash would leave. Clones share the same files.
+/// An in-memory file system that also tracks the state a crash would leave. Clones share the files.
 ///
-/// Invariant: `durable` names and bytes change only by syncs, allocations and crashes.
+/// The durable names and bytes change only through fsyncs, allocations and crashes.
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
@@ -24,7 +24,7 @@ pub struct MemDisk {
 struct State {
     names: BTreeMap<PathBuf, u64>,
     names_durable: BTreeMap<PathBuf, u64>,
-    /// Names that were made or removed since their directory was synced.
+    /// Paths created or removed since their directory was last synced.
     names_changed: BTreeSet<PathBuf>,
     files: BTreeMap<u64, Content>,
     dirs: BTreeSet<PathBuf>,
@@ -33,35 +33,34 @@ struct State {
     copies_on_write: bool,
     syncs: u64,
     fail_sync_at: Option<(u64, io::ErrorKind)>,
-    /// Changes until the power fails.
+    /// The number of modifications that succeed before a simulated power failure.
     power_left: Option<u64>,
-    /// Reads until the process has no descriptor or memory left.
+    /// The number of reads that succeed before simulated file descriptor exhaustion.
     looks_left: Option<u64>,
 }
 
 impl MemDisk {
-    /// An empty disk without a limit.
+    /// An empty disk with unlimited capacity.
     pub fn new() -> MemDisk {
         MemDisk::default()
     }
 
-    /// Limits the bytes of all files together; `None` is no limit.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock_state().capacity = bytes;
     }
 
-    /// Lets each write take room for its bytes until it is done, as on a file system that never
-    /// overwrites.
+    /// Simulates a copy-on-write file system, on which even an overwrite needs free space.
     pub fn copy_on_write(&self) {
         self.lock_state().copies_on_write = true;
     }
 
-    /// The number of syncs of file contents.
+    /// The number of file fsyncs so far, excluding directory fsyncs.
     pub fn syncs(&self) -> u64 {
         self.lock_state().syncs
     }
 
-    /// The number of bytes of all files together.
+    /// The total size of all files.
     pub fn used_bytes(&self) -> u64 {
         self.lock_state().used_bytes()
     }
@@ -71,13 +70,13 @@ impl MemDisk {
         self.lock_state().names.keys().cloned().collect()
     }
 
-    /// The present bytes of a file, if it exists.
+    /// The current content of a file, including unsynced writes. `None` if it does not exist.
     pub fn dump(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.lock_state();
         state.names.get(path).map(|id| state.files[id].now.clone())
     }
 
-    /// An independent copy of the disk as it is, without locks.
+    /// An independent copy of the disk, without its locks and scheduled faults.
     pub fn fork(&self) -> MemDisk {
         let state = self.lock_state();
         let copy = State {
@@ -105,19 +104,19 @@ impl State {
         self.capacity.map_or(u64::MAX, |max| max.saturating_sub(self.used_bytes()))
     }
 
-    /// Counts a change, and fails if the power is gone.
+    /// Counts a modification, and fails if the simulated power failure has occurred.
     fn change(&mut self, path: &Path) -> Result<()> {
         let has_power = count_down(&mut self.power_left);
-        if has_power { Ok(()) } else { Err(fail("reach", path, io::ErrorKind::Other)) }
+        if has_power { Ok(()) } else { Err(fail("access", path, io::ErrorKind::Other)) }
     }
 
-    /// Counts a read of a file or directory, and fails if there is no descriptor for it.
+    /// Counts a read of a file or directory, and fails with EMFILE once `reads_left` is used up.
     fn look(&mut self, op: &'static str, path: &Path) -> Result<()> {
         let error = || Error::from_io(op, path, io::Error::from_raw_os_error(libc::EMFILE));
         if count_down(&mut self.looks_left) { Ok(()) } else { Err(error()) }
     }
 
-    /// Counts a sync of a file, and fails if it is the planned one.
+    /// Counts an fsync of a file, and fails if this fsync was scheduled to fail.
     fn sync(&mut self, path: &Path, id: u64) -> Result<()> {
         self.change(path)?;
         self.syncs += 1;
@@ -142,8 +141,8 @@ impl State {
         Ok(())
     }
 
-    /// Moves a directory with its content, or removes it. Both are durable at once, since no caller
-    /// relies on less.
+    /// Moves a directory with its content, or removes it if `to` is `None`. For simplicity the
+    /// change is durable immediately, which makes no difference to any caller.
     fn move_dir(&mut self, from: &Path, to: Option<&Path>) {
         let moved = |path: &PathBuf| {
             let Ok(rest) = path.strip_prefix(from) else { return Some(path.clone()) };
@@ -375,7 +374,7 @@ impl Map for MemFile {
     }
 }
 
-/// Takes one of the operations that are left; false if there is none.
+/// Decrements an optional countdown. Returns false if it was already zero.
 fn count_down(left: &mut Option<u64>) -> bool {
     let has_one = *left != Some(0);
     *left = left.map(|left| left.saturating_sub(1));
@@ -383,7 +382,7 @@ fn count_down(left: &mut Option<u64>) -> bool {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().expect("no method panics while it holds the lock, but by a broken test")
+    state.lock().expect("the lock is poisoned only by a broken test")
 }
 
 fn fail(op: &'static str, path: &Path, kind: io::ErrorKind) -> Error {

@@ -1,30 +1,27 @@
-//! Files, as the log and the snapshots need them, behind two small traits.
+//! The file system abstraction used by the WAL and snapshots.
 //!
-//! All durable data goes through [`Disk`] and [`File`]. Production uses the machine's disk
-//! ([`OsDisk`]). Tests run the same code on one that forgets, fails or fills up ([`MemDisk`]).
+//! All durable data goes through the [`Disk`] and [`File`] traits. Production uses [`OsDisk`], and
+//! tests run the same code on [`MemDisk`], which can lose writes, fail or fill up. Errors include
+//! the operation, the path and the cause.
 //!
-//! **In and out:** paths and bytes go in. Errors come out with the operation, the path and the
-//! cause.
+//! File formats and retries are up to the callers; [`crate::wal`] lists its assumptions about the
+//! device. Reads do not use O_DIRECT: to read from the device, sync and call [`File::drop_cache`].
 //!
-//! **Always:**
-//! - Reads and writes name their offset, so two threads share no cursor.
-//! - A name is durable only after [`Disk::sync_dir`] of its directory, bytes only after
-//!   [`File::sync`] (or [`Map::sync`] of their range). Only [`File::allocate`] and
-//!   [`File::write_durable`] sync on their own.
-//! - Files are 0600, directories 0700. A symbolic link in the last place of a path is never
-//!   followed. Only [`ReadDisk`] follows it, which changes nothing.
-//! - A failed sync is not retried here, and no caller may retry it: after one failure the kernel
-//!   may report success for pages that it dropped.
-//! - After [`Error::NoSpace`] of a sync or of [`File::write_durable`], the file is not written to
-//!   again. Its bytes since the last sync may be there, in parts or not at all. Earlier ones are as
-//!   durable as before. Whoever still needs the new ones writes them to another file.
-//! - [`File::allocate`] backs every byte with a real block. File systems that overwrite in place
-//!   need no further room then. Others may need some for each write ([`Disk::overwrite_in_place`]).
+//! # Invariants
 //!
-//! **Left out:** formats, the owners of files, retries. Reads are not O_DIRECT:
-//! [`File::forget_cache`] after a sync makes the next read come from the device.
-//!
-//! **More:** [`crate::wal`] has the log's assumptions about disks.
+//! - Reads and writes are positional, so threads share no file cursor.
+//! - A name is durable only after [`Disk::sync_dir`] of its directory, and data only after
+//!   [`File::sync`] (or [`Map::sync`] of its range). Only [`File::allocate`] and
+//!   [`File::write_durable`] sync implicitly.
+//! - Files have mode 0600 and directories 0700. A symbolic link in the last path component is never
+//!   followed, except by the read-only [`ReadDisk`].
+//! - A failed fsync must never be retried: after one failure the kernel may report success for
+//!   pages that it dropped.
+//! - After an fsync or [`File::write_durable`] fails with [`Error::NoSpace`], the file must not be
+//!   written again. Data synced earlier stays durable. Later data may be partly or entirely lost,
+//!   and the caller must rewrite it to another file.
+//! - [`File::allocate`] backs every byte with a real block, so file systems that overwrite in place
+//!   need no more space. Others may need space for every write ([`Disk::overwrite_in_place`]).
 
 mod blocks;
 mod bus;
@@ -56,21 +53,21 @@ pub use process::{
 pub use read_only::ReadDisk;
 pub use reserve::{Lent, Reserve};
 
-/// The result of an operation on the disk.
+/// The result of a disk operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why an operation on the disk failed. `Clone`, because the first failure is final and is returned
+/// A failed disk operation. It is `Clone` because the first failure is permanent and is returned
 /// again to later callers.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// There is no room. Reads still work.
-    #[error("cannot {op} {}: {full}, and the node goes on by itself", path.display())]
+    /// The disk is full, or a quota or file size limit was reached. Reads still work.
+    #[error("cannot {op} {}: {full}, and the node will resume automatically", path.display())]
     NoSpace {
         /// The failed operation, as a verb.
         op: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What is used up.
+        /// The exhausted resource.
         full: Full,
     },
     /// Another process holds the lock.
@@ -82,26 +79,26 @@ pub enum Error {
         /// The lock file.
         path: PathBuf,
     },
-    /// Any other error. After a write or sync the device can no longer be trusted.
+    /// Any other I/O error. If a write or fsync failed, the device can no longer be trusted.
     #[error("cannot {op} {}: {source}", path.display())]
     Io {
         /// The failed operation, as a verb.
         op: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's reason.
+        /// The underlying OS error.
         source: Arc<io::Error>,
     },
 }
 
-/// What is used up when there is no room, with what helps.
+/// The limit behind an out-of-space error. Its `Display` text includes the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Full {
-    /// The file system.
+    /// The file system is full.
     Disk,
-    /// The quota of the user, group or project.
+    /// The user, group or project quota is exceeded.
     Quota,
-    /// The length that the process may give to a file.
+    /// The process's file size limit (`RLIMIT_FSIZE`) is exceeded.
     FileSize,
 }
 
@@ -109,16 +106,16 @@ impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Full::Disk => "the disk is full: free some space",
-            Full::Quota => "the disk quota is used up: free some space, or raise the quota",
+            Full::Quota => "the disk quota is exceeded: free some space, or raise the quota",
             Full::FileSize => {
-                "the process may not write such long files: raise ulimit -f (LimitFSIZE=)"
+                "the process's file size limit is exceeded: raise ulimit -f (LimitFSIZE=)"
             }
         })
     }
 }
 
 impl Error {
-    /// The error for a failed system call; a full disk gets its own variant.
+    /// Wraps the error of a system call. Out-of-space errors become [`Error::NoSpace`].
     pub fn from_io(op: &'static str, path: &Path, source: io::Error) -> Error {
         let path = path.to_owned();
         let full = match source.kind() {
@@ -135,8 +132,8 @@ impl Error {
         matches!(self, Error::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
-    /// Whether the medium has lost the bytes. After any other failed read they may still be
-    /// readable, once there are descriptors or memory again.
+    /// Whether the data is permanently unreadable (a media error or a truncated file). Other read
+    /// errors, such as running out of descriptors or memory, may be transient.
     pub fn is_lost(&self) -> bool {
         let Error::Io { source, .. } = self else { return false };
         match source.raw_os_error() {
@@ -146,133 +143,127 @@ impl Error {
     }
 }
 
-/// The system's errors for a device that cannot read a sector, or a file system with damaged data
-/// of its own.
+/// The errno values that indicate an unreadable sector or file system corruption.
 const MEDIUM_ERRORS: [i32; 5] =
     [libc::EIO, libc::ENODATA, libc::EUCLEAN, libc::EBADMSG, libc::EILSEQ];
 
-/// A place for files: the machine's disk, or one that a test made.
+/// A file system: the real one, or a simulated one in tests.
 pub trait Disk: Debug + Send + Sync {
-    /// Makes a directory (mode 0700) and missing ones above it. An existing one is left unchanged.
+    /// Creates a directory (mode 0700) and any missing parents. An existing one is left unchanged.
     fn create_dir(&self, path: &Path) -> Result<()>;
-    /// The names of the files in a directory, sorted; directories and names that are not UTF-8 are
-    /// left out.
+    /// The sorted names of the files in a directory, excluding subdirectories and non-UTF-8 names.
     fn list(&self, path: &Path) -> Result<Vec<String>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> Result<Arc<dyn File>>;
-    /// Makes an empty file (mode 0600) and opens it. An existing file is emptied.
+    /// Creates and opens an empty file (mode 0600). An existing file is truncated.
     fn create(&self, path: &Path) -> Result<Arc<dyn File>>;
-    /// The names of the directories in a directory, sorted; names that are not UTF-8 are left out.
+    /// The sorted names of the subdirectories of a directory, excluding non-UTF-8 names.
     fn list_dirs(&self, path: &Path) -> Result<Vec<String>>;
-    /// Renames a file, replacing the one at `to`, or a directory with its content. Durable after
-    /// [`Disk::sync_dir`] of both places.
+    /// Renames a file, replacing any file at `to`, or a directory. Durable after [`Disk::sync_dir`]
+    /// of both parent directories.
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> Result<()>;
-    /// Removes a directory with its content. Durable after [`Disk::sync_dir`] of the one above.
+    /// Removes a directory recursively. Durable after [`Disk::sync_dir`] of its parent.
     fn remove_dir(&self, path: &Path) -> Result<()>;
     /// Makes creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> Result<()>;
-    /// Takes an exclusive lock on a file until the guard is dropped. A missing file is made.
+    /// Locks a file exclusively until the guard is dropped, creating the file if needed.
     ///
     /// # Errors
-    /// [`Error::Locked`] when another holder exists; it never waits.
+    /// [`Error::Locked`] if the lock is already held. This call never blocks.
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>>;
-    /// The room of the file system that has `path`.
+    /// The free and total space of the file system that contains `path`.
     fn space(&self, path: &Path) -> Result<Space>;
-    /// Files that are made in this directory from now on are overwritten in place, where the file
-    /// system can be told so. Otherwise an overwrite may need room on a full disk.
+    /// Disables copy-on-write for new files in this directory, if the file system supports that.
+    /// Otherwise an overwrite may fail on a full disk.
     fn overwrite_in_place(&self, _dir: &Path) {}
-    /// A recovery is about to read so many bytes more. Only a disk that shows progress asks for
-    /// the number.
+    /// Announces how many more bytes recovery is about to read. The closure is called only by a
+    /// disk that reports progress.
     fn announce(&self, _bytes: &dyn Fn() -> u64) {}
 }
 
 /// An open file. All methods may be called from several threads.
 pub trait File: Debug + Send + Sync {
-    /// Fills `buffer` from `offset`; the end of the file before that is an error.
+    /// Fills `buffer` from `offset`. A short read is an error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<()>;
     /// Writes all of `bytes` at `offset`, growing the file where needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()>;
-    /// Makes all written bytes durable (fdatasync). A failure is final for this file.
+    /// Makes all written data durable (fdatasync). After a failure the file must not be written.
     fn sync(&self) -> Result<()>;
-    /// Brings written bytes from the system's cache to the device, and waits for that. They are not
-    /// durable before a sync, which has less to do then.
+    /// Writes a range back from the page cache to the device, and waits for completion. The data is
+    /// not durable until the next fsync, but that fsync is cheaper.
     fn write_back(&self, _offset: u64, _bytes: u64) -> Result<()> {
         Ok(())
     }
-    /// Reads of this handle ask the device for no more than their own bytes. The system's
-    /// readahead would keep it busy, and the syncs of other files would wait.
+    /// Disables readahead for this handle, because it would keep the device busy and delay the
+    /// fsyncs of other files.
     fn read_no_further(&self) {}
-    /// The length in bytes.
+    /// The file length in bytes.
     fn bytes(&self) -> Result<u64>;
-    /// Grows an empty file to `bytes` zeros on real blocks and syncs them. `access` is the later
-    /// use of its map. Bytes that are stored through a map should be in the system's cache. Bytes
-    /// that [`File::write_durable`] writes need not be.
+    /// Grows an empty file to `bytes` zeros backed by real blocks, and syncs it. `access` is how it
+    /// will be mapped: a writable map benefits from having the pages in the page cache, whereas
+    /// [`File::write_durable`] does not need them there.
     ///
     /// # Errors
-    /// [`Error::NoSpace`] when they do not fit; the caller removes the file.
+    /// [`Error::NoSpace`] if the disk is full. The caller removes the file.
     fn allocate(&self, bytes: u64, access: Access) -> Result<()>;
-    /// Grows the file to `bytes`, so that no one else gets their room. Their content does not
-    /// matter.
+    /// Grows the file to `bytes` in order to reserve the disk space. The content is unspecified.
     ///
     /// # Errors
-    /// [`Error::NoSpace`] when they do not fit. The file is as long as before then.
+    /// [`Error::NoSpace`] if the disk is full. The file then keeps its previous length.
     fn hold(&self, bytes: u64) -> Result<()>;
-    /// Cuts the file, and frees the room behind `bytes`. This needs no sync: whoever cuts does not
-    /// need the rest, and does not mind if it comes back.
+    /// Truncates the file to `bytes`, freeing the rest. It is not synced, so callers must tolerate
+    /// the truncated data reappearing after a crash.
     fn cut(&self, bytes: u64) -> Result<()>;
-    /// Writes `blocks` and makes them durable. Their place and length are multiples of
-    /// [`BLOCK_BYTES`]. If the file was allocated for it, and the bytes are aligned as in
-    /// [`Blocks`], they bypass the system's cache. A failure is final for this file.
+    /// Writes `blocks` and makes them durable. Offset and length must be multiples of
+    /// [`BLOCK_BYTES`]. Direct I/O is used if the file was allocated for it and the buffer is
+    /// aligned, as an [`AlignedBuffer`] is. After a failure the file must not be written.
     fn write_durable(&self, offset: u64, blocks: &[u8]) -> Result<()> {
         self.write_at(offset, blocks)?;
         self.sync()
     }
-    /// Drops the synced pages of this file from the system's cache, so that reads come from the
-    /// device.
+    /// Evicts the file's clean pages from the page cache, so that reads come from the device.
     fn forget_cache(&self) -> Result<()>;
-    /// The file's present extent as shared memory; it shows every later write.
+    /// Memory-maps the file at its current length. Later writes are visible through the map.
     fn map(&self, access: Access) -> Result<Arc<dyn Map>>;
 }
 
-/// The unit of writes that bypass the system's cache.
+/// The size and alignment unit of direct I/O.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The use of a map.
+/// The access mode of a memory map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Reading only.
     Read,
-    /// Reading and storing.
     ReadWrite,
 }
 
-/// Shared memory over a file. It only copies: the bytes may change during a read, so no reference
-/// to them is ever handed out.
+/// A memory-mapped file. Data is only copied in and out, never borrowed, because it may change
+/// during a read.
 pub trait Map: Debug + Send + Sync {
     /// The length of the map.
     fn bytes(&self) -> usize;
-    /// Copies out from `offset`.
+    /// Copies the bytes at `offset` into `buffer`.
     ///
     /// # Panics
     /// When the range is not inside the map.
     fn read_at(&self, offset: usize, buffer: &mut [u8]);
-    /// Copies in at `offset`, from the last word to the first. So a reader that sees the first 8
-    /// bytes sees all of them, even if this process is killed half-way. `offset` and the length are
-    /// multiples of 8.
+    /// Copies `bytes` to `offset`, last word first, so a reader that sees the first 8 bytes sees
+    /// all of them even if this process is killed midway. `offset` and the length must be multiples
+    /// of 8.
     ///
-    /// False if a store could end the process, because it needs room on the disk or the device has
-    /// failed. Nothing is stored then, and [`File::write_at`] does it, or says why it cannot.
+    /// Returns false without writing if a store could raise SIGBUS, because it needs disk space or
+    /// the device has failed. The caller falls back to [`File::write_at`], which can report errors.
     ///
     /// # Panics
-    /// When the range is not inside the map, not aligned, or the map is for reading only.
+    /// If the range is outside the map or unaligned, or the map is read-only.
     fn write_at(&self, offset: usize, bytes: &[u8]) -> bool;
-    /// Makes a range durable (msync). A failure is final for this file.
+    /// Makes a range durable (msync). After a failure the file must not be written.
     fn sync(&self, offset: usize, bytes: usize) -> Result<()>;
 }
 
-/// Whatever holds a lock until it is dropped, such as an open file.
+/// A guard that holds a lock until it is dropped, such as an open file.
 pub trait Lock: Debug + Send + Sync {}
 
 impl<T: Debug + Send + Sync> Lock for T {}

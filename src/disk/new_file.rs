@@ -1,15 +1,13 @@
-//! New files for people: certificates, configurations, snapshots.
+//! Atomic creation of user-facing files: certificates, configuration files and backups.
 //!
-//! **Always:** a file gets its name when it is complete and synced. Until then it has no name at
-//! all. So an aborted process leaves nothing behind, several writers do not disturb each other, and
-//! the old file stays in place. Errors are the system's, and the caller adds the purpose of the
-//! file.
+//! A file is created unnamed (`O_TMPFILE`) and linked only when it is complete and synced. An
+//! aborted process therefore leaves nothing behind, concurrent writers do not interfere, and the
+//! old file stays intact. Errors are plain I/O errors, to which the caller adds context.
 //!
-//! A backup is often saved to the disk of a node, whose syncs wait for all else that the device
-//! does. So long files are written in steps ([`Steady`]), and a replaced one is freed in steps.
+//! A backup is often saved to a node's disk, where other I/O delays the node's fsyncs. Large files
+//! are therefore written incrementally ([`PacedWriter`]), and replaced files freed incrementally.
 //!
-//! **Left out:** the log and the snapshots of a node, which tests run on other disks
-//! ([`Disk`](super::Disk)).
+//! The WAL and the node's snapshots use [`Disk`](super::Disk) instead, which tests can simulate.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -23,23 +21,23 @@ use tempfile::TempPath;
 use super::handle::{Close, LONG_BYTES, Removed};
 use super::system::write_back;
 
-/// A file without a name. It gets its name in [`NewFile::publish`].
+/// A file being written, which appears under its final name only in [`NewFile::publish`].
 #[derive(Debug)]
 pub struct NewFile {
     file: File,
-    /// Only where the system has no files without a name (some network file systems). Removed when
-    /// it is dropped.
+    /// A temporary name, used only where `O_TMPFILE` is unavailable (some network file systems). It
+    /// is removed on drop.
     temporary: Option<TempPath>,
     at: PathBuf,
     replaces: bool,
 }
 
 impl NewFile {
-    /// Makes a file for the name `at`. If it `replaces`, an existing file of that name may be
-    /// replaced.
+    /// Creates a file to be published as `at`. If `replaces` is set, publishing may replace an
+    /// existing file.
     ///
     /// # Errors
-    /// Errors of the system.
+    /// I/O errors.
     pub fn create(at: PathBuf, mode: u32, replaces: bool) -> io::Result<NewFile> {
         let nameless = OpenOptions::new()
             .read(true)
@@ -51,7 +49,7 @@ impl NewFile {
             Ok(file) if Path::new("/proc/self/fd").exists() => {
                 Ok(NewFile { file, temporary: None, at, replaces })
             }
-            // In every other case a file with a name works, or gives the better error.
+            // Fall back to a named temporary file, which either works or gives a clearer error.
             Ok(_) | Err(_) => NewFile::create_named(at, mode, replaces),
         }
     }
@@ -69,11 +67,11 @@ impl NewFile {
         &self.file
     }
 
-    /// Syncs it and gives it its name.
+    /// Syncs the file and atomically gives it its final name.
     ///
     /// # Errors
-    /// Errors of the system. [`io::ErrorKind::AlreadyExists`] if another file has the name and must
-    /// not be replaced.
+    /// I/O errors, including [`io::ErrorKind::AlreadyExists`] if the name is taken and must not be
+    /// replaced.
     pub fn publish(self) -> io::Result<()> {
         self.file.sync_all()?;
         let dir = parent(&self.at);
@@ -91,8 +89,8 @@ impl NewFile {
             true => temporary.persist(&self.at),
             false => temporary.persist_noclobber(&self.at),
         }?;
-        // A directory that accepts files need not be readable. Without its sync a power cut may
-        // bring the replaced file back, so that file is not cut then.
+        // A writable directory need not be readable. If it cannot be synced, a power failure may
+        // bring the replaced file back, so that file must not be truncated.
         if let Ok(dir) = File::open(dir) {
             dir.sync_all()?;
             replaced.iter().for_each(Removed::free);
@@ -101,8 +99,8 @@ impl NewFile {
     }
 }
 
-/// Writes a plain file, and brings it to the device as it grows. The system would collect hundreds
-/// of megabytes, and then keep the device busy for longer than an election timeout.
+/// A writer that writes a regular file back to the device as it grows. Otherwise the kernel would
+/// buffer hundreds of megabytes, then keep the device busy for longer than an election timeout.
 #[derive(Debug)]
 pub struct Steady {
     file: File,
@@ -131,14 +129,14 @@ impl Write for Steady {
     }
 }
 
-/// The file that is about to lose this name, if it is a long one.
+/// Opens the file that is about to be replaced, if it is large enough to be freed incrementally.
 fn open_long(at: &Path) -> Option<Removed> {
     fs::symlink_metadata(at).ok().filter(|about| about.is_file() && about.len() >= LONG_BYTES)?;
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
     OpenOptions::new().write(true).custom_flags(flags).open(at).ok().map(Removed)
 }
 
-/// Writes a whole file, and follows links.
+/// Atomically writes a file, following symbolic links.
 ///
 /// # Errors
 /// As [`NewFile::publish`]. Nothing is changed then.
@@ -149,8 +147,8 @@ pub fn write_new(path: &Path, mode: u32, replaces: bool, content: &[u8]) -> io::
     new.publish()
 }
 
-/// The path at the end of all links, with or without a file. `None` for a link of `/proc`, which
-/// stands for an open file.
+/// Follows symbolic links to the final path, which need not exist. `None` for a link in `/proc`,
+/// which refers to an open file rather than a path.
 pub fn behind_links(name: &Path) -> Option<PathBuf> {
     let mut at = name.to_owned();
     for _ in 0..LINKS_MAX {
@@ -176,9 +174,9 @@ fn temporary_names() -> tempfile::Builder<'static, 'static> {
     names
 }
 
-/// The system's own limit.
+/// The kernel's limit on the length of a symbolic link chain.
 const LINKS_MAX: usize = 40;
-/// Bytes that go to the device at once.
+/// The number of bytes written between two writebacks.
 const STEP_BYTES: usize = 1 << 20;
 
 #[cfg(test)]

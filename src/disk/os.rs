@@ -1,4 +1,4 @@
-//! The machine's disk: a thin layer over the system calls, with the flags and modes that the log
+//! The real file system: a thin layer over the system calls, with the flags and modes that the WAL
 //! relies on.
 
 use std::fmt::Debug;
@@ -17,16 +17,16 @@ use super::process::{self, Space};
 use super::system::write_back;
 use super::{Access, BLOCK_BYTES, Blocks, Disk, Error, File, Lock, Map, Result};
 
-/// The disk of this machine.
+/// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk;
 
-/// The disk of this machine, whether the work on it is counted or not.
+/// The real file system, with or without I/O counters.
 pub(super) trait Machine: Debug + Send + Sync {
     fn count(&self) -> Option<&Arc<Work>>;
 
-    /// Opens a long file that will be removed, so that another thread frees its blocks. Where room
-    /// or descriptors are short, they must be free at once.
+    /// Opens a large file before its removal, so that a background thread frees its blocks. `None`
+    /// if disk space or descriptors are scarce, in which case they must be freed immediately.
     fn open_to_free(&self, path: &Path) -> Option<Handle<Removed>> {
         let bytes = fs::metadata(path).ok()?.len();
         let free_bytes = process::space(path).ok()?.free_bytes;
@@ -91,7 +91,7 @@ impl<M: Machine> Disk for M {
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        // A full disk counts too: no other place takes the names that may be lost.
+        // Even ENOSPC is fatal here: unlike data, directory entries cannot be rewritten elsewhere.
         let failed = |source| {
             let (op, path) = ("sync directory", path.to_owned());
             Error::Io { op, path, source: Arc::new(source) }
@@ -106,7 +106,7 @@ impl<M: Machine> Disk for M {
             system_open(path, fs::OpenOptions::new().write(true).create(true).truncate(false))
                 .map_err(|e| Error::from_io("open", path, e))?;
         match file.try_lock() {
-            // The system releases it with the descriptor, also after a kill.
+            // The kernel releases the lock with the descriptor, even if the process is killed.
             Ok(()) => Ok(Box::new(file)),
             Err(fs::TryLockError::WouldBlock) => Err(Error::Locked { path: path.to_owned() }),
             Err(fs::TryLockError::Error(e)) => Err(Error::from_io("lock", path, e)),
@@ -117,12 +117,12 @@ impl<M: Machine> Disk for M {
         process::space(path).map_err(|e| Error::from_io("stat", path, e))
     }
 
-    /// Only btrfs knows such files (`chattr +C`). It keeps no checksums of them, which the log has
-    /// itself. After a snapshot of the volume each block is copied once more.
+    /// Sets NOCOW (`chattr +C`), which only btrfs supports. That disables btrfs checksums, but the
+    /// WAL has its own. After a volume snapshot each block is still copied once.
     fn overwrite_in_place(&self, dir: &Path) {
         let Ok(dir) = fs::File::open(dir) else { return };
         if let Ok(flags) = rustix::fs::ioctl_getflags(&dir) {
-            // Others refuse the flag, and need none.
+            // Other file systems reject the flag, and do not need it.
             let _ = rustix::fs::ioctl_setflags(&dir, flags | IFlags::NOCOW);
         }
     }
@@ -132,7 +132,7 @@ impl<M: Machine> Disk for M {
     }
 }
 
-/// The names in a directory that are UTF-8 and of entries of one kind, sorted.
+/// The sorted UTF-8 names of the directory entries that match `filter`.
 pub(super) fn names(
     path: &Path,
     is_wanted: impl Fn(&fs::DirEntry) -> io::Result<bool>,
@@ -149,15 +149,15 @@ pub(super) fn names(
     Ok(names)
 }
 
-/// A file of this machine.
+/// An open file on the real file system.
 #[derive(Debug)]
 pub(super) struct OsFile {
     file: Handle<fs::File>,
     path: PathBuf,
-    /// The same file, opened to bypass the system's cache (O_DIRECT, O_DSYNC); `None` if the file
-    /// system does not support that.
+    /// A second handle to the file for direct I/O (O_DIRECT, O_DSYNC). `None` if the file system
+    /// does not support direct I/O.
     direct: OnceLock<Option<Handle<fs::File>>>,
-    /// Counts the operations, if somebody wants to know.
+    /// The I/O counters, if the file was opened through a [`CountedDisk`].
     work: Option<Arc<Work>>,
 }
 
@@ -172,13 +172,13 @@ impl OsFile {
         Ok(Arc::new(OsFile { work: work.cloned(), ..OsFile::new(file, path) }))
     }
 
-    /// An open file, and its path for errors.
+    /// Wraps an open file. `path` is used in error messages.
     pub(super) fn new(file: fs::File, path: &Path) -> OsFile {
         let (file, direct) = (Handle::new(file), OnceLock::new());
         OsFile { file, path: path.to_owned(), direct, work: None }
     }
 
-    /// The result of an operation, which is counted.
+    /// Counts a completed operation, and adds the operation and path to its error.
     fn done<T>(&self, op: &'static str, result: io::Result<T>) -> Result<T> {
         self.work.iter().for_each(|work| work.step());
         result.map_err(|source| Error::from_io(op, &self.path, source))
@@ -201,7 +201,7 @@ impl File for OsFile {
     }
 
     fn read_no_further(&self) {
-        // It is only advice.
+        // Ignore errors: this is only a hint.
         let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::Random);
     }
 
@@ -214,14 +214,14 @@ impl File for OsFile {
     }
 
     fn allocate(&self, bytes: u64, access: Access) -> Result<()> {
-        assert!(bytes > 0, "allocating nothing");
+        assert!(bytes > 0, "allocating zero bytes");
         match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
-            // Without fallocate the writes below find out whether there is room.
+            // Without fallocate, the writes below detect a full disk.
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
             Err(e) => return self.done("allocate", Err(e.into())),
         }
-        // Reserved blocks still count as unwritten. Each is written now, so that a later append
-        // changes no metadata.
+        // fallocate leaves the extents marked as unwritten. Write them now, so that later appends
+        // change no metadata.
         if access == Access::ReadWrite || !self.zero_directly(bytes)? {
             self.zero(0, bytes)?;
         }
@@ -234,18 +234,18 @@ impl File for OsFile {
             Err(rustix::io::Errno::OPNOTSUPP) => self.zero(before, bytes),
             held => self.done("allocate", held.map_err(io::Error::from)),
         };
-        // What was gained until then goes back.
+        // On failure, release any space that was allocated.
         held.inspect_err(|_| drop(self.cut(before)))
     }
 
     fn cut(&self, bytes: u64) -> Result<()> {
         let is_shorter = bytes < self.bytes()?;
-        if is_shorter { self.done("cut", self.file.set_len(bytes)) } else { Ok(()) }
+        if is_shorter { self.done("truncate", self.file.set_len(bytes)) } else { Ok(()) }
     }
 
     fn write_durable(&self, offset: u64, blocks: &[u8]) -> Result<()> {
         let is_whole = |bytes: u64| bytes.is_multiple_of(BLOCK_BYTES as u64);
-        assert!(is_whole(offset) && is_whole(blocks.len() as u64), "no whole blocks at {offset}");
+        assert!(is_whole(offset) && is_whole(blocks.len() as u64), "unaligned write at {offset}");
         match self.direct.get() {
             Some(Some(direct)) if blocks.as_ptr().align_offset(BLOCK_BYTES) == 0 => {
                 self.done("write and sync", direct.write_all_at(blocks, offset))
@@ -268,9 +268,9 @@ impl File for OsFile {
 }
 
 impl OsFile {
-    /// Writes zeros from `offset` to `bytes` through the cache. A longer write than a page would
-    /// leave a large folio in the cache, and an append would write all of it again. Syncs in steps,
-    /// so that the sync of another file waits for one step and not for all.
+    /// Writes zeros to `offset..bytes` through the page cache, one page per write: a longer write
+    /// would leave a large folio in the cache, which every append would write out in full. Syncs
+    /// incrementally, so that the fsyncs of other files are not delayed for long.
     fn zero(&self, mut offset: u64, bytes: u64) -> Result<()> {
         let zeros = [0; BLOCK_BYTES];
         while offset < bytes {
@@ -284,8 +284,8 @@ impl OsFile {
         Ok(())
     }
 
-    /// Writes zeros that bypass the cache, which saves its pages and a copy, and prepares later
-    /// writes. False if the file system does not support that.
+    /// Zeroes the file with direct I/O, which saves cache pages and a copy, and keeps the handle
+    /// for later writes. Returns false if direct I/O is not supported.
     fn zero_directly(&self, bytes: u64) -> Result<bool> {
         let flags = (OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::DIRECT | OFlags::DSYNC).bits();
         let opened = fs::OpenOptions::new().write(true).custom_flags(flags as i32).open(&self.path);
@@ -301,8 +301,8 @@ impl OsFile {
         let zeros = zeros.padded();
         let mut offset = 0;
         while offset < bytes {
-            // The first one is as short as later writes may be. A device with larger blocks refuses
-            // it.
+            // Probe with a single block, the smallest later write. A device with larger blocks
+            // rejects it.
             let longest = if offset == 0 { BLOCK_BYTES } else { zeros.len() };
             let part = (bytes - offset).min(longest as u64);
             match direct.write_all_at(&zeros[..part as usize], offset) {
@@ -319,7 +319,7 @@ impl OsFile {
     }
 }
 
-/// What is written between two syncs while a file is allocated.
+/// The number of bytes zeroed between two fsyncs while a file is allocated.
 const ALLOCATE_STEP_BYTES: u64 = 1 << 20;
 
 fn system_open(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
@@ -331,15 +331,15 @@ fn system_open(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::Fil
 mod tests {
     use super::*;
 
-    /// Each way of writing gives the same bytes for every way of reading.
+    /// Checks that a durable write is visible both through a map and through `read_at`.
     fn write_and_read(access: Access, is_aligned: bool) {
-        let dir = tempfile::tempdir().expect("there is room");
+        let dir = tempfile::tempdir().expect("temporary directory");
         let path = dir.path().join("file");
-        let file = OsDisk.create(&path).expect("there is room");
+        let file = OsDisk.create(&path).expect("create");
         let length = 64 * BLOCK_BYTES;
-        file.allocate(length as u64, access).expect("there is room");
-        assert_eq!(file.bytes().expect("it is open"), length as u64);
-        let map = file.map(access).expect("it is open");
+        file.allocate(length as u64, access).expect("allocate");
+        assert_eq!(file.bytes().expect("stat"), length as u64);
+        let map = file.map(access).expect("map");
         let (mut mapped, mut read) = (vec![1; length], vec![1; length]);
         map.read_at(0, &mut mapped);
         assert!(mapped.iter().all(|&byte| byte == 0));
@@ -348,9 +348,9 @@ mod tests {
         blocks.extend(&bytes);
         let (start, unaligned) = (3 * BLOCK_BYTES, [&[0][..], &bytes].concat());
         let written = if is_aligned { blocks.padded() } else { &unaligned[1..] };
-        file.write_durable(start as u64, written).expect("there is room");
+        file.write_durable(start as u64, written).expect("write");
         map.read_at(0, &mut mapped);
-        file.read_at(0, &mut read).expect("it is open");
+        file.read_at(0, &mut read).expect("read");
         assert!(read[start..start + bytes.len()] == bytes && mapped == read);
         assert!(read[..start].iter().chain(&read[start + bytes.len()..]).all(|&byte| byte == 0));
     }

@@ -1,4 +1,4 @@
-//! What this process and its file system take, as the system counts it.
+//! Resource usage of this process and of file systems, as reported by the kernel.
 
 use std::fs;
 use std::io;
@@ -7,35 +7,35 @@ use std::time::Duration;
 
 use rustix::fs::StatVfsMountFlags;
 
-/// What this process takes of processors and memory.
+/// The CPU and memory usage of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessLoad {
-    /// The time that processors have worked for it.
+    /// The total user and system CPU time.
     pub cpu: Duration,
-    /// Bytes that are in memory.
+    /// The resident set size.
     pub resident_bytes: u64,
 }
 
-/// Everything that this process takes.
+/// The full resource usage of this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct ProcessUsage {
-    /// Processors and memory.
+    /// CPU and memory usage.
     pub load: ProcessLoad,
-    /// Bytes of its address space.
+    /// The size of the virtual address space.
     pub virtual_bytes: u64,
     pub open_files: u64,
-    /// Files that it may have open; none without a limit.
+    /// The limit on open file descriptors. `None` if unlimited.
     pub files_max: Option<u64>,
-    /// Its start, counted from 1970.
+    /// The process start time, since the Unix epoch.
     pub started: Duration,
 }
 
-/// The room of a file system.
+/// The free and total space of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Space {
     /// Bytes that can still be allocated.
     pub free_bytes: u64,
-    /// These and the used ones. Bytes that are reserved for the system are left out.
+    /// Free plus used bytes, excluding the blocks reserved for root.
     pub size_bytes: u64,
 }
 
@@ -47,7 +47,7 @@ impl Stat {
         fs::read_to_string("/proc/self/stat").ok().map(Stat)
     }
 
-    /// The name of the process may have spaces and brackets. The third field follows it.
+    /// Parses a 1-based field. Field 2, the name, may contain spaces and parentheses, so skip it.
     fn field(&self, number: usize) -> Option<u64> {
         self.0.rsplit_once(") ")?.1.split(' ').nth(number - 3)?.parse().ok()
     }
@@ -63,13 +63,12 @@ fn seconds(ticks: u64) -> f64 {
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// What this process takes of processors and memory; none if the system does not tell. It reads one
-/// small file.
+/// Reads this process's CPU and memory usage from one small file. `None` if `/proc` is unavailable.
 pub fn process_load() -> Option<ProcessLoad> {
     Stat::read()?.load()
 }
 
-/// What this process takes; none if the system does not tell.
+/// Reads the full resource usage of this process. `None` if `/proc` is unavailable.
 pub fn process_usage() -> Option<ProcessUsage> {
     let stat = Stat::read()?;
     let boot: f64 = {
@@ -85,12 +84,12 @@ pub fn process_usage() -> Option<ProcessUsage> {
     })
 }
 
-/// How many files this process may have open; none if there is no limit.
+/// The limit on open file descriptors. `None` if unlimited.
 pub(super) fn files_max() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current
 }
 
-/// The room of the file system that has this path. One that tells no size has no known limit.
+/// The space of the file system that contains `path`. A reported size of 0 means no known limit.
 pub(super) fn space(path: &Path) -> io::Result<Space> {
     let found = rustix::fs::statvfs(path)?;
     if found.f_blocks == 0 {
@@ -102,19 +101,19 @@ pub(super) fn space(path: &Path) -> io::Result<Space> {
     Ok(Space { free_bytes: bytes(found.f_bavail), size_bytes })
 }
 
-/// Whether nothing can be written to this path, because its file system is mounted read-only. A
-/// missing path counts as the directory above it.
+/// Whether `path` is on a file system that is mounted read-only. For a path that does not exist,
+/// its nearest existing ancestor is checked.
 pub fn is_read_only(path: &Path) -> bool {
     let found = nearest(path, |path| rustix::fs::statvfs(path).ok());
     found.is_some_and(|found| found.f_flag.contains(StatVfsMountFlags::RDONLY))
 }
 
-/// The size of the file system that has this path, or will have it.
+/// The size of the file system that contains `path`, or would contain it once created.
 pub fn disk_bytes(path: &Path) -> Option<u64> {
     nearest(path, |path| space(path).ok()).map(|space| space.size_bytes)
 }
 
-/// What is found for the path or the nearest directory above it.
+/// The first result of `find` for `path` or one of its ancestors, nearest first.
 fn nearest<T>(path: &Path, find: impl Fn(&Path) -> Option<T>) -> Option<T> {
     std::path::absolute(path).ok()?.ancestors().find_map(find)
 }

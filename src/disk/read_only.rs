@@ -1,8 +1,7 @@
-//! The machine's disk for commands that only read: files are opened for reading alone, and links
-//! are followed.
+//! Read-only access to the real file system, for commands that only inspect data.
 //!
-//! **Always:** nothing is changed. So a read-only file system, another user's files and a directory
-//! of links can be read too.
+//! Files are opened read-only and symbolic links are followed. Nothing is ever modified, so this
+//! also works on a read-only mount, on another user's files and on a directory of links.
 
 use std::fs;
 use std::io;
@@ -12,10 +11,10 @@ use std::sync::Arc;
 use super::os::{self, OsFile};
 use super::{Disk, Error, File, Lock, OsDisk, Result, Space};
 
-/// The disk of this machine, for reading.
+/// A read-only view of the real file system.
 #[derive(Clone, Debug, Default)]
 pub struct ReadDisk {
-    /// An open file, and the path by which it is opened here.
+    /// An already open file, and the path under which `open` returns it.
     opened: Option<(PathBuf, Arc<fs::File>)>,
 }
 
@@ -68,8 +67,8 @@ impl Disk for ReadDisk {
         refuse("sync directory", path)
     }
 
-    /// Several processes may read at the same time. Without the lock's file nobody holds the lock,
-    /// and none is made.
+    /// Takes a shared lock, so several readers can run at once. If the lock file does not exist, no
+    /// process holds the lock, and the file is not created.
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>> {
         let file = match fs::File::open(path) {
             Ok(file) => file,
@@ -107,7 +106,7 @@ mod tests {
         fs::write(&real, "bytes").unwrap();
         symlink(&real, &link).unwrap();
         symlink("nowhere", dir.path().join("dangling")).unwrap();
-        assert!(OsDisk.open(&link).is_err(), "the disk of a node follows no link");
+        assert!(OsDisk.open(&link).is_err(), "`OsDisk` does not follow links");
         let disk = ReadDisk::default();
         assert_eq!(disk.list(dir.path()).unwrap(), ["link", "real"]);
         let file = disk.open(&link).unwrap();

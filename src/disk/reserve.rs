@@ -1,14 +1,12 @@
-//! Room that a node holds on its disk, for the way out when the disk is full.
+//! Disk space that a node reserves so that it can recover from a full disk.
 //!
-//! A full disk gets room again by a snapshot, because the log before it can be removed. But the
-//! snapshot needs room itself, and so do the deletions that make it small. So a file without
-//! content, `ballast`, holds some room until it is needed.
+//! Taking a snapshot frees disk space, because the WAL before it can then be deleted. But the
+//! snapshot needs space itself, and so do the deletes that shrink it. The `ballast` file holds that
+//! space until it is needed.
 //!
-//! **In and out:** a snapshot that finds no room borrows it ([`Reserve::lend`]), and the log takes
-//! a part of it ([`Reserve::spend`]). The log gives it back before it grows ([`Reserve::restore`]).
-//!
-//! **Always:** the log leaves half of it to snapshots, except for the few bytes without which a
-//! node cannot start.
+//! A snapshot that hits a full disk borrows the reserve ([`Reserve::lend`]). The WAL may use part
+//! of it ([`Reserve::spend`]), and refills it before growing again ([`Reserve::restore`]). The WAL
+//! leaves half of the reserve for snapshots, apart from the few bytes that a node needs to start.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +14,7 @@ use std::sync::Arc;
 use super::{Disk, Error, File, Result};
 use crate::lock::Mutex;
 
-/// The reserve of a directory; see the module.
+/// The disk space reserved by a directory's `ballast` file.
 #[derive(Debug)]
 pub struct Reserve {
     disk: Arc<dyn Disk>,
@@ -27,17 +25,17 @@ pub struct Reserve {
 
 #[derive(Debug)]
 struct State {
-    /// The length of the file; `None` if it was never made.
+    /// The current length of the ballast file. `None` if it was never created.
     held: Option<u64>,
     is_lent: bool,
 }
 
 impl Reserve {
-    /// The reserve in `dir`, with what it holds by now. It shall hold `bytes_max`, or less on a
+    /// Opens the reserve in `dir` without growing it. Its target size is `bytes_max`, or less on a
     /// small disk.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Disk errors.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes_max: u64) -> Result<Reserve> {
         let held = match disk.open(&dir.join(FILE)) {
             Ok(file) => Some(file.bytes()?),
@@ -49,10 +47,10 @@ impl Reserve {
         Ok(Reserve { disk, dir, bytes, state: Mutex::new(State { held, is_lent: false }) })
     }
 
-    /// Removes the file from a directory that is not in use any more.
+    /// Deletes the ballast file from a directory that is no longer in use.
     ///
     /// # Errors
-    /// Errors of the disk.
+    /// Disk errors.
     pub fn discard(disk: &dyn Disk, dir: &Path) -> Result<()> {
         match disk.remove(&dir.join(FILE)) {
             Err(error) if !error.is_not_found() => Err(error),
@@ -60,18 +58,18 @@ impl Reserve {
         }
     }
 
-    /// What it holds when it is whole.
+    /// The target size of the reserve.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// What it holds now.
+    /// The number of bytes currently reserved.
     pub fn held_bytes(&self) -> u64 {
         self.state.lock().held.unwrap_or(0)
     }
 
-    /// Takes back as much room as there is. False if something is missing, or lent: the log must
-    /// not take room then. The very first time it only takes room if `beside` bytes are left.
+    /// Refills the reserve as far as possible. Returns false if it is incomplete or lent, in which
+    /// case the WAL must not grow. The file is first created only if `headroom` bytes stay free.
     pub fn restore(&self, beside: u64) -> bool {
         let mut state = self.state.lock();
         if state.is_lent {
@@ -88,7 +86,7 @@ impl Reserve {
                 Ok(()) => state.held = Some(more),
                 Err(Error::NoSpace { .. }) => return false,
                 Err(error) => {
-                    tracing::debug!(%error, "the reserve is not made");
+                    tracing::debug!(%error, "cannot allocate the ballast file");
                     return true;
                 }
             }
@@ -96,13 +94,13 @@ impl Reserve {
         true
     }
 
-    /// Whether a snapshot has it. The log must not take the room then.
+    /// Whether a snapshot has borrowed the reserve. If so, the WAL must not use the freed space.
     pub fn is_lent(&self) -> bool {
         self.state.lock().is_lent
     }
 
-    /// Frees it until the answer is dropped, but for what a node needs to start. `None` if it is
-    /// lent already.
+    /// Frees the reserve, except for what a node needs to start, until the returned guard is
+    /// dropped. `None` if it is already lent.
     pub fn lend(self: &Arc<Self>) -> Option<Lent> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_lent, true) {
@@ -112,7 +110,7 @@ impl Reserve {
         Some(Lent(Arc::clone(self)))
     }
 
-    /// Frees so many bytes of it. False if less than `kept` would be left.
+    /// Frees `bytes` of the reserve. Returns false if less than `remaining_min` would be left.
     pub fn spend(&self, bytes: u64, kept: u64) -> bool {
         let mut state = self.state.lock();
         let left = state.held.and_then(|held| held.checked_sub(bytes)).filter(|&it| it >= kept);
@@ -120,7 +118,7 @@ impl Reserve {
     }
 
     fn shorten(&self, state: &mut State, bytes: u64) -> bool {
-        // Somebody may have removed the file.
+        // Reopen the file, since it may have been deleted externally.
         let cut = || self.disk.open(&self.dir.join(FILE)).and_then(|file| file.cut(bytes));
         let is_shorter = state.held.is_some_and(|held| held > bytes) && cut().is_ok();
         if is_shorter {
@@ -138,7 +136,7 @@ impl Reserve {
     }
 }
 
-/// The reserve is free for whoever has this.
+/// A guard that keeps the reserve's space available to the borrower until it is dropped.
 #[derive(Debug)]
 pub struct Lent(Arc<Reserve>);
 
@@ -149,12 +147,12 @@ impl Drop for Lent {
 }
 
 const FILE: &str = "ballast";
-/// It holds at most this part of the disk.
+/// The reserve is at most the size of the disk divided by this.
 const DISK_PART: u64 = 16;
-/// It takes room in so many steps, so that a little room is not left to others.
+/// The reserve is refilled in this many steps, so that it also claims small amounts of free space.
 const STEPS: u64 = 8;
 const UNIT_BYTES: u64 = 4096;
-/// Room for the first segment of a node that starts after a kill.
+/// The part of the reserve that is never lent, so a killed node can create its first WAL segment.
 const START_BYTES: u64 = 256 << 10;
 
 #[cfg(test)]
@@ -182,11 +180,11 @@ mod tests {
         assert!(own.is_lent() && own.lend().is_none() && !own.restore(0));
         drop(lent);
         disk.set_capacity(Some(100 << 10));
-        assert!(!own.restore(0), "a part is missing");
+        assert!(!own.restore(0), "only partly refilled");
         assert_eq!(own.held_bytes(), 96 << 10);
         drop(own);
         let own = reserve(&disk, 256 << 10);
-        assert_eq!(own.held_bytes(), 96 << 10, "another process knows it");
+        assert_eq!(own.held_bytes(), 96 << 10, "survives reopening");
         Reserve::discard(&disk, Path::new(DIR)).unwrap();
         Reserve::discard(&disk, Path::new(DIR)).unwrap();
         assert!(!own.spend(1, 0) && disk.used_bytes() == 0);
@@ -197,7 +195,7 @@ mod tests {
         let disk = MemDisk::new();
         disk.set_capacity(Some(16 << 20));
         let own = reserve(&disk, 1 << 30);
-        assert_eq!(own.bytes(), 1 << 20, "a part of a small disk");
+        assert_eq!(own.bytes(), 1 << 20, "capped on a small disk");
         assert!(own.restore(16 << 20) && own.held_bytes() == 0);
         assert!(own.restore(15 << 20) && own.held_bytes() == 1 << 20);
     }

@@ -1,12 +1,12 @@
-//! Calls of the system for which no library has a safe form.
+//! Safe wrappers for system calls that our dependencies do not wrap.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// Brings these bytes of a file from the system's cache to the device, and waits for that. A power
-/// cut may still take them. A sync would also make the device empty its own cache, and the syncs of
-/// other files wait for that.
+/// Writes a file range back from the page cache to the device, and waits for completion. The data
+/// can still be lost in a power failure. Unlike fsync, this does not flush the device's cache,
+/// which would delay the fsyncs of other files.
 pub(super) fn write_back(file: &File, offset: u64, bytes: u64) -> io::Result<()> {
     let out_of_range = |_| io::Error::from(io::ErrorKind::InvalidInput);
     let offset = i64::try_from(offset).map_err(out_of_range)?;
@@ -14,11 +14,11 @@ pub(super) fn write_back(file: &File, offset: u64, bytes: u64) -> io::Result<()>
     let all = libc::SYNC_FILE_RANGE_WAIT_BEFORE
         | libc::SYNC_FILE_RANGE_WRITE
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is handed over.
+    // SAFETY: the descriptor is open as long as `file` is borrowed, and no pointers are passed.
     let done = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, all) };
     match (done, io::Error::last_os_error()) {
         (0, _) => Ok(()),
-        // Some file systems and sandboxes do without it.
+        // Some file systems and sandboxes do not support sync_file_range.
         (_, error) if is_unsupported(&error) => file.sync_data(),
         (_, error) => Err(error),
     }
@@ -29,12 +29,11 @@ fn is_unsupported(error: &io::Error) -> bool {
     error.raw_os_error().is_some_and(|code| codes.contains(&code))
 }
 
-/// Whether nobody else has the file open, in this process or another one.
+/// Whether this is the only open handle to the file, in any process.
 pub(super) fn is_alone(file: &File) -> bool {
-    // The system grants a write lease only if no other descriptor has the file open.
+    // The kernel grants a write lease only if no other descriptor has the file open.
     let set = |lease: libc::c_int| {
-        // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is handed
-        // over.
+        // SAFETY: the descriptor is open as long as `file` is borrowed, and no pointers are passed.
         unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, lease) }
     };
     set(libc::F_WRLCK) == 0 && set(libc::F_UNLCK) == 0

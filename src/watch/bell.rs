@@ -1,18 +1,17 @@
-//! Tells a door that some of its watchers have something to read.
+//! Notifies a frontend that some of its watchers have changes to read.
 //!
-//! **In and out:** the hub rings with a watcher's number. A task waits for [`Bell::rung`]; code
-//! without tasks asks [`Bell::take`].
+//! The hub calls `notify` with a watcher's number. Async code awaits [`Notifier::notified`], and
+//! synchronous code polls [`Notifier::take`].
 //!
-//! **Always:** no ring is lost. One bell serves any number of watchers, for example all of one
-//! connection, and one task that waits. It holds at most one ring of each watcher that has not read
-//! since.
+//! No notification is lost. One notifier serves a single waiting task and any number of watchers,
+//! such as all those of a connection. A watcher is notified at most once between two reads.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
 use crate::lock::Mutex;
 
-/// A bell; see the module.
+/// A queue of watchers that have changes to read, with a waker for the task that serves them.
 #[derive(Debug, Default)]
 pub struct Bell {
     state: Mutex<State>,
@@ -20,20 +19,20 @@ pub struct Bell {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The numbers of the watchers for which it was rung.
+    /// The numbers of the notified watchers.
     rung: Vec<u64>,
-    /// The task that waits.
+    /// The waker of the waiting task.
     waits: Option<Waker>,
 }
 
 impl Bell {
-    /// Waits until it was rung, and returns the numbers of the watchers. Cancel safe.
+    /// Waits for a notification and returns the numbers of the notified watchers. Cancel safe.
     pub async fn rung(&self) -> Vec<u64> {
         poll_fn(|context| self.poll_rung(context)).await
     }
 
-    /// The numbers for which it was rung since the last look. A watcher that was dropped meanwhile
-    /// may be among them.
+    /// Takes the numbers of the watchers notified since the last call, without waiting. They may
+    /// include watchers that have since been dropped.
     pub fn take(&self) -> Vec<u64> {
         std::mem::take(&mut self.state.lock().rung)
     }

@@ -1,7 +1,7 @@
-//! The watchers that wait, and how far the store is.
+//! The registry of a node's watchers, which notifies them as the store's revision advances.
 //!
-//! **Always:** a watcher that waits has missed nothing up to the last revision that the hub knows.
-//! Each change of its keys after that ends its waiting and rings its bell.
+//! A waiting watcher has missed no change up to the hub's current revision. The next change to its
+//! keys notifies it and ends the wait.
 
 use std::sync::Arc;
 
@@ -12,44 +12,44 @@ use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
 use crate::store::{Change, Reader};
 
-/// All watchers of a node; see the room.
+/// The registry of all watchers on a node.
 #[derive(Debug)]
 pub struct Hub {
-    /// No panic leaves it half changed, except in the tree of ranges, whose own assertions would
-    /// then fail again.
+    /// A panic cannot leave this state inconsistent, except in the range tree, whose assertions
+    /// would then fail again.
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
     ranges: Ranges,
-    /// By the number of the range.
+    /// The subscriptions, indexed by range ID.
     seats: Vec<Option<Seat>>,
-    /// The newest revision that the hub knows.
+    /// The latest store revision reported to the hub.
     known: Revision,
 }
 
-/// What the hub knows of a watcher.
+/// The hub's state for one watcher.
 #[derive(Debug)]
 pub(super) struct Seat {
     pub(super) kinds: ChangeKinds,
-    /// Rung with this number.
+    /// Receives `number` when the watcher has changes to read.
     pub(super) bell: Arc<Bell>,
     pub(super) number: u64,
-    /// No revision before this one has anything more for the watcher.
+    /// The earliest revision that may have unread changes for the watcher.
     pub(super) next: Revision,
 }
 
 impl Hub {
-    /// Without watchers. The secret `seed` keeps clients from choosing ranges that make searches
-    /// slow.
+    /// Creates an empty hub. `seed` must be secret, so that clients cannot choose ranges that
+    /// unbalance the range tree.
     pub fn new(seed: u64) -> Hub {
         let state = State { ranges: Ranges::new(seed), seats: Vec::new(), known: Revision(0) };
         Hub { state: Mutex::new(state) }
     }
 
-    /// The store is at this revision, and `reader` reads it. Rings for each watcher that waits for
-    /// one of the changes since the last call.
+    /// Advances the hub to store revision `at`, and notifies each waiting watcher whose keys have
+    /// changed since the last call.
     pub fn advance(&self, reader: &Reader, at: Revision) {
         let mut state = self.state.lock();
         let before = state.known;
@@ -60,8 +60,8 @@ impl Hub {
         if !state.ranges.any_waits() {
             return;
         }
-        // After an installed snapshot the changes may be compacted, or very many. The watchers then
-        // find out on their own.
+        // After a snapshot install the changes may be compacted or too numerous to match. Wake all
+        // watchers in that case, and let them read the store themselves.
         let Some(changes) = reader.changes_until(before.next(), at) else {
             return state.wake_all(before);
         };
@@ -78,20 +78,20 @@ impl Hub {
         }
     }
 
-    /// Rings for all watchers that wait, so that their doors look at them.
+    /// Notifies all waiting watchers, so that their frontends poll them.
     pub fn wake_all(&self) {
         let mut state = self.state.lock();
         let known = state.known;
         state.wake_all(known);
     }
 
-    /// The revisions that the watcher which is the furthest behind has not read yet.
+    /// The number of revisions by which the slowest watcher lags.
     pub fn lag(&self) -> u64 {
         let state = self.state.lock();
         let after = state.known.next().0;
         let behind = (0..).zip(&state.seats).filter_map(|(id, seat)| {
             let next = seat.as_ref()?.next;
-            // Who waits has missed nothing, however old the last change was.
+            // A waiting watcher is up to date, however old its last change is.
             (next.0 < after && !state.ranges.waits(id)).then(|| after - next.0)
         });
         behind.max().unwrap_or_default()
@@ -119,7 +119,7 @@ impl Hub {
         state.seats[id as usize] = None;
     }
 
-    /// The first revision that may have something for a watcher which has read all before `next`.
+    /// Records that a watcher has read everything before `next`. Returns the revision to read next.
     pub(super) fn next(&self, id: u32, next: Revision) -> Revision {
         let mut state = self.state.lock();
         let seat = state.seat_mut(id);
@@ -128,15 +128,15 @@ impl Hub {
         if state.ranges.waits(id) { next.max(state.known.next()) } else { next }
     }
 
-    /// The newest revision, if a watcher waits for the one after it.
+    /// The hub's current revision, if the watcher is waiting and does not start in the future.
     pub(super) fn progress(&self, id: u32) -> Option<Revision> {
         let state = self.state.lock();
         let waits = state.ranges.waits(id) && state.seat(id).next <= state.known.next();
         waits.then_some(state.known)
     }
 
-    /// From now on this watcher waits for changes from `next` on. `false` if there may be some
-    /// already.
+    /// Makes a watcher wait for changes at or after `next`. Returns false, without waiting, if such
+    /// changes may already exist.
     pub(super) fn wait(&self, id: u32, next: Revision) -> bool {
         let mut state = self.state.lock();
         if next <= state.known {
@@ -163,7 +163,7 @@ impl State {
         }
     }
 
-    /// Ends the waiting of all, who have missed nothing up to `seen`.
+    /// Notifies all waiting watchers, which have missed no change up to revision `seen`.
     fn wake_all(&mut self, seen: Revision) {
         let mut taken = Vec::new();
         self.ranges.take_all(&mut taken);
@@ -175,17 +175,17 @@ impl State {
     }
 
     fn seat(&self, id: u32) -> &Seat {
-        self.seats[id as usize].as_ref().expect("a watcher has a seat until it is dropped")
+        self.seats[id as usize].as_ref().expect("a live watcher has a subscription")
     }
 
     fn seat_mut(&mut self, id: u32) -> &mut Seat {
-        self.seats[id as usize].as_mut().expect("a watcher has a seat until it is dropped")
+        self.seats[id as usize].as_mut().expect("a live watcher has a subscription")
     }
 }
 
-/// Changes that one turn compares with the watchers. After more of them all watchers read on their
-/// own, so that an installed snapshot or a long deletion does not hold up the node.
+/// The most changes that one `advance` matches against watchers. Beyond that all watchers are woken
+/// to read for themselves, so a snapshot install or a large delete does not stall the node.
 const ADVANCE_CHANGES_MAX: usize = 1 << 16;
-/// Watchers that wait on at once after a change that they do not report. More of them read on their
-/// own, at the pace of watches, so that they do not slow writes.
+/// The most watchers per change that are put straight back to waiting because they filter it out.
+/// Any others are notified and read under the watch rate limit, so they do not slow down writes.
 const AGAIN_MAX: usize = 8;

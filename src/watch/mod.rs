@@ -1,18 +1,17 @@
-//! Watches: they report each change of a range of keys once, in order, from any readable revision.
+//! Watches, which deliver each change to a key range once and in order, from any retained revision.
 //!
-//! **In and out:** the node tells the [`Hub`] after each turn how far its store is. A door makes a
-//! [`Watcher`] for each watch, and calls [`Watcher::read`] until it has read everything. Then the
-//! watcher waits, and the hub rings its [`Bell`] at the next change of its keys. One bell may serve
-//! many watchers.
+//! The node reports its store's revision to the [`Hub`] after each event-loop iteration. A frontend
+//! creates a [`Watcher`] for each watch and calls [`Watcher::read`] until it is caught up. The
+//! watcher then waits, and the hub signals its [`Notifier`] on the next change to its keys.
 //!
-//! **Always:** the changes are read from the store, so a watcher holds no memory for them, however
-//! slow its client is. A writer spends one search on a change while watchers wait, and nothing
-//! otherwise. A read does a limited amount of work, so many watchers go on side by side.
+//! Permissions, limits on the number of watches and the timing of progress notifications are up to
+//! the frontends. This module has no clock and no tasks, so the simulator can drive it.
 //!
-//! **Left out:** rights, limits on the number of watches, and the time of progress reports. The
-//! doors have those. This room has no clock and no task, so the simulator drives it.
+//! # Invariants
 //!
-//! **More:** `ranges` finds the waiting watchers of a key.
+//! - Changes are read from the store, so a watcher buffers nothing, however slow its client is.
+//! - A change costs one search (`ranges.rs`) while any watcher is waiting, and nothing otherwise.
+//! - Each read does a bounded amount of work, so no watcher starves the others.
 
 mod bell;
 mod hub;

@@ -1,24 +1,23 @@
-//! Finds the ranges that contain a key, among many thousands.
+//! An interval tree that finds the watched key ranges containing a given key.
 //!
-//! **In and out:** [`Ranges::insert`] gives a range a number. [`Ranges::wait`] lets it wait for a
-//! key, and [`Ranges::take`] returns the waiting ranges that contain a key. Those wait no more.
+//! [`Ranges::insert`] assigns an ID to a range, and [`Ranges::wait`] marks the range as waiting.
+//! [`Ranges::take`] returns the waiting ranges that contain a key, and clears their waiting flag. A
+//! lookup costs one search plus one step per result. Ranges that are not waiting cost nothing,
+//! however many of them contain the key.
 //!
-//! **Always:** a key costs a search, and a step for each range that it finds. Ranges that do not
-//! wait cost nothing, however many of them contain the key.
-//!
-//! The ranges are a treap in the order of their beginnings. Each node knows the waiting range below
-//! it that ends last, so a search skips all subtrees that end before the key. The priorities depend
-//! on a secret seed. Without it, a client could choose ranges that make the tree deep.
+//! The tree is a treap ordered by range start. Each node tracks the waiting range with the greatest
+//! end in its subtree, so a search skips subtrees that end before the key. Priorities are derived
+//! from a secret seed, so that clients cannot choose ranges that make the tree deep.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 use crate::proto::range::{End, KeyRange};
 
-/// A range that owns its ends.
+/// An owned key range.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
-    /// The first key, and after it the end if that is a key.
+    /// The start key, followed by the end key if the range has one.
     bytes: Arc<[u8]>,
     from_bytes: u16,
     to: Kind,
@@ -31,7 +30,7 @@ enum Kind {
     Open,
 }
 
-/// A set of ranges; see the module.
+/// An interval tree of key ranges, each of which is either waiting or not.
 #[derive(Debug)]
 pub(super) struct Ranges {
     nodes: Vec<Node>,
@@ -42,16 +41,16 @@ pub(super) struct Ranges {
 
 #[derive(Debug)]
 struct Node {
-    /// `None` in a free place.
+    /// The node's key range. `None` if the node is on the free list.
     keys: Option<Keys>,
     waits: bool,
     left: u32,
     right: u32,
-    /// The waiting range that ends last, of this one and all below it.
+    /// The ID of the waiting range with the greatest end in this node's subtree.
     widest: u32,
 }
 
-/// No node.
+/// The null node ID.
 const NONE: u32 = u32::MAX;
 
 impl Keys {
@@ -68,7 +67,7 @@ impl Keys {
         Keys { bytes: [keys.from, end].concat().into(), from_bytes, to }
     }
 
-    /// The range itself.
+    /// Borrows the range.
     #[inline]
     pub(super) fn range(&self) -> KeyRange<'_> {
         let (from, end) = self.bytes.split_at(self.from_bytes.into());
@@ -80,8 +79,8 @@ impl Keys {
         KeyRange { from, to }
     }
 
-    /// Its end, in the order of all ends: open ones are last, and a key itself comes before the end
-    /// of the range that has only this key.
+    /// A sort key for the range's end. Unbounded ends sort last, and a single-key range ends just
+    /// after its key.
     fn end(&self) -> (bool, &[u8], bool) {
         let KeyRange { from, to } = self.range();
         match to {
@@ -103,7 +102,7 @@ impl Ranges {
         self.nodes.len() - self.free.len()
     }
 
-    /// Adds a range, which does not wait yet. Its number is the lowest free one.
+    /// Adds a range that is not yet waiting, and returns its ID. Freed IDs are reused.
     pub(super) fn insert(&mut self, keys: Keys) -> u32 {
         let node = Node { keys: Some(keys), waits: false, left: NONE, right: NONE, widest: NONE };
         let id = match self.free.pop() {
@@ -113,7 +112,7 @@ impl Ranges {
             }
             None => {
                 self.nodes.push(node);
-                u32::try_from(self.nodes.len() - 1).expect("there are fewer watches")
+                u32::try_from(self.nodes.len() - 1).expect("the watch count fits in u32")
             }
         };
         let (before, after) = self.split(self.root, id);
@@ -130,7 +129,7 @@ impl Ranges {
         self.free.push(id);
     }
 
-    /// From now on this range waits for a key.
+    /// Marks a range as waiting for a change.
     pub(super) fn wait(&mut self, id: u32) {
         self.nodes[id as usize].waits = true;
         let mut at = self.root;
@@ -147,22 +146,22 @@ impl Ranges {
         }
     }
 
-    /// Whether this range waits.
+    /// Whether the range is waiting.
     pub(super) fn waits(&self, id: u32) -> bool {
         self.node(id).waits
     }
 
-    /// Whether any range waits.
+    /// Whether any range is waiting.
     pub(super) fn any_waits(&self) -> bool {
         self.root != NONE && self.node(self.root).widest != NONE
     }
 
-    /// Adds the waiting ranges that contain `key` to `taken`. They wait no more.
+    /// Appends the waiting ranges that contain `key` to `taken`, and clears their waiting flag.
     pub(super) fn take(&mut self, key: &[u8], taken: &mut Vec<u32>) {
         self.take_below(self.root, key, taken);
     }
 
-    /// Adds all waiting ranges to `taken`. They wait no more.
+    /// Appends all waiting ranges to `taken`, and clears their waiting flag.
     pub(super) fn take_all(&mut self, taken: &mut Vec<u32>) {
         for (id, node) in (0..).zip(&mut self.nodes) {
             node.widest = NONE;
@@ -209,7 +208,7 @@ impl Ranges {
         }
     }
 
-    /// The ranges below a node that come before `id`, and those after it.
+    /// Splits the subtree at `at` into the ranges that sort before `id` and those after it.
     fn split(&mut self, at: u32, id: u32) -> (u32, u32) {
         if at == NONE {
             return (NONE, NONE);
@@ -224,7 +223,7 @@ impl Ranges {
         }
     }
 
-    /// One tree of two, of which the first comes before the second.
+    /// Merges two subtrees. All ranges in `first` must sort before those in `second`.
     fn merge(&mut self, first: u32, second: u32) -> u32 {
         if first == NONE || second == NONE {
             return first.min(second);
@@ -240,7 +239,7 @@ impl Ranges {
         }
     }
 
-    /// Puts two subtrees below a node, and returns the node.
+    /// Sets the children of node `at`, and returns `at`.
     fn join(&mut self, at: u32, left: u32, right: u32) -> u32 {
         let node = &mut self.nodes[at as usize];
         (node.left, node.right) = (left, right);
@@ -248,7 +247,7 @@ impl Ranges {
         at
     }
 
-    /// Finds the widest waiting range anew, after a change just below.
+    /// Recomputes a node's `widest` from the node itself and its children.
     fn update(&mut self, at: u32) {
         let Node { left, right, waits, .. } = *self.node(at);
         let below = [left, right].into_iter().filter(|&child| child != NONE);
@@ -258,7 +257,7 @@ impl Ranges {
         self.nodes[at as usize].widest = widest.unwrap_or(NONE);
     }
 
-    /// The order of two ranges in the tree. Equal ranges are told apart by their numbers.
+    /// Compares two ranges by start key, then by ID.
     fn order(&self, a: u32, b: u32) -> Ordering {
         let from = |id| self.keys(id).range().from;
         from(a).cmp(from(b)).then(a.cmp(&b))
@@ -277,7 +276,7 @@ impl Ranges {
     }
 
     fn keys(&self, id: u32) -> &Keys {
-        self.node(id).keys.as_ref().expect("the tree has only ranges that exist")
+        self.node(id).keys.as_ref().expect("the tree contains only live ranges")
     }
 }
 

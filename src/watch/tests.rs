@@ -32,7 +32,7 @@ impl Random {
 const KEYS: u64 = 40;
 const OPTIONS: Options = Options::new(512 << 20, 7);
 
-/// A change as the test made it.
+/// A change that the test made to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Made {
     revision: Revision,
@@ -41,7 +41,7 @@ struct Made {
     before: Option<Vec<u8>>,
 }
 
-/// A store, and everything that was ever changed in it.
+/// A store, and the complete history of its changes.
 struct World {
     store: Store,
     session: SessionId,
@@ -119,7 +119,7 @@ impl World {
         self.store.apply(index, Principal::CLUSTER, &Command::Compact { below: below.0 });
     }
 
-    /// The same state from a file, as after a restart, or on a node that got it as a snapshot.
+    /// Reloads the store from a snapshot file, as a restart or a snapshot install would.
     fn reload(&mut self) {
         let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
         dir.create().unwrap();
@@ -131,16 +131,16 @@ impl World {
     }
 }
 
-/// A watcher with everything that it must report.
+/// A watcher, and the state needed to verify what it reports.
 struct Client {
     watcher: Watcher,
     keys: (Vec<u8>, Option<Vec<u8>>),
     kinds: ChangeKinds,
     from: Revision,
-    /// The first change in the list that was not looked at.
+    /// The index of the first change in the history that has not been checked yet.
     next: usize,
     until: Revision,
-    /// It has read everything, and its bell was not rung since.
+    /// Whether the watcher is caught up and has not been notified since.
     waits: bool,
     goes_on: bool,
 }
@@ -168,7 +168,7 @@ impl Client {
         Client { watcher, keys, kinds, from, next: 0, until, waits: false, goes_on: false }
     }
 
-    /// The next change that it must report, if it is of this revision or an earlier one.
+    /// The next change that the watcher must report, if its revision is at most `last`.
     fn expected<'w>(&mut self, made: &'w [Made], last: Revision) -> Option<&'w Made> {
         loop {
             let next = made.get(self.next).filter(|made| made.revision <= last)?;
@@ -185,7 +185,7 @@ impl Client {
         }
     }
 
-    /// Reads once, up to this revision. `false` if its history is compacted.
+    /// Reads once, up to revision `at`. Returns false if the needed history is compacted.
     fn read(&mut self, world: &World, at: Revision) -> bool {
         let (reader, oldest) = (world.store.reader(), world.store.oldest());
         let news = match self.watcher.read(&reader, at) {
@@ -256,7 +256,7 @@ fn each_watcher_hears_each_change_of_its_keys_once_in_order_and_whole() {
             hub.wake_all();
         }
         for number in bell.take() {
-            // Its watcher may be gone.
+            // The notified watcher may have been dropped.
             if let Some(client) = clients.get_mut(&number) {
                 client.waits = false;
                 rings += 1;
@@ -270,16 +270,16 @@ fn each_watcher_hears_each_change_of_its_keys_once_in_order_and_whole() {
             if client.waits {
                 quiet += 1;
                 let at = world.store.revision();
-                assert_eq!(client.expected(&world.made, at), None, "its bell was not rung");
+                assert_eq!(client.expected(&world.made, at), None, "missed notification");
                 let progress = client.watcher.progress();
                 assert_eq!(progress, (client.from <= at.next()).then_some(at));
                 client.until = client.until.max(at);
             }
-            // Some read seldom, and some when nothing has changed.
+            // Some watchers read rarely, and some read even though nothing has changed.
             if number % 5 == 0 && random.below(60) > 0 || client.waits && random.below(9) > 0 {
                 continue;
             }
-            // On another thread the newest state may be that of the last turn.
+            // A reader on another thread may still see the previous iteration's revision.
             let at = if random.below(3) == 0 { before } else { world.store.revision() };
             let is_there = client.read(&world, at);
             compacted += usize::from(!is_there);
@@ -294,7 +294,7 @@ fn each_watcher_hears_each_change_of_its_keys_once_in_order_and_whole() {
     assert!(compacted > 20 && rings > 1000 && quiet > 1000, "{compacted} {rings} {quiet}");
 }
 
-/// A watcher from the beginning on.
+/// Creates a watcher that starts at revision 1.
 fn client(hub: &Arc<Hub>, bell: &Arc<Bell>, keys: [&[u8]; 2], kinds: ChangeKinds) -> Client {
     let (from, to) = (keys[0].to_vec(), (!keys[1].is_empty()).then(|| keys[1].to_vec()));
     let (keys, from) = ((from, to), Revision(1));
@@ -304,8 +304,8 @@ fn client(hub: &Arc<Hub>, bell: &Arc<Bell>, keys: [&[u8]; 2], kinds: ChangeKinds
     Client { watcher, keys, kinds, from, next: 0, until, waits: false, goes_on: false }
 }
 
-/// Reads until there is nothing more. Returns the number of reads, and of those that end within a
-/// revision.
+/// Reads until the watcher is caught up. Returns the number of reads, and how many of them ended in
+/// the middle of a revision.
 fn read_all(client: &mut Client, world: &World) -> (usize, usize) {
     let (mut reads, mut divided) = (0, 0);
     client.waits = false;
@@ -331,15 +331,15 @@ fn a_long_revision_comes_in_parts_that_are_marked() {
     let cases = cases.into_iter().chain([([&b""[..], b"\xff"], ChangeKinds::Puts)]);
     let mut clients: Vec<_> = cases.map(|(keys, kinds)| client(&hub, &bell, keys, kinds)).collect();
     for client in &mut clients {
-        assert_eq!(read_all(client, &world).1, 0, "a short revision is divided");
+        assert_eq!(read_all(client, &world).1, 0, "a small revision was fragmented");
     }
     world.clear(KeyRange::ALL);
     hub.advance(&world.store.reader(), world.store.revision());
-    assert_eq!(bell.take().len(), 2, "one watcher is not concerned");
+    assert_eq!(bell.take().len(), 2, "one watcher is unaffected");
     let found = clients.iter_mut().map(|client| read_all(client, &world).1);
     assert_eq!(found.collect::<Vec<_>>(), [2, 0, 0]);
 
-    // Few changes with long values, far back.
+    // A few changes with large values, far back in the history.
     let mut world = World::new();
     world.change(&[b"a", b"b", b"c", b"d", b"e"].map(|key| (key.to_vec(), Some(vec![1; 600_000]))));
     (0..500).for_each(|_| world.change(&[(b"z".to_vec(), Some(Vec::new()))]));
@@ -378,7 +378,7 @@ fn the_lag_is_that_of_the_watcher_which_is_the_furthest_behind() {
     read_all(&mut quick, &world);
     read_all(&mut slow, &world);
     put(&mut world, b"c", 3);
-    assert_eq!(hub.lag(), 0, "both have everything of their keys");
+    assert_eq!(hub.lag(), 0, "both watchers are caught up");
     put(&mut world, b"b", 5);
     assert_eq!(hub.lag(), 5);
     put(&mut world, b"a", 7);

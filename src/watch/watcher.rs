@@ -1,4 +1,4 @@
-//! One watch: its keys, and its place in the history.
+//! A single watch: its key range, and its cursor in the store's change history.
 
 use std::sync::Arc;
 
@@ -11,19 +11,19 @@ use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::range::KeyRange;
 use crate::store::{Change, Changes, Reader};
 
-/// The subject of a watch.
+/// The parameters of a watch.
 #[derive(Clone, Copy, Debug)]
 pub struct Watched<'a> {
-    /// The keys, none longer than allowed. An empty range has no changes.
+    /// The watched keys, which must respect the key size limit. An empty range has no changes.
     pub keys: KeyRange<'a>,
-    /// The first revision to report. It may be yet to come.
+    /// The first revision to report. It may be in the future.
     pub from: Revision,
     pub kinds: ChangeKinds,
-    /// Whether the values before the changes are told, too. Their bytes count for a read's limit.
+    /// Whether previous values are reported too. They count toward the size limit of a read.
     pub previous: bool,
 }
 
-/// A watch; see the room. Dropping it ends it.
+/// An active watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct Watcher {
     hub: Arc<Hub>,
@@ -32,41 +32,41 @@ pub struct Watcher {
     kinds: ChangeKinds,
     previous: bool,
     place: Place,
-    /// The last news ended within a revision.
+    /// Whether the last batch ended in the middle of a revision.
     is_within: bool,
 }
 
-/// The place of the next change: so many changes of this revision were passed.
+/// The position of a watch's next change: a revision, and how many of its changes were consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Place {
     revision: Revision,
     passed: usize,
 }
 
-/// The next changes of a watch.
+/// The batch of changes returned by one read of a watch.
 pub struct News<'a> {
-    /// The changes, in the order in which they were made.
+    /// The changes, in the order in which they were applied.
     pub changes: Vec<Change<'a>>,
-    /// All changes up to this revision were reported, except for what follows if `goes_on`.
+    /// The revision up to which all changes were reported. If `is_fragment`, it is incomplete.
     pub until: Revision,
-    /// The next news go on with the revision of the last change here, and may be its end without
-    /// more changes. Only long revisions are divided.
+    /// Whether the next batch continues the revision of this batch's last change, possibly with no
+    /// further changes. Only large revisions are fragmented.
     pub goes_on: bool,
-    /// The news end a revision that was divided. They must be told even without changes.
+    /// Whether this batch completes a fragmented revision. If so, it must be sent even if empty.
     pub ends_divided: bool,
-    /// Read again. Otherwise everything was read, and the bell rings at the next change.
+    /// Whether to read again. If not, the watcher is caught up and is notified of the next change.
     pub more: bool,
 }
 
-/// The history that a watch needs next is compacted.
+/// The error for a watch whose next revision has been compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compacted {
-    /// The oldest revision from which a new watch can begin.
+    /// The oldest revision at which a new watch can start.
     pub oldest: Revision,
 }
 
 impl Watcher {
-    /// A watch whose `bell` is rung with this number. It waits only after a first read.
+    /// Registers a watch, identified to `notifier` by `number`. It waits only after a first read.
     pub fn new(hub: &Arc<Hub>, watched: &Watched<'_>, bell: Arc<Bell>, number: u64) -> Watcher {
         let Watched { ref keys, from, kinds, previous } = *watched;
         let keys = Keys::new(keys);
@@ -75,10 +75,10 @@ impl Watcher {
         Watcher { hub: Arc::clone(hub), id, keys, kinds, previous, place, is_within: false }
     }
 
-    /// The next changes up to the revision `at`, which `reader` reads.
+    /// Reads the next batch of changes, up to revision `at`.
     ///
     /// # Errors
-    /// [`Compacted`] if the watcher was away for longer than the history reaches.
+    /// [`Compacted`] if the next revision to report is no longer in the history.
     pub fn read<'a>(&mut self, reader: &'a Reader, at: Revision) -> Result<News<'a>, Compacted> {
         let next = self.hub.next(self.id, self.place.revision);
         if next > self.place.revision {
@@ -105,13 +105,13 @@ impl Watcher {
         Ok(news)
     }
 
-    /// The revision up to which this watch has missed nothing. `None` while it has something to
-    /// read, or if it begins in the future.
+    /// The revision up to which this watch has missed no change. `None` while it has changes to
+    /// read, or if it starts in the future.
     pub fn progress(&self) -> Option<Revision> {
         self.hub.progress(self.id)
     }
 
-    /// Takes as many changes as one read may, and moves on.
+    /// Collects changes up to the limits of one read, and advances the cursor.
     fn gather<'a>(&mut self, from: impl Iterator<Item = Change<'a>>, at: Revision) -> News<'a> {
         let (mut changes, mut bytes, mut steps) = (Vec::new(), 0, STEPS_MAX);
         let (keys, before, mut place) = (self.keys.range(), self.place, self.place);
@@ -124,7 +124,7 @@ impl Watcher {
             }
             let is_reported = keys.contains(change.key()) && self.kinds.has(change.now().is_some());
             let more = if is_reported { self.bytes(&change) } else { 0 };
-            // An answer must fit into a frame, where keys and revisions take more room than here.
+            // A response must fit in one frame, and its encoding is larger than this estimate.
             let is_full = !changes.is_empty() && bytes + more > VALUE_BYTES_CEILING / 2;
             if steps == 0 || is_full || bytes >= PIECE_BYTES || is_new && bytes >= NEWS_BYTES {
                 is_cut = true;
@@ -149,8 +149,8 @@ impl Watcher {
         News { changes, until, goes_on, ends_divided, more: true }
     }
 
-    /// The revisions that changed the keys, if it is quick to find them. So a watch of a rarely
-    /// changed key does not read through all changes of a busy store.
+    /// The revisions that changed the watched keys, if they can be found cheaply. This saves a
+    /// watch on a rarely changed key from scanning all changes of a busy store.
     fn revisions(&self, reader: &Reader, at: Revision) -> Option<Vec<Revision>> {
         let Place { revision, passed } = self.place;
         let distance = at.0 - revision.0;
@@ -175,7 +175,7 @@ impl Drop for Watcher {
     }
 }
 
-/// The changes of some revisions.
+/// An iterator over the changes of selected revisions.
 struct OfRevisions<'a> {
     changes: Changes<'a>,
     revisions: std::vec::IntoIter<Revision>,
@@ -197,17 +197,17 @@ impl<'a> Iterator for OfRevisions<'a> {
     }
 }
 
-/// News end with the first revision that makes them this long ...
+/// A batch of this size ends at the next revision boundary.
 const NEWS_BYTES: usize = 64 << 10;
-/// ... and within a revision that makes them this long. No transaction of short values is divided.
+/// A batch of this size ends even mid-revision. Transactions with small values stay below it.
 const PIECE_BYTES: usize = 1 << 20;
-/// Changes that one read looks at, which takes less than a millisecond.
+/// The most changes that one read examines, which takes less than a millisecond.
 const STEPS_MAX: usize = 8192;
-/// From so many revisions on it may pay to search the keys for their changes.
+/// The lag, in revisions, at which a watch tries searching key versions instead of the change log.
 const FAR: u64 = 256;
-/// A step of this search takes as long as so many changes of the log.
+/// The cost of one step of the key version search, in change log entries scanned.
 const STEP_COST: u64 = 8;
-/// Keys and versions that this search visits at most.
+/// The most keys and versions that the key version search visits.
 const SEARCH_STEPS_MAX: u64 = 4096;
-/// The revisions and lengths of a change.
+/// The estimated encoding overhead of a change: its revisions and lengths.
 const CHANGE_OVERHEAD_BYTES: usize = 32;

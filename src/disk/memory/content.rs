@@ -1,4 +1,4 @@
-//! The bytes of a file in memory, and those that a crash would leave.
+//! The content of an in-memory file: its current bytes, and the bytes that would survive a crash.
 
 use std::ops::Range;
 
@@ -6,10 +6,10 @@ use std::ops::Range;
 pub(super) struct Content {
     pub(super) now: Vec<u8>,
     pub(super) durable: Vec<u8>,
-    /// The range of `now` that was written since the last sync of the whole file.
+    /// The range of `current` written since the last fsync of the entire file.
     pub(super) dirty: Range<usize>,
-    /// The bytes of `now` when a sync failed. The system counts them as written, and never writes
-    /// them again.
+    /// The file's content when an fsync failed. As in Linux, those pages are marked clean and are
+    /// never written back.
     pub(super) given_up: Option<Vec<u8>>,
 }
 
@@ -27,15 +27,15 @@ impl Content {
         self.touch(range);
     }
 
-    /// Drops the bytes behind `length`, durably.
+    /// Durably truncates the file to `length`.
     pub(super) fn cut(&mut self, length: usize) {
         self.now.truncate(length);
         self.durable.truncate(length);
         self.dirty = self.dirty.start.min(length)..self.dirty.end.min(length);
     }
 
-    /// Makes a range durable, except for bytes that a failed sync gave up and that were not written
-    /// again.
+    /// Makes a range durable, except for sectors that a failed fsync dropped and that have not
+    /// changed since.
     pub(super) fn persist(&mut self, range: Range<usize>) {
         let end = range.end.next_multiple_of(SECTOR_BYTES).min(self.now.len());
         let range = range.start / SECTOR_BYTES * SECTOR_BYTES..end;
@@ -53,5 +53,5 @@ impl Content {
     }
 }
 
-/// The unit that a device writes as a whole.
+/// The unit that a device writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;

@@ -1,5 +1,5 @@
-//! Faults of a disk in memory: power cuts that lose or tear unsynced writes, kills, failing syncs,
-//! and bytes that change by themselves.
+//! Fault injection for the in-memory disk: power failures that lose or tear unsynced writes,
+//! process kills, failing fsyncs and bit rot.
 
 use std::io;
 use std::path::Path;
@@ -7,25 +7,26 @@ use std::path::Path;
 use super::MemDisk;
 use super::content::{Content, SECTOR_BYTES};
 
-/// The fate of a changed and unsynced sector in a power cut.
+/// What happens to a modified, unsynced sector in a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The old bytes stay.
+    /// The sector keeps its old content.
     Lost,
-    /// The new bytes are kept.
+    /// The sector gets its new content.
     Kept,
-    /// So many bytes from the start are new, the others are old.
+    /// Only this many leading bytes of the sector get their new content.
     Torn(usize),
 }
 
 impl MemDisk {
-    /// Power cut: all unsynced bytes and names are lost. Locks are released.
+    /// Simulates a power failure that loses all unsynced data and names, and releases all locks.
     pub fn crash(&self) {
         self.crash_keeping(|_, _| false);
     }
 
-    /// Power cut in which the device kept some unsynced sectors: `keep(path, sector)` decides for
-    /// each changed sector of 512 bytes. Unsynced names are lost. A planned failure is cancelled.
+    /// Simulates a power failure in which the modified 512-byte sectors for which
+    /// `keep(path, sector)` is true survive. Unsynced names are lost, and scheduled faults are
+    /// cancelled.
     pub fn crash_keeping(&self, mut keep: impl FnMut(&Path, usize) -> bool) {
         self.crash_with(false, |path, sector| match keep(path, sector) {
             true => Fate::Kept,
@@ -33,8 +34,8 @@ impl MemDisk {
         });
     }
 
-    /// Power cut in which `fate` decides for each changed sector. `keep_names` decides for all
-    /// names that were made, changed or removed since their directory was synced.
+    /// Simulates a power failure in which `fate` decides the outcome of each modified sector.
+    /// `keep_names` decides whether unsynced creations, renames and removals survive.
     pub fn crash_with(&self, keep_names: bool, mut fate: impl FnMut(&Path, usize) -> Fate) {
         let mut state = self.lock_state();
         let state = &mut *state;
@@ -70,41 +71,41 @@ impl MemDisk {
         }
     }
 
-    /// Kill of the process: only the locks are lost.
+    /// Simulates a process kill, which releases the locks but loses no data.
     pub fn kill(&self) {
         self.lock_state().locks.clear();
     }
 
-    /// After so many more changes (writes, syncs, names) every one fails until the crash, as after
-    /// a power cut.
+    /// Lets `changes` more modifications (writes, fsyncs, directory changes) succeed, then fails
+    /// all of them until the next crash, as if the power had failed.
     pub fn cut_power_after(&self, changes: u64) {
         self.lock_state().power_left = Some(changes);
     }
 
-    /// After so many more reads each one fails, as in a process without a free descriptor. Opening,
-    /// reading or mapping a file and listing a directory are reads. `None` ends that.
+    /// Lets `reads` more reads succeed, then fails all of them with EMFILE. Opening, reading or
+    /// mapping a file and listing a directory count as reads. `None` clears the fault.
     pub fn fail_looks_after(&self, looks: Option<u64>) {
         self.lock_state().looks_left = looks;
     }
 
-    /// Lets the `nth` sync of a file from now on fail once (1 is the next one).
+    /// Makes the `nth` file fsync from now fail once (1 is the next one).
     pub fn fail_sync(&self, nth: u64) {
         self.fail_sync_with(nth, io::ErrorKind::Other);
     }
 
-    /// Lets the `nth` sync of a file from now on fail once, with this error.
+    /// Makes the `nth` file fsync from now fail once, with error `kind`.
     pub fn fail_sync_with(&self, nth: u64, kind: io::ErrorKind) {
         let mut state = self.lock_state();
         state.fail_sync_at = Some((state.syncs + nth, kind));
     }
 
-    /// Whether a sync is still to fail.
+    /// Whether a scheduled fsync failure is still pending.
     pub fn is_to_fail_sync(&self) -> bool {
         let state = self.lock_state();
         state.fail_sync_at.is_some_and(|(at, _)| at > state.syncs)
     }
 
-    /// Replaces the bytes of a file durably, without any operation on it: a fault of the medium.
+    /// Durably changes a file's content without any I/O operation, to simulate media corruption.
     pub fn tamper(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.lock_state();
         let id = state.names[path];
