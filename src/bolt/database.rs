@@ -1,4 +1,4 @@
-//! Reads a database whose bytes may be anything.
+//! Reads a bbolt database from untrusted bytes.
 
 use std::io;
 
@@ -7,54 +7,54 @@ use super::format::{
     BRANCH, BUCKET, ENTRY_BYTES, HEADER_BYTES, Header, LEAF, META_BYTES, Meta, number,
 };
 
-/// Fills a buffer from an offset.
+/// A callback that fills a buffer from a file offset.
 type Read<'f> = Box<dyn Fn(u64, &mut [u8]) -> io::Result<()> + 'f>;
 
-/// A database that can be read at any offset.
+/// A read-only bbolt database.
 pub struct Database<'f> {
     read: Read<'f>,
     meta: Meta,
 }
 
-/// A row of a bucket.
+/// A key-value pair in a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<'a> {
-    /// The place of its entry in the file.
+    /// The file offset of the row's page entry, for error messages.
     pub offset: u64,
     pub key: &'a [u8],
     pub value: &'a [u8],
 }
 
-/// A page in memory, or the page of a small bucket.
+/// A branch or leaf page in memory, or the page of an inline bucket.
 struct Page<'a> {
-    /// Its place in the file.
+    /// The page's offset in the file.
     offset: u64,
     bytes: &'a [u8],
     header: Header,
 }
 
-/// The bytes of a bucket's value.
+/// A bucket's value in the root bucket, and the file offset of its entry.
 struct Bucket {
     offset: u64,
     value: Vec<u8>,
 }
 
-/// A walk through the rows of a bucket.
+/// An in-order traversal of the rows of a bucket.
 struct Walk<'d, V> {
     database: &'d Database<'d>,
-    /// Page sizes that it may still read. Each page has one place in the tree, so there are no more
-    /// than the file has.
+    /// The number of pages that the traversal may still read. A valid tree visits each page at most
+    /// once, so this limit detects cycles.
     pages_left: u64,
     last_key: Option<Vec<u8>>,
-    /// Gets each row, and whether its value is a bucket.
+    /// Called with each row, and whether its value is a bucket.
     visit: V,
 }
 
 impl<'f> Database<'f> {
-    /// Opens a file of `bytes` bytes. `read` fills a buffer from an offset within them.
+    /// Opens a file of length `bytes`. `read` fills a buffer from an offset within the file.
     ///
     /// # Errors
-    /// [`Error`], also for every file that is no database.
+    /// [`Error`] if the file is unreadable, corrupt or not a bbolt database.
     pub fn open(
         bytes: u64,
         read: impl Fn(u64, &mut [u8]) -> io::Result<()> + 'f,
@@ -62,7 +62,7 @@ impl<'f> Database<'f> {
         let meta = |offset: u64| {
             let mut page = [0; META_BYTES];
             if bytes < offset + META_BYTES as u64 {
-                return Err(Error::at(bytes, "the file ends too early"));
+                return Err(Error::at(bytes, "the file is truncated"));
             }
             read(offset, &mut page)?;
             Meta::decode(&page, offset)
@@ -78,11 +78,10 @@ impl<'f> Database<'f> {
         Ok(Database { read: Box::new(read), meta })
     }
 
-    /// Passes the rows of a bucket to `visit`, in the order of their keys. There are none if there
-    /// is no such bucket.
+    /// Calls `visit` with each row of a bucket, in key order. A missing bucket is treated as empty.
     ///
     /// # Errors
-    /// [`Error`], and the first one of `visit`.
+    /// [`Error`], or the first error from `visit`.
     pub fn rows<E: From<Error>>(
         &self,
         bucket: &[u8],
@@ -90,7 +89,7 @@ impl<'f> Database<'f> {
     ) -> Result<(), E> {
         let Some(Bucket { offset, value }) = self.bucket(bucket)? else { return Ok(()) };
         let rows = |row: Row<'_>, is_bucket: bool| match is_bucket {
-            true => Err(Error::at(row.offset, "a bucket lies in a bucket").into()),
+            true => Err(Error::at(row.offset, "unexpected nested bucket").into()),
             false => visit(row),
         };
         let mut walk = self.walk(rows);
@@ -103,7 +102,7 @@ impl<'f> Database<'f> {
         }
     }
 
-    /// The value of a bucket in the bucket of all buckets.
+    /// Looks up a bucket in the root bucket.
     fn bucket(&self, name: &[u8]) -> Result<Option<Bucket>, Error> {
         let mut found = None;
         let mut walk = self.walk(|row: Row<'_>, is_bucket: bool| {
@@ -120,18 +119,18 @@ impl<'f> Database<'f> {
         Walk { database: self, pages_left: self.meta.pages, last_key: None, visit }
     }
 
-    /// Reads a page into `buffer`. The entry at `from` names it.
+    /// Reads page `id` into `buffer`. `from` is the offset of the referring entry, for errors.
     fn read<'b>(&self, id: u64, from: u64, buffer: &'b mut Vec<u8>) -> Result<Page<'b>, Error> {
         let page_bytes = u64::from(self.meta.page_bytes);
         if id >= self.meta.pages {
-            return Err(Error::at(from, "a page lies behind the end"));
+            return Err(Error::at(from, "a page is past the end of the file"));
         }
         let offset = id * page_bytes;
         buffer.resize(page_bytes as usize, 0);
         (self.read)(offset, buffer)?;
         let header = Header::decode(buffer);
         if header.id != id {
-            return Err(Error::at(offset, "a page has the number of another one"));
+            return Err(Error::at(offset, "a page has the wrong ID"));
         }
         let count = 1 + u64::from(header.overflow);
         if count > self.meta.pages - id || count * page_bytes > LONG_PAGE_BYTES_MAX {
@@ -150,14 +149,14 @@ where
     V: FnMut(Row<'_>, bool) -> Result<(), E>,
     E: From<Error>,
 {
-    /// Visits the rows below the page `id`, which the entry at `from` names.
+    /// Visits the rows in the subtree of page `id`. `from` is the offset of the referring entry.
     fn tree(&mut self, id: u64, from: u64, depth: usize) -> Result<(), E> {
         let mut buffer = Vec::new();
         let page = self.database.read(id, from, &mut buffer)?;
         let left = self.pages_left.checked_sub(1 + u64::from(page.header.overflow));
         match left {
             Some(left) if depth < DEPTH_MAX => self.pages_left = left,
-            Some(_) | None => return Err(Error::at(from, "the pages lead in a circle").into()),
+            Some(_) | None => return Err(Error::at(from, "the pages form a cycle").into()),
         }
         self.page(&page, depth)
     }
@@ -172,9 +171,9 @@ where
                 continue;
             }
             let (row, is_bucket) = page.row(entry)?;
-            // So a short file cannot hold much more data than it has bytes.
+            // Reject overlapping rows, so that a small file cannot expand into much more data.
             let rest = room.checked_sub(row.key.len() + row.value.len());
-            room = rest.ok_or_else(|| Error::at(from, "rows lie upon each other"))?;
+            room = rest.ok_or_else(|| Error::at(from, "rows overlap"))?;
             if self.last_key.as_ref().is_some_and(|last| &last[..] >= row.key) {
                 return Err(Error::at(from, "the keys are not in order").into());
             }
@@ -188,7 +187,7 @@ where
 }
 
 impl<'a> Page<'a> {
-    /// The branch or leaf in these bytes.
+    /// Parses a branch or leaf page.
     fn of(offset: u64, bytes: &'a [u8]) -> Result<Page<'a>, Error> {
         if bytes.len() < HEADER_BYTES {
             return Err(Error::at(offset, "a page is too short"));
@@ -198,20 +197,20 @@ impl<'a> Page<'a> {
             return Err(Error::at(offset, "a page is neither branch nor leaf"));
         }
         if bytes.len() < HEADER_BYTES + usize::from(header.count) * ENTRY_BYTES {
-            return Err(Error::at(offset, "a page has no room for its entries"));
+            return Err(Error::at(offset, "a page is too short for its entries"));
         }
         Ok(Page { offset, bytes, header })
     }
 
-    /// The row of the leaf's entry at `entry`, and whether it is a bucket.
+    /// The row of the leaf entry at page offset `entry`, and whether its value is a bucket.
     fn row(&self, entry: usize) -> Result<(Row<'a>, bool), Error> {
         let offset = self.offset + entry as u64;
         let [flags, distance, key, value] =
             [0, 4, 8, 12].map(|at| number(self.bytes, entry + at, 4));
-        // Each number has 32 bits, so the sums fit.
+        // Each field has 32 bits, so the sums cannot overflow.
         let begin = entry as u64 + distance;
         if begin + key + value > self.bytes.len() as u64 {
-            return Err(Error::at(offset, "a row lies behind the end of its page"));
+            return Err(Error::at(offset, "a row extends past the end of its page"));
         }
         let rows = &self.bytes[begin as usize..(begin + key + value) as usize];
         let (key, value) = rows.split_at(key as usize);
@@ -219,9 +218,9 @@ impl<'a> Page<'a> {
     }
 }
 
-/// The head of a bucket's value.
+/// The size of the header of a bucket's value: root page and sequence number.
 const BUCKET_BYTES: usize = 16;
-/// No tree is so high: each branch has two children at least, and a file fewer than 2^48 pages.
+/// An upper bound on tree depth: a branch has at least two children, and a file under 2^48 pages.
 const DEPTH_MAX: usize = 48;
-/// bbolt puts up to four long rows on a page. The longest value that a store takes has 64 MiB.
+/// The size limit of an overflow page: bbolt puts up to four rows on one, and values reach 64 MiB.
 const LONG_PAGE_BYTES_MAX: u64 = 512 << 20;

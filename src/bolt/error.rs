@@ -1,20 +1,20 @@
-//! Errors of reading.
+//! Errors of reading a bbolt database.
 
 use std::io;
 
-/// Why a file cannot be read.
+/// Why a bbolt file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file is damaged or no database.
-    #[error("damaged at offset {offset}: {reason}")]
+    /// The file is corrupt or not a bbolt database.
+    #[error("corrupt at offset {offset}: {reason}")]
     Corrupt { offset: u64, reason: &'static str },
-    /// The file cannot be read.
+    /// An I/O error occurred.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 impl Error {
-    /// Damage at a place.
+    /// A corruption error at file offset `offset`.
     pub(super) fn at(offset: u64, reason: &'static str) -> Error {
         Error::Corrupt { offset, reason }
     }

@@ -1,14 +1,14 @@
-//! The bytes of page headers and meta pages (tables in [`super`]).
+//! Encoding of bbolt page headers and meta pages. The byte tables are in [`super`].
 
 use super::error::Error;
 
-/// The head of a page.
+/// The header of a bbolt page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) id: u64,
     pub(super) kind: u16,
     pub(super) count: u16,
-    /// Further page sizes that it extends over.
+    /// The number of overflow pages that follow this page.
     pub(super) overflow: u32,
 }
 
@@ -16,10 +16,10 @@ pub(super) struct Header {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_bytes: u32,
-    /// The root page of the bucket of all buckets.
+    /// The root page of the root bucket.
     pub(super) root: u64,
     pub(super) free_list: u64,
-    /// The number of pages.
+    /// The number of pages in the file.
     pub(super) pages: u64,
     pub(super) transaction: u64,
 }
@@ -34,7 +34,7 @@ impl Header {
         bytes
     }
 
-    /// The header at the beginning of `page`.
+    /// Decodes the header at the start of `page`.
     pub(super) fn decode(page: &[u8]) -> Header {
         let [kind, count] = [8, 10].map(|at| number(page, at, 2) as u16);
         Header { id: number(page, 0, 8), kind, count, overflow: number(page, 12, 4) as u32 }
@@ -42,7 +42,7 @@ impl Header {
 }
 
 impl Meta {
-    /// The page with this meta data, without the zeros after it.
+    /// Encodes the meta page with page ID `id`, without the trailing padding.
     pub(super) fn encode(&self, id: u64) -> Vec<u8> {
         let header = Header { id, kind: META, count: 0, overflow: 0 };
         let mut page = header.encode().to_vec();
@@ -59,7 +59,7 @@ impl Meta {
     /// Decodes the first [`META_BYTES`] of the page at `offset`.
     pub(super) fn decode(page: &[u8; META_BYTES], offset: u64) -> Result<Meta, Error> {
         if number(page, 16, 4) as u32 != MAGIC || Header::decode(page).kind != META {
-            return Err(Error::at(offset, "no database of bbolt begins like this"));
+            return Err(Error::at(offset, "not a bbolt database"));
         }
         if checksum(&page[HEADER_BYTES..CHECKSUM_AT]) != number(page, CHECKSUM_AT, 8) {
             return Err(Error::at(offset, "the checksum of the meta page is wrong"));
@@ -70,25 +70,25 @@ impl Meta {
         let page_bytes = number(page, 24, 4) as u32;
         if !page_bytes.is_power_of_two() || !(PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes)
         {
-            return Err(Error::at(offset, "no machine has pages of such a size"));
+            return Err(Error::at(offset, "invalid page size"));
         }
         let [root, free_list, pages, transaction] = [32, 48, 56, 64].map(|at| number(page, at, 8));
         Ok(Meta { page_bytes, root, free_list, pages, transaction })
     }
 }
 
-/// Whether a file with these first bytes is a database of bbolt. 20 of them are enough.
+/// Whether a file that starts with `prefix` has the bbolt magic number. Needs the first 20 bytes.
 pub fn is_database(begin: &[u8]) -> bool {
     begin.get(HEADER_BYTES..HEADER_BYTES + 4) == Some(&MAGIC.to_le_bytes()[..])
 }
 
-/// FNV-1a with 64 bits.
+/// 64-bit FNV-1a.
 fn checksum(bytes: &[u8]) -> u64 {
     let add = |sum: u64, &byte: &u8| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, add)
 }
 
-/// The little-endian number of `len` bytes, at most 8, at `at`.
+/// Reads a little-endian integer of `len` bytes (at most 8) at offset `at`.
 pub(super) fn number(bytes: &[u8], at: usize, len: usize) -> u64 {
     bytes[at..at + len].iter().rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
@@ -96,7 +96,7 @@ pub(super) fn number(bytes: &[u8], at: usize, len: usize) -> u64 {
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 const CHECKSUM_AT: usize = 72;
-/// The length of a meta page without the zeros after it.
+/// The length of a meta page without its trailing padding.
 pub(super) const META_BYTES: usize = 80;
 pub(super) const HEADER_BYTES: usize = 16;
 /// The length of an entry of a branch or a leaf.
@@ -105,9 +105,9 @@ pub(super) const BRANCH: u16 = 1;
 pub(super) const LEAF: u16 = 2;
 const META: u16 = 4;
 pub(super) const FREE_LIST: u16 = 16;
-/// The mark of a row that is a bucket.
+/// The flag of a leaf entry whose value is a bucket.
 pub(super) const BUCKET: u32 = 1;
-/// Pages of this size are written, as on most machines.
+/// The page size used for writing, which is bbolt's default on most machines.
 pub(super) const PAGE_BYTES: usize = 4096;
 const PAGE_BYTES_MIN: u32 = 1024;
 const PAGE_BYTES_MAX: u32 = 1 << 20;

@@ -1,26 +1,23 @@
-//! Database files of bbolt, the storage engine of etcd: written from beginning to end, and read.
+//! A reader and a streaming writer for the database files of bbolt, etcd's storage engine.
 //!
-//! **In and out:** a [`Writer`] takes buckets and their rows in order, and writes each page once. A
-//! [`Database`] reads the rows of a bucket in order.
+//! A [`Writer`] takes buckets and their rows in key order and writes each page once, buffering only
+//! one page per tree level. A [`Database`] reads the rows of a bucket in key order, buffering only
+//! the path to the current row. For malformed input it returns an error with the file offset.
 //!
-//! **Always:** the writer holds one page of each level in memory, however much it writes. The
-//! reader returns an error for any bytes that are no database, with their place. It holds no more
-//! than the path to one row.
+//! Modifying a file, nested buckets and files from big-endian machines are not supported.
 //!
-//! **Left out:** changes of a file, buckets within buckets, and files of big-endian machines.
-//!
-//! A file is pages of 4096 bytes, or of another size that it names. A longer row has a page of
-//! several times that size. Little-endian:
+//! A file is a sequence of pages, 4096 bytes each unless the meta page specifies another size. A
+//! page with a large row extends over several consecutive pages. Integers are little-endian:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
-//! | 0 | 8 | number of the page, which is its place in the file |
+//! | 0 | 8 | page ID, which is the page's index in the file |
 //! | 8 | 2 | kind: 1 branch, 2 leaf, 4 meta, 16 free list |
 //! | 10 | 2 | number of entries |
-//! | 12 | 4 | how many further page sizes it extends over |
+//! | 12 | 4 | number of overflow pages |
 //! | 16 | | entries |
 //!
-//! The pages 0 and 1 are meta pages. The one with the higher transaction counts:
+//! Pages 0 and 1 are meta pages. The one with the higher transaction ID is current:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
@@ -28,14 +25,14 @@
 //! | 20 | 4 | format version, 2 |
 //! | 24 | 4 | page size |
 //! | 28 | 4 | flags, 0 |
-//! | 32 | 8 | root page of the bucket of all buckets |
+//! | 32 | 8 | root page of the root bucket |
 //! | 40 | 8 | its sequence number, 0 |
 //! | 48 | 8 | page of the free list, or all ones for none |
 //! | 56 | 8 | number of pages |
-//! | 64 | 8 | transaction |
-//! | 72 | 8 | FNV-1a (64 bits) of the 56 bytes from the magic on |
+//! | 64 | 8 | transaction ID |
+//! | 72 | 8 | 64-bit FNV-1a of the preceding 56 bytes |
 //!
-//! The entry of a branch names a page and the first key below it. The keys follow after the last
+//! A branch entry holds a child page and the first key in that child. The keys follow the last
 //! entry:
 //!
 //! | offset | size | meaning |
@@ -44,8 +41,8 @@
 //! | 4 | 4 | key length |
 //! | 8 | 8 | page |
 //!
-//! The entry of a leaf is a row. Keys and values follow after the last entry, each value after its
-//! key:
+//! A leaf entry describes a row. The keys and values follow the last entry, each value right after
+//! its key:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
@@ -54,10 +51,10 @@
 //! | 8 | 4 | key length |
 //! | 12 | 4 | value length |
 //!
-//! The value of a bucket has its root page (8 bytes) and its sequence number (8 bytes). If the root
-//! page is 0, the bucket is small, and its only page follows in the value.
+//! A bucket's value holds its root page (8 bytes) and its sequence number (8 bytes). If the root
+//! page is 0, the bucket is inline: its only page follows in the value.
 //!
-//! The free list has the numbers of unused pages, 8 bytes each.
+//! The free list holds the IDs of unused pages, 8 bytes each.
 
 mod database;
 mod error;

@@ -1,4 +1,4 @@
-//! Written files are read back, and no bytes harm the reader.
+//! Round trips through the bbolt writer and reader, and robustness against malformed input.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -40,7 +40,7 @@ fn rows(bytes: &[u8], bucket: &[u8]) -> Result<Rows, Error> {
     Ok(rows)
 }
 
-/// Rows that fill many pages, some of them long.
+/// Rows that fill many pages, including some that need overflow pages.
 fn many() -> Rows {
     let value = |number: u32| vec![number as u8; if number % 1000 == 7 { 10_000 } else { 30 }];
     (0..20_000_u32).map(|number| (number.to_be_bytes().to_vec(), value(number))).collect()
@@ -96,7 +96,7 @@ proptest! {
         }
     }
 
-    /// The meta pages stay: their checksum would hide the rest.
+    /// The meta pages are left intact, or their checksum would stop the parser early.
     #[test]
     fn any_pages_give_rows_or_an_error(
         changes in proptest::collection::vec((2 * PAGE_BYTES..60 * PAGE_BYTES, any::<u8>()), 1..40),
@@ -117,8 +117,8 @@ proptest! {
     }
 }
 
-/// The reason why a changed file cannot be read. `change` gets its bytes and the place of the root
-/// page of its one bucket, which is a branch.
+/// The error message for a file modified by `change`, which receives the file's bytes and the
+/// offset of the root page (a branch) of its only bucket.
 fn refused(change: impl FnOnce(&mut Vec<u8>, usize)) -> String {
     let mut bytes = file(&Buckets::from([(b"a".to_vec(), many())]));
     let pages = bytes.chunks(PAGE_BYTES).enumerate();
@@ -141,9 +141,9 @@ fn damage_is_named_with_its_place() {
         let own = (root / PAGE_BYTES) as u64;
         set(bytes, root + entry + 8, &own.to_le_bytes());
     });
-    assert!(circle.contains("the pages lead in a circle"), "{circle}");
+    assert!(circle.contains("the pages form a cycle"), "{circle}");
     let behind = refused(|bytes, root| set(bytes, root + entry + 8, &[0xff; 8]));
-    assert!(behind.contains("a page lies behind the end"), "{behind}");
+    assert!(behind.contains("a page is past the end of the file"), "{behind}");
     let long = refused(|bytes, root| set(bytes, root + 12, &[0xff; 4]));
     assert!(long.contains("a page is too long"), "{long}");
     let twice = refused(|bytes, root| {
@@ -151,13 +151,13 @@ fn damage_is_named_with_its_place() {
         set(bytes, root + entry + ENTRY_BYTES + 8, &first);
     });
     assert!(twice.contains("the keys are not in order"), "{twice}");
-    // The first page of rows is the first one behind the free list.
+    // The first leaf page directly follows the free list.
     let row = refused(|bytes, _| {
         assert_eq!(Header::decode(&bytes[3 * PAGE_BYTES..]).kind, LEAF);
         set(bytes, 3 * PAGE_BYTES + entry + 12, &[0xff; 4]);
     });
-    assert_eq!(row, "damaged at offset 12304: a row lies behind the end of its page");
-    // Each value of that page reaches to its end.
+    assert_eq!(row, "corrupt at offset 12304: a row extends past the end of its page");
+    // Make every value on the first leaf page extend to the end of the page.
     let shared = refused(|bytes, _| {
         let page = 3 * PAGE_BYTES;
         let count = Header::decode(&bytes[page..]).count as usize;
@@ -168,13 +168,13 @@ fn damage_is_named_with_its_place() {
             set(bytes, at + 12, &value.to_le_bytes());
         }
     });
-    assert!(shared.contains("rows lie upon each other"), "{shared}");
+    assert!(shared.contains("rows overlap"), "{shared}");
     let short = refused(|bytes, _| bytes.truncate(10 * PAGE_BYTES));
     assert!(short.contains("the file has the wrong length"), "{short}");
     let meta = refused(|bytes, _| bytes[40] ^= 1);
-    assert_eq!(meta, "damaged at offset 0: the checksum of the meta page is wrong");
+    assert_eq!(meta, "corrupt at offset 0: the checksum of the meta page is wrong");
     let empty = refused(|bytes, _| bytes.clear());
-    assert_eq!(empty, "damaged at offset 0: the file ends too early");
+    assert_eq!(empty, "corrupt at offset 0: the file is truncated");
     let other = refused(|bytes, root| {
         assert_eq!(number(bytes, root, 8), (root / PAGE_BYTES) as u64);
         set(bytes, root + 8, &[16]);

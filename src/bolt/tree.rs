@@ -1,26 +1,26 @@
-//! The pages of one bucket, written from the leaves up.
+//! Bulk-loads the B+tree of one bucket, from the leaves up.
 //!
-//! **Always:** each level keeps its last page open. A page is written when the next row does not
-//! fit into it, and its parent gets an entry for it. Every branch has two children at least: bbolt
-//! relies on that when it removes rows.
+//! Each level keeps its last page open. A page is written when the next row does not fit, and its
+//! parent gets an entry for it. Every branch has at least two children, which bbolt relies on when
+//! it deletes rows.
 
 use std::io::{self, Write};
 
 use super::format::{BRANCH, ENTRY_BYTES, HEADER_BYTES, Header, LEAF, PAGE_BYTES};
 
-/// Pages, one after the other.
+/// A sequential writer of pages, which assigns their IDs.
 pub(super) struct Pages<W> {
     out: W,
-    /// The number of the next page.
+    /// The ID of the next page.
     pub(super) next: u64,
 }
 
-/// The open pages of a bucket, leaf first.
+/// A bucket's B+tree under construction: the open page of each level, leaf first.
 pub(super) struct Tree {
     levels: Vec<Open>,
 }
 
-/// A page that is not written yet.
+/// A page that is still being filled.
 #[derive(Default)]
 struct Open {
     entries: Vec<Entry>,
@@ -28,22 +28,22 @@ struct Open {
     rows: Vec<u8>,
 }
 
-/// An entry before its place is known.
+/// A page entry whose key offset is not known yet.
 #[derive(Clone, Copy)]
 struct Entry {
-    /// The page of a branch's entry. For a leaf, whether the value is a bucket.
+    /// For a branch, the child page ID. For a leaf, the flag that marks the value as a bucket.
     link: u64,
     key_bytes: u32,
     value_bytes: u32,
 }
 
 impl<W: Write> Pages<W> {
-    /// Writes to `out`, which is at its beginning.
+    /// `out` must be positioned at the start of the file.
     pub(super) fn new(out: W) -> Pages<W> {
         Pages { out, next: 0 }
     }
 
-    /// Adds a page with this content, and zeros behind it. Returns its number.
+    /// Writes the concatenation of `parts` as a zero-padded page, and returns its ID.
     pub(super) fn add(&mut self, parts: [&[u8]; 2]) -> io::Result<u64> {
         let bytes = parts[0].len() + parts[1].len();
         let count = bytes.div_ceil(PAGE_BYTES);
@@ -59,12 +59,12 @@ impl<W: Write> Pages<W> {
 }
 
 impl Tree {
-    /// A bucket without rows.
+    /// The tree of an empty bucket.
     pub(super) fn new() -> Tree {
         Tree { levels: vec![Open::default()] }
     }
 
-    /// Adds a row behind all others. `flags` says whether its value is a bucket.
+    /// Appends a row. `flags` says whether its value is a bucket.
     ///
     /// # Panics
     /// If the key is not after the last one, or longer than bbolt allows.
@@ -121,7 +121,7 @@ impl Tree {
         self.add(level + 1, page, [&full.rows[..first], &[]], pages)
     }
 
-    /// Writes the open pages. Returns the root.
+    /// Writes the remaining open pages, and returns the ID of the root page.
     pub(super) fn finish<W: Write>(mut self, pages: &mut Pages<W>) -> io::Result<u64> {
         for level in 0.. {
             if let [root] = self.levels[level].entries[..]
@@ -132,12 +132,12 @@ impl Tree {
             }
             self.write(level, self.levels[level].entries.len(), pages)?;
         }
-        unreachable!("the highest level has one entry in the end")
+        unreachable!("the top level ends up with a single entry")
     }
 }
 
 impl Open {
-    /// The length of its page.
+    /// The encoded size of the page, without padding.
     fn bytes(&self) -> usize {
         HEADER_BYTES + ENTRY_BYTES * self.entries.len() + self.rows.len()
     }
@@ -148,10 +148,10 @@ impl Open {
         Some(&self.rows[begin..begin + last.key_bytes as usize])
     }
 
-    /// The header and the entries of its page, which gets the number `id`.
+    /// Encodes the page's header and entries, with page ID `id`.
     fn head(&self, level: usize, id: u64) -> Vec<u8> {
         let kind = if level == 0 { LEAF } else { BRANCH };
-        let count = u16::try_from(self.entries.len()).expect("a page has no room for so many");
+        let count = u16::try_from(self.entries.len()).expect("a page has fewer than 2^16 entries");
         let overflow = u32::try_from(self.bytes().div_ceil(PAGE_BYTES) - 1);
         let overflow = overflow.expect("rows are shorter than 4 GiB");
         let mut head = Header { id, kind, count, overflow }.encode().to_vec();
@@ -180,7 +180,7 @@ impl Entry {
     }
 }
 
-/// The longest key that bbolt reads.
+/// The maximum length of a bbolt key.
 const KEY_BYTES_MAX: usize = 32_768;
-/// The children of each branch.
+/// The minimum number of children of a branch.
 const CHILDREN_MIN: usize = 2;

@@ -1,19 +1,18 @@
-//! Writes a database from beginning to end.
+//! Writes a bbolt database sequentially, without seeking.
 
 use std::io::{self, Write};
 
 use super::format::{BUCKET, FREE_LIST, Header, Meta, PAGE_BYTES};
 use super::tree::{Pages, Tree};
 
-/// Where the pages of a database lie. Its first page says so, before the others are written.
-/// [`Writer::finish`] returns it, and the same rows have the same layout. So rows that come from
-/// elsewhere are written twice: first to [`io::sink`] with the default layout, then with the right
-/// one.
+/// The root page and page count of a database, which the meta pages need before the other pages are
+/// written. The same rows always give the same layout, so a database is written twice: first to
+/// [`io::sink`] with the default layout, then with the layout that [`Writer::finish`] returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
-    /// The root page of the bucket of all buckets.
+    /// The root page of the root bucket.
     root: u64,
-    /// The number of pages.
+    /// The number of pages in the file.
     pages: u64,
 }
 
@@ -24,18 +23,18 @@ impl Layout {
     }
 }
 
-/// A database in the making.
+/// A streaming writer of a bbolt database.
 pub struct Writer<W> {
     pages: Pages<W>,
     layout: Layout,
-    /// The finished buckets.
+    /// The root bucket, which lists the finished buckets.
     buckets: Tree,
-    /// The present bucket.
+    /// The name and tree of the bucket being written.
     open: Option<(Vec<u8>, Tree)>,
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a file. `out` gets several short pieces for each page, so it should have a buffer.
+    /// Starts a file. `out` should be buffered, because it gets several small writes per page.
     ///
     /// # Errors
     /// Errors of `out`.
@@ -52,45 +51,50 @@ impl<W: Write> Writer<W> {
         Ok(Writer { pages, layout, buckets: Tree::new(), open: None })
     }
 
-    /// Begins the next bucket.
+    /// Starts the next bucket.
     ///
     /// # Errors
-    /// Errors of the output.
+    /// Errors of the underlying writer.
     ///
-    /// # Panics If the name is not after the last one's.
+    /// # Panics
+    /// If bucket names are not in ascending order.
     pub fn bucket(&mut self, name: &[u8]) -> io::Result<()> {
         self.end_bucket()?;
         self.open = Some((name.to_vec(), Tree::new()));
         Ok(())
     }
 
-    /// Adds a row to the bucket.
+    /// Appends a row to the current bucket.
     ///
     /// # Errors
-    /// Errors of the output.
+    /// Errors of the underlying writer.
     ///
     /// # Panics
-    /// If there is no bucket, if the key is not after the last one, if it is empty or longer than
-    /// 32 KiB, or if the value has 4 GiB.
+    /// If no bucket was started, if the key is out of order, empty or longer than 32 KiB, or if the
+    /// value is 4 GiB or larger.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let (_, tree) = self.open.as_mut().expect("a row belongs into a bucket");
+        let (_, tree) = self.open.as_mut().expect("a bucket must be started before adding rows");
         tree.put(0, [key, value], &mut self.pages)
     }
 
-    /// Writes the rest. Returns the layout.
+    /// Writes the remaining pages and returns the actual layout.
     ///
     /// # Errors
-    /// Errors of the output.
+    /// Errors of the underlying writer.
     ///
     /// # Panics
-    /// If the file has another layout than it says.
+    /// If the actual layout differs from a non-default layout passed to [`Writer::new`].
     pub fn finish(mut self) -> io::Result<Layout> {
         self.end_bucket()?;
         let root = self.buckets.finish(&mut self.pages)?;
         self.pages.flush()?;
         let layout = Layout { root, pages: self.pages.next };
         let is_first = self.layout == Layout::default();
-        assert!(is_first || self.layout == layout, "{layout:?}, but it says {:?}", self.layout);
+        assert!(
+            is_first || self.layout == layout,
+            "wrote {layout:?}, but declared {:?}",
+            self.layout
+        );
         Ok(layout)
     }
 

@@ -1,8 +1,7 @@
-//! All that can be read of a store, as one sequence of changes.
+//! Presents the readable history of a store as one sequence of changes, in revision order.
 //!
-//! **Always:** revisions ascend. First come the versions that were there at the oldest readable
-//! revision, each as the change that wrote it. All changes since then follow. Memory does not grow
-//! with the number of keys.
+//! The versions that were live at the oldest readable revision come first, each as the change that
+//! wrote it, followed by all later changes. Memory use does not grow with the number of keys.
 
 use std::collections::BinaryHeap;
 use std::io;
@@ -18,7 +17,7 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Passes each change to `visit`: its revision, its key, and the new value if there is one.
+    /// Calls `visit` with each change's revision, key and new value (`None` for a delete).
     pub(super) fn each(
         &self,
         mut visit: impl FnMut(Revision, &[u8], Option<Versioned<'_>>) -> io::Result<()>,
@@ -39,9 +38,8 @@ impl History {
             .try_for_each(|change| visit(change.revision(), change.key(), change.now()))
     }
 
-    /// The next versions from before the oldest readable revision, at most `max`: those after
-    /// `last` in the order of their revisions. A store orders keys by their bytes, so each call
-    /// looks at all of them.
+    /// The next `max` live versions written before the oldest readable revision, in revision order
+    /// after `last`. The store is ordered by key, so each call scans all keys.
     pub(super) fn earlier<'s>(
         &'s self,
         last: Option<(Revision, &[u8])>,
@@ -61,5 +59,5 @@ impl History {
     }
 }
 
-/// Versions that are put in order at once. They take 24 MiB.
+/// The number of versions sorted per scan of the store. They take 24 MiB.
 const EARLIER_MAX: usize = 1 << 20;

@@ -1,4 +1,4 @@
-//! Errors of reading other data. The caller names the file.
+//! Errors of importing data. The caller adds the file name to the message.
 
 use std::io;
 
@@ -8,54 +8,54 @@ use crate::raft::Index;
 use crate::store::{self, Misfit};
 use crate::{bolt, disk, text, wal};
 
-/// Why a snapshot of etcd, or the data of an older version, cannot be read.
+/// Why an etcd snapshot, or data from an older Quicraft version, cannot be imported.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// `etcdctl snapshot save` did not make the file, or its end is missing.
+    /// The file is truncated or corrupt, or was not created by `etcdctl snapshot save`.
     #[error(
-        "it does not end with its checksum: take a new snapshot with `etcdctl snapshot save`. If \
-         it is the file `member/snap/db` of a stopped etcd, add --skip-hash-check"
+        "the trailing checksum is missing or wrong: take a new snapshot with `etcdctl snapshot \
+         save`. If this is the file `member/snap/db` of a stopped etcd, add --skip-hash-check"
     )]
     Unchecked,
-    /// The file is damaged.
+    /// The bbolt database is corrupt.
     #[error(transparent)]
     Database(#[from] bolt::Error),
-    /// The file is intact, but a store cannot hold its data.
-    #[error("cannot take over {subject} at offset {offset}: {misfit}")]
+    /// The file is intact, but the store rejects a key or lease in it.
+    #[error("cannot import {subject} at offset {offset}: {misfit}")]
     Misfit { subject: String, offset: u64, misfit: Misfit },
     /// The file cannot be read.
     #[error(transparent)]
     Disk(#[from] disk::Error),
-    /// The log of an older version cannot be read.
+    /// The WAL of an older version cannot be read.
     #[error(transparent)]
     Log(#[from] wal::Error),
-    /// An entry of an older version cannot be decoded.
-    #[error("entry {index} of the log holds no command")]
+    /// A log entry of an older version cannot be decoded.
+    #[error("log entry {index} is not a valid command")]
     Unknown { index: Index },
-    /// The beginning of the log is gone, and no sound snapshot holds it.
+    /// The start of the log was purged, and no valid snapshot covers it.
     #[error(
-        "the log begins after entry {log}, and the newest sound snapshot ends at {snapshot}: take \
-         the directory of another node"
+        "the WAL starts after entry {log}, but the newest valid snapshot ends at {snapshot}: use \
+         the data directory of another node"
     )]
     Gap { snapshot: Index, log: Index },
-    /// The store cannot be made, or its snapshot cannot be written.
+    /// The store cannot be created, or its snapshot cannot be written.
     #[error(transparent)]
     Store(#[from] store::Error),
 }
 
 impl Error {
-    /// The error for a key that a store refuses.
+    /// The error for a key that the store rejects.
     pub(super) fn key(row: bolt::Row<'_>, key: &[u8], at: Revision, misfit: Misfit) -> Error {
         let key = text::part(&String::from_utf8_lossy(key));
         Error::Misfit { subject: format!("key {key} of revision {at}"), offset: row.offset, misfit }
     }
 
-    /// The error for a lease that a store refuses.
+    /// The error for a lease that the store rejects.
     pub(super) fn lease(row: bolt::Row<'_>, id: LeaseId, misfit: Misfit) -> Error {
         Error::Misfit { subject: format!("lease {id}"), offset: row.offset, misfit }
     }
 
-    /// The error for a row that makes no sense.
+    /// The error for a malformed row.
     pub(super) fn corrupt(row: bolt::Row<'_>, reason: &'static str) -> Error {
         Error::Database(bolt::Error::Corrupt { offset: row.offset, reason })
     }

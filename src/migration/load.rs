@@ -1,4 +1,4 @@
-//! Reads a snapshot of etcd as a store.
+//! Imports an etcd snapshot into a store.
 
 use std::io;
 use std::path::Path;
@@ -16,47 +16,47 @@ use crate::raft::{INDEX_MAX, Term};
 use crate::store::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::store::{self, Import, Options, Pace, Store};
 
-/// What a snapshot of etcd holds.
+/// A summary of the content of an etcd snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Found {
-    /// The length of the file.
+    /// The file size.
     pub bytes: u64,
     pub leases: u64,
-    /// Users, which are not taken over.
+    /// The number of users. They are not imported.
     pub users: u64,
-    /// Roles, which are not taken over.
+    /// The number of roles. They are not imported.
     pub roles: u64,
-    /// Alarms, which are not taken over.
+    /// The number of alarms. They are not imported.
     pub alarms: u64,
 }
 
-/// Whether a file with these first bytes may be a snapshot of etcd. 20 of them are enough.
+/// Whether a file that starts with `prefix` may be an etcd snapshot. Needs the first 20 bytes.
 pub fn is_snapshot(begin: &[u8]) -> bool {
     is_database(begin)
 }
 
-/// Writes the data that was read as a snapshot in `to`, for a restore. The same data gives the same
-/// bytes everywhere. A restore compares the id of the cluster, which is 0 for one of etcd.
+/// Writes an imported store as a Quicraft snapshot in `to`, for a restore. The output is identical
+/// on every node. `cluster` is the ID that the restore compares; it is 0 for an etcd snapshot.
 ///
 /// # Errors
-/// Those of the disk.
+/// Disk errors.
 pub fn write(mut store: Store, cluster: [u8; 16], to: &Dir) -> Result<SnapshotInfo, store::Error> {
-    // A restore replaces the members.
+    // A restore replaces the membership anyway.
     let membership = Vec::new();
     let meta = SnapshotMeta { cluster, index: store.applied_index(), term: Term(1), membership };
     store.compact_now()?;
     store.checkpoint().write(to, &meta, &Pace::default(), &mut || ())
 }
 
-/// Reads a whole file of `etcdctl snapshot save`, and checks every byte. With `skip_hash_check` it
-/// may also be the database in the directory of a stopped etcd, which has no digest at its end.
+/// Reads and verifies a file created by `etcdctl snapshot save`. With `skip_hash_check`, the file
+/// may also be the database of a stopped etcd, which has no trailing checksum.
 ///
 /// # Errors
-/// [`Error`], also for every other file.
+/// [`Error`] if the file is unreadable, corrupt or not an etcd snapshot.
 pub fn load(disk: &dyn Disk, path: &Path, skip_hash_check: bool) -> Result<(Store, Found), Error> {
     let file = disk.open(path)?;
     let bytes = file.bytes()?;
-    // A database has whole pages.
+    // A bbolt database is a multiple of the page size, so any remainder is the digest.
     let has_digest = bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
     let digest_bytes = if has_digest || !skip_hash_check { SHA256_OUTPUT_LEN as u64 } else { 0 };
     let content = bytes.saturating_sub(digest_bytes);
@@ -80,7 +80,7 @@ pub fn load(disk: &dyn Disk, path: &Path, skip_hash_check: bool) -> Result<(Stor
     Ok((import.finish(oldest), found))
 }
 
-/// The digest of the first bytes of a file, and whether it follows them.
+/// The SHA-256 of the first `content` bytes of a file, and whether the next 32 bytes match it.
 fn digest(file: &dyn File, content: u64) -> Result<(Digest, bool), Error> {
     let (mut hash, mut block) = (Context::new(&SHA256), vec![0; BLOCK_BYTES]);
     let mut offset = 0;
@@ -97,11 +97,11 @@ fn digest(file: &dyn File, content: u64) -> Result<(Digest, bool), Error> {
     Ok((digest, digest.as_ref() == end))
 }
 
-/// The options of the store for a file of this length.
+/// The options for a store that can hold the data of a `bytes`-byte file.
 fn options(bytes: u64, digest: &Digest) -> Options {
     let seed = digest.as_ref().first_chunk().expect("a digest has 32 bytes");
-    // A short row takes four times as much memory as it has bytes in the file. Every node of the
-    // new cluster must make the same store. Clients do not know the digest.
+    // A small row takes up to four times its file size in memory. The digest seeds the hash because
+    // all nodes of the new cluster must build the same store, and clients cannot know it.
     Options::new(bytes.saturating_mul(4) + SPARE_BYTES, u64::from_le_bytes(*seed))
 }
 
@@ -119,13 +119,13 @@ fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
     Ok(count)
 }
 
-/// The oldest readable revision.
+/// Reads etcd's compaction revision, which is the oldest readable revision.
 fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
     let mut oldest = Revision::default();
     database.rows(META.as_bytes(), |row| {
         if OLDEST.iter().any(|key| row.key == key.as_bytes()) {
             let place = Place::decode(row.value).filter(|place| place.revision.0 < INDEX_MAX);
-            let place = place.ok_or_else(|| Error::corrupt(row, "a revision makes no sense"))?;
+            let place = place.ok_or_else(|| Error::corrupt(row, "invalid compaction revision"))?;
             oldest = oldest.max(place.revision);
         }
         Ok::<_, Error>(())
@@ -136,12 +136,12 @@ fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
 fn keys(database: &Database<'_>, import: &mut Import) -> Result<(), Error> {
     database.rows(KEYS.as_bytes(), |row| {
         let place = Place::decode(row.key);
-        let place = place.ok_or_else(|| Error::corrupt(row, "a key is no revision"))?;
+        let place = place.ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
         let record = KeyValue::decode(row.value);
         let record = record.map_err(|_| Error::corrupt(row, "a value cannot be decoded"))?;
         let revision = place.revision;
         if row.value.is_empty() && !place.is_removal {
-            // `etcdutl snapshot restore --bump-revision` leaves out revisions by such a row.
+            // `etcdutl snapshot restore --bump-revision` writes an empty row to skip revisions.
             return import
                 .skip_to(revision)
                 .map_err(|misfit| Error::key(row, b"", revision, misfit));
@@ -171,7 +171,7 @@ fn count(database: &Database<'_>, bucket: &str) -> Result<u64, Error> {
 }
 
 const BLOCK_BYTES: usize = 1 << 20;
-/// As etcd tells a file with a digest from one without.
+/// etcd detects a trailing digest by the file size modulo this value.
 const SECTOR_BYTES: u64 = 512;
-/// Room for the first tables of a store.
+/// Extra capacity for the store's initial tables.
 const SPARE_BYTES: u64 = 16 << 20;

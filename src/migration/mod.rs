@@ -1,32 +1,27 @@
-//! The way from etcd and back: its snapshots, read as a store and written from one. The data of
-//! older versions of this program is read here, too.
+//! Import and export of etcd snapshots, and import of data from older Quicraft versions.
 //!
-//! **In and out:** `load` turns a file of `etcdctl snapshot save` into a [`Store`]. [`write()`]
-//! turns that into a snapshot of this program. A [`Snapshot`] writes the state of a store as a file
-//! for `etcdutl snapshot restore`. [`load_backup`] and [`load_directory`] read older data.
+//! `load` reads a file from `etcdctl snapshot save` into a [`Store`], and [`write()`] saves that as
+//! a Quicraft snapshot. A [`Snapshot`] exports a store as a file for `etcdutl snapshot restore`.
+//! [`load_backup`] and [`load_directory`] read data from older versions.
 //!
-//! **Always:** keys keep their revisions, versions and leases, and the readable history comes
-//! along. A file is read only if its checksum is right, or if the caller skips that check. It is
-//! written from beginning to end without a copy of the data: memory holds one piece of 32 KiB, one
-//! page of each level, and the longest row.
+//! Keys keep their revisions, versions and leases, and the readable history is preserved. Alarms
+//! and members are never migrated; users and roles are exported but not imported (see
+//! [`ImportSummary`]). A file is imported only if its checksum matches, or the caller skips that
+//! check. Export is streamed: it buffers one 32 KiB chunk, one page per tree level, and one row.
 //!
-//! **Left out:** alarms and members; when a file is read, users and roles too. [`Found`] has the
-//! numbers of those of a file.
+//! To stream a snapshot, a frontend first obtains a read view, then lists the leases and users. On
+//! a blocking thread it creates the [`Snapshot`] and calls [`Snapshot::chunks`] with a closure that
+//! sends to a bounded channel: a full channel applies backpressure, and a closed one aborts it.
 //!
-//! **More:** a door that sends a snapshot takes a ticket for a read first, and then lists the
-//! leases and users. On a thread that may block, it makes the [`Snapshot`] and calls
-//! [`Snapshot::pieces`]. Its closure puts each piece into a channel with a limit: a full channel
-//! holds the writer up, and the error of a closed one ends it.
-//!
-//! A snapshot of etcd is a database of bbolt ([`bolt`](crate::bolt)) and the SHA-256 of its bytes.
-//! The messages are protocol buffers (`records.rs`). Numbers in keys are big-endian.
+//! An etcd snapshot is a bbolt database ([`bolt`](crate::bolt)) followed by its SHA-256. Values are
+//! protocol buffers (`records.rs`), and integers in keys are big-endian.
 //!
 //! | bucket | key | value |
 //! |---|---|---|
-//! | `key` | revision (8 bytes), `_`, number of the change in it (8 bytes); a removal ends with `t` | message `KeyValue` |
+//! | `key` | revision (8 bytes), `_`, sub-revision (8 bytes); a tombstone ends with `t` | message `KeyValue` |
 //! | `lease` | id (8 bytes) | message `Lease` |
-//! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | the oldest readable revision, in the form of `key` |
-//! | `auth` | `authEnabled`, `authRevision` | 1 if requests need a user; 8 bytes |
+//! | `meta` | `scheduledCompactRev`, `finishedCompactRev` | the oldest readable revision, encoded like a key of `key` |
+//! | `auth` | `authEnabled`, `authRevision` | 1 if authentication is enabled; 8 bytes |
 //! | `authUsers`, `authRoles` | name | message `User` or `Role` |
 //! | `alarm` | member and kind | |
 //! | `cluster`, `members`, `members_removed` | | |

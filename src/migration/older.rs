@@ -1,10 +1,10 @@
-//! The data of older versions of this program: backups, and the directories of stopped nodes.
+//! Imports data from older Quicraft versions: backups, and the data directories of stopped nodes.
 //!
-//! **In and out:** a path goes in, and nothing there is changed. A [`Store`] comes out, with all
-//! keys and the sessions. Then a restore begins a new cluster with it.
+//! The source is never modified. The result is a [`Store`] with all keys and sessions, from which a
+//! restore bootstraps a new cluster.
 //!
-//! **Always:** of a directory all entries count, also those that the node did not know to be
-//! committed. A write that its client had sent twice is applied once, as it was then.
+//! All log entries of a data directory are applied, including those that the node did not know to
+//! be committed. A write that a client retried is applied only once, as it was originally.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,31 +18,31 @@ use crate::store::snapshot::Dir;
 use crate::store::{self, Older, Options, Store};
 use crate::wal;
 
-/// Reads a backup of an older version; `None` if the file is none.
+/// Reads a backup from an older version. `None` if the file is not such a backup.
 ///
 /// # Errors
-/// [`Error`] for damage.
+/// [`Error`] if the backup is corrupt.
 pub fn load_backup(dir: &Dir, path: &Path) -> Result<Option<Older>, Error> {
     Ok(Older::load(dir, path)?)
 }
 
-/// Reads the data directory of a stopped node of an older version; `None` if it is of the present
-/// one.
+/// Reads the data directory of a stopped node of an older version. `None` if it already uses the
+/// current format.
 ///
 /// # Errors
-/// [`Error`] for damage, for a directory without a log, and while a node runs on it.
+/// [`Error`] if the directory is corrupt, has no WAL, or is in use by a running node.
 pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>, Error> {
     let log = data.join("wal");
     let identity = wal::identity(&**disk, &log)?;
     let snapshot = newest(&Dir::new(Arc::clone(disk), data.join("snapshots")))?;
-    // The data directory got a number when entries got their owners.
+    // Data directory IDs were introduced together with entry owners.
     let has_owners = identity.data != DataId(0);
     let (covered, mut store) = match snapshot {
         Some(Older { store, term, .. }) => (Some((store.applied_index(), term)), store),
         None if has_owners => return Ok(None),
         None => {
-            // All nodes of the new cluster make the same store.
-            let seed = identity.cluster.first_chunk().expect("a cluster has 16 bytes");
+            // Derive the seed from the cluster ID, so that all nodes build the same store.
+            let seed = identity.cluster.first_chunk().expect("a cluster ID has 16 bytes");
             let hash_seed = u64::from_le_bytes(*seed);
             (None, Store::new(Options::new(u64::MAX, hash_seed))?)
         }
@@ -52,7 +52,7 @@ pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>
         if report.base.0 > begun {
             return Ok(());
         }
-        // The revision of a write was the index of its entry.
+        // In older versions, the revision of a write was the index of its log entry.
         store.skip_revisions(Revision(meta.index.0.saturating_sub(1)));
         match meta.kind {
             EntryKind::Command => {
@@ -76,7 +76,7 @@ pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>
     }
 }
 
-/// The newest sound snapshot, if it is of an older version.
+/// The newest valid snapshot, if it is from an older version.
 fn newest(snapshots: &Dir) -> Result<Option<Older>, Error> {
     let all = match snapshots.list() {
         Err(store::Error::Disk(error)) if error.is_not_found() => Vec::new(),
@@ -91,7 +91,7 @@ fn newest(snapshots: &Dir) -> Result<Option<Older>, Error> {
     Ok(None)
 }
 
-/// Owner and command of an entry. Without owners, each session has one of its own.
+/// Decodes an entry's owner and command. If entries have no owners, each session gets a unique one.
 fn entry(
     body: &[u8],
     index: Index,
@@ -110,7 +110,7 @@ fn entry(
     Ok((owner, command))
 }
 
-/// Those versions had the first four of the present commands, and `Compact` with the next number.
+/// Decodes an old command: tags 0 to 3 are unchanged, and tag 4 was `Compact`.
 fn command(body: &[u8]) -> Result<Command<'_>, Malformed> {
     match body.split_first() {
         Some((0..4, _)) => decode(body, "command"),

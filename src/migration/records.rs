@@ -1,8 +1,8 @@
-//! The records of etcd's buckets.
+//! The records stored in etcd's bbolt buckets.
 
 use crate::proto::command::Revision;
 
-/// A version of a key. That of a removal has only the key.
+/// One version of a key. A tombstone has only `key` set.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct KeyValue {
     #[prost(bytes = "vec", tag = "1")]
@@ -23,10 +23,10 @@ pub(super) struct KeyValue {
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]
     pub(super) id: i64,
-    /// The time that each sign of life gives it, in seconds.
+    /// The lease TTL in seconds.
     #[prost(int64, tag = "2")]
     pub(super) ttl_s: i64,
-    /// The time that was left when it was written down, in seconds; 0 for all of it.
+    /// The remaining TTL in seconds at the last lease checkpoint. 0 means the full TTL.
     #[prost(int64, tag = "3")]
     pub(super) left_s: i64,
 }
@@ -35,7 +35,7 @@ pub(super) struct Lease {
 pub(super) struct User {
     #[prost(string, tag = "1")]
     pub(super) name: String,
-    /// The hash; empty for a user who shows a certificate.
+    /// The password hash. Empty for a user who authenticates with a certificate.
     #[prost(string, tag = "2")]
     pub(super) password: String,
     #[prost(string, repeated, tag = "3")]
@@ -44,7 +44,7 @@ pub(super) struct User {
     pub(super) options: Option<UserOptions>,
 }
 
-/// How a user logs in.
+/// The authentication options of an etcd user.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct UserOptions {
     #[prost(bool, tag = "1")]
@@ -59,30 +59,30 @@ pub(super) struct Role {
     pub(super) rights: Vec<Right>,
 }
 
-/// A right of a role.
+/// A permission granted to an etcd role.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Right {
-    /// 0 to read, 1 to write, 2 for both.
+    /// 0 for read, 1 for write, 2 for both.
     #[prost(int32, tag = "1")]
     pub(super) kind: i32,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) key: Vec<u8>,
-    /// Empty for one key, a zero byte for all from the key on.
+    /// The exclusive end of the range. Empty for a single key, a zero byte for no upper bound.
     #[prost(bytes = "vec", tag = "3")]
     pub(super) range_end: Vec<u8>,
 }
 
-/// The key of a change.
+/// The key of a change in etcd's `key` bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) revision: Revision,
-    /// The number of the change in its revision.
+    /// The sub-revision: the index of the change within its revision.
     pub(super) sub: u64,
     pub(super) is_removal: bool,
 }
 
 impl Place {
-    /// The bytes; see the table in [`super`].
+    /// Encodes the key as described in the table in [`super`].
     pub(super) fn encode(self) -> Vec<u8> {
         let mut bytes = self.revision.0.to_be_bytes().to_vec();
         bytes.push(b'_');
@@ -91,7 +91,7 @@ impl Place {
         bytes
     }
 
-    /// The place in these bytes; `None` for any other bytes.
+    /// Decodes a revision key. `None` if it is malformed.
     pub(super) fn decode(bytes: &[u8]) -> Option<Place> {
         let (revision, rest) = bytes.split_first_chunk()?;
         let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
@@ -101,7 +101,7 @@ impl Place {
     }
 }
 
-/// The buckets, in their order.
+/// The names of etcd's buckets, sorted.
 pub(super) const BUCKETS: [&str; 10] =
     [ALARMS, AUTH, ROLES, USERS, "cluster", KEYS, LEASES, "members", "members_removed", META];
 pub(super) const ALARMS: &str = "alarm";
@@ -111,6 +111,6 @@ pub(super) const USERS: &str = "authUsers";
 pub(super) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
 pub(super) const META: &str = "meta";
-/// The oldest readable revision has two keys in `meta`: one from the beginning of its compaction
-/// on, one from its end on. They are in order.
+/// The two keys in `meta`, sorted, that hold the compaction revision. etcd sets one when it
+/// schedules a compaction and the other when the compaction finishes.
 pub(super) const OLDEST: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];

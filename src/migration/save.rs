@@ -1,4 +1,4 @@
-//! Writes the state of a store as a snapshot of etcd.
+//! Exports a store as an etcd snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -20,7 +20,7 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
 use crate::store::{Range, Reader, Users};
 
-/// The state of a store at one revision, with its readable history, for etcd.
+/// A store at one revision, with its readable history, ready to be exported as an etcd snapshot.
 pub struct Snapshot {
     history: History,
     leases: Vec<LeaseInfo>,
@@ -29,12 +29,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// The state at `at`, with the leases and users at that revision or later. It reads all data
-    /// once to find the length of the file, so the thread is busy for a while. The store may go on
-    /// meanwhile.
+    /// Prepares an export at revision `at`. `leases` and `users` must be from that revision or
+    /// later. This reads all data once to compute the file size, so it blocks for a while. The
+    /// store can keep serving writes meanwhile.
     ///
-    /// A key's lease that is not in `leases` has ended since. It gets the shortest time, so that
-    /// the key ends soon after a restore.
+    /// A lease that a key refers to but that is not in `leases` has expired or been revoked since.
+    /// It is exported with the minimum TTL, so that the key expires soon after a restore.
     pub fn new(
         reader: Reader,
         at: Revision,
@@ -56,16 +56,16 @@ impl Snapshot {
         leases.sort_unstable_by_key(|lease| lease.id);
         let history = History { oldest: reader.oldest().min(newest), newest, reader };
         let mut snapshot = Snapshot { history, leases, users, layout: Layout::default() };
-        snapshot.layout = snapshot.database(io::sink()).expect("a sink takes everything");
+        snapshot.layout = snapshot.database(io::sink()).expect("a sink never fails");
         snapshot
     }
 
-    /// The length of the file.
+    /// The size of the snapshot file.
     pub fn bytes(&self) -> u64 {
         self.layout.bytes() + SHA256_OUTPUT_LEN as u64
     }
 
-    /// Writes the file from beginning to end.
+    /// Streams the snapshot file to `out`.
     ///
     /// # Errors
     /// Errors of `out`.
@@ -74,11 +74,11 @@ impl Snapshot {
         out.flush()
     }
 
-    /// Passes the file to `each` from beginning to end, in pieces as etcd sends them: 32 KiB each,
-    /// and the checksum last. No piece is made before `each` has taken the one before.
+    /// Streams the snapshot file to `each` as etcd does: in 32 KiB chunks, followed by the
+    /// checksum. The next chunk is produced only after `each` returns.
     ///
     /// # Errors
-    /// The first error of `each`, which ends the work.
+    /// The first error from `each`, which aborts the export.
     pub fn pieces(&self, each: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<()> {
         let mut pieces = Pieces { each, piece: Vec::new(), hash: Context::new(&SHA256) };
         self.database(&mut pieces)?;
@@ -168,7 +168,7 @@ impl Snapshot {
     }
 }
 
-/// All with a name that can be a key of bbolt.
+/// The users or roles whose names are valid bbolt keys.
 fn named<T>(all: &BTreeMap<String, T>) -> impl Iterator<Item = (&String, &T)> {
     all.iter().filter(|(name, _)| (1..=NAME_BYTES_MAX).contains(&name.len()))
 }
@@ -180,7 +180,7 @@ fn right(permission: &Permission) -> Right {
         (false, _) => 1,
         (true, true) => 2,
     };
-    // etcd takes an empty key for the last one.
+    // etcd sorts an empty key last, so use the smallest non-empty key instead.
     let key = if from.is_empty() { vec![0] } else { from.to_vec() };
     let range_end = match to {
         End::One => Vec::new(),
@@ -190,16 +190,16 @@ fn right(permission: &Permission) -> Right {
     Right { kind, key, range_end }
 }
 
-/// An output that is passed on in pieces, and hashed.
+/// A writer that hashes its input and passes it to a callback in fixed-size chunks.
 struct Pieces<F> {
     each: F,
-    /// The next piece.
+    /// The chunk being filled.
     piece: Vec<u8>,
     hash: Context,
 }
 
 impl<F: FnMut(Vec<u8>) -> io::Result<()>> Pieces<F> {
-    /// Passes on what has come in since the last piece.
+    /// Hashes and sends the buffered bytes, if there are any.
     fn send(&mut self) -> io::Result<()> {
         let next = Vec::with_capacity(PIECE_BYTES);
         let piece = std::mem::replace(&mut self.piece, next);
@@ -223,7 +223,7 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for Pieces<F> {
     }
 }
 
-/// The longest key of bbolt.
+/// The maximum length of a bbolt key.
 const NAME_BYTES_MAX: usize = 32_768;
-/// As long as the pieces that etcd sends.
+/// The chunk size in which etcd streams snapshots.
 const PIECE_BYTES: usize = 32 << 10;

@@ -1,4 +1,4 @@
-//! A store survives the way through etcd's format, and a file that etcd made is read whole.
+//! Round trips of a store through etcd's snapshot format, and import of a real etcd snapshot.
 
 mod random;
 
@@ -26,8 +26,8 @@ use crate::store::{Options, Range, Store};
 
 const OPTIONS: Options = Options::new(64 << 20, 7);
 
-/// A file that etcd 3.5.1 made. It has two buckets of pages, one of them with a branch and a page
-/// of two sizes, and small ones within their entries. Its first pages are free.
+/// A snapshot from etcd 3.5.1. It has two non-inline buckets, one with a branch page and an
+/// overflow page, and several inline buckets. Its first pages are free.
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/etcd-3.5.db")
 }
@@ -42,7 +42,7 @@ fn put(store: &mut Store, key: &[u8], value: &[u8], lease: NewLease) {
     apply(store, Op::Transact(Txn { steps: vec![put] }));
 }
 
-/// The store's state as a file of etcd.
+/// Exports the store as an etcd snapshot.
 fn saved(store: &Store) -> Vec<u8> {
     let leases = store.leases_after(LeaseId::NONE).map(|(id, lease)| LeaseInfo {
         id,
@@ -168,7 +168,7 @@ fn users_and_roles_go_along_to_etcd() {
     let bytes = saved(&store);
     let (_, found) = loaded(&bytes).unwrap();
     assert_eq!((found.users, found.roles), (2, 1));
-    // The messages as etcd writes them.
+    // Compare with the protobuf encoding that etcd produces.
     let has = |record: &[u8]| bytes.windows(record.len()).any(|part| part == record);
     assert!(has(b"ann\n\x03ann\x1a\x06reader\"\x02\x08\x01"));
     assert!(has(b"bob\n\x03bob\x12\x04hash\"\0"));
@@ -254,7 +254,7 @@ fn a_restore_of_etcd_may_have_left_out_revisions() {
     assert_eq!((store.keys(), store.revision()), (1, Revision(1000)));
 }
 
-/// A file of etcd with these changes in its bucket of keys.
+/// Builds an etcd snapshot with these changes in its `key` bucket.
 fn file_of(changes: &[(Place, KeyValue)]) -> Vec<u8> {
     let write = |out: &mut dyn io::Write, layout| {
         let mut file = Writer::begin(out, layout).unwrap();
@@ -281,11 +281,11 @@ fn a_key_that_no_store_can_hold_is_named() {
     let fine = (place(2, 0), change(b"a", 2, 1));
     let refused = |place, change| {
         let refused = loaded(&file_of(&[fine.clone(), (place, change)]));
-        refused.err().expect("the change is refused").to_string()
+        refused.err().expect("the change is rejected").to_string()
     };
     assert_eq!(loaded(&file_of(std::slice::from_ref(&fine))).unwrap().0.keys(), 1);
     let long = refused(place(3, 0), change(&[b'x'; 4097], 3, 1));
-    assert!(long.starts_with("cannot take over key xxx"), "{long}");
+    assert!(long.starts_with("cannot import key xxx"), "{long}");
     assert!(long.contains("… of revision 3 at offset 16400: a key is empty or longer"), "{long}");
     let twice = refused(place(2, 1), change(b"a", 2, 2));
     assert!(twice.ends_with("a revision changes a key twice"), "{twice}");

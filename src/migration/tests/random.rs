@@ -1,4 +1,4 @@
-//! Random histories survive the way to etcd and back, and random bytes are read or refused.
+//! Property tests: random histories round-trip through etcd's format, and bad input never panics.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use proptest::prelude::*;
@@ -20,7 +20,7 @@ enum Act {
     Delete {
         key: Vec<u8>,
     },
-    /// Every key from this one on.
+    /// Deletes all keys at or after `key`.
     Clear {
         key: Vec<u8>,
     },
@@ -30,7 +30,7 @@ enum Act {
     Revoke {
         id: u64,
     },
-    /// At this share of all revisions.
+    /// Compacts the history at `share` percent of the current revision.
     Compact {
         share: u64,
     },
@@ -93,14 +93,14 @@ proptest! {
         assert_same(&back, &store);
     }
 
-    /// The checksum is made right again, so that the rest is read.
+    /// The checksum is recomputed after the mutations, so that the parser is exercised.
     #[test]
     fn any_content_gives_a_store_or_an_error(
         changes in proptest::collection::vec((0..40_960_usize, any::<u8>()), 1..30),
     ) {
         let mut bytes = std::fs::read(golden()).unwrap();
         bytes.truncate(bytes.len() - 32);
-        // The meta pages stay: their checksum would hide the rest.
+        // Leave the meta pages intact, or their checksum would stop the parser early.
         changes.iter().filter(|(at, _)| *at >= 8192).for_each(|&(at, byte)| bytes[at] = byte);
         let checksum = digest(&SHA256, &bytes);
         bytes.extend(checksum.as_ref());
