@@ -1,9 +1,7 @@
-//! Signs of life of a node: what it is doing, and when its thread began the last turn.
+//! Tracks the node's liveness: its lifecycle phase, and when its event loop last ran.
 //!
-//! **In and out:** [`run`](super::run) tells each change of the [`Phase`], and the driver each
-//! turn. Any thread reads it.
-//!
-//! **Always:** it can be read while the node's thread hangs. A turn costs one store.
+//! [`run`](super::run) records each [`Phase`] change, and the driver records each turn at the cost
+//! of one atomic store. Any thread can read this state, even while the node's thread hangs.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,25 +16,25 @@ use crate::metrics::Counter;
 use crate::node::run::clock_ns;
 use crate::raft::Index;
 
-/// What a node is doing.
+/// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It asks a cluster to take it in.
+    /// Requesting to join a cluster.
     Joining,
-    /// It reads its snapshot and its log.
+    /// Loading the snapshot and the WAL.
     Reading,
-    /// It applies the entries of its log that were committed before its start.
+    /// Applying the Raft log entries that were committed before the node started.
     Replaying,
-    /// Its log is damaged. It fetches missing entries from the others.
+    /// Fetching missing entries from other nodes because the WAL is corrupt.
     Repairing,
-    /// It takes part in the cluster, or tries to.
+    /// Participating in the cluster, or trying to.
     Running,
-    /// It was told to stop.
+    /// Shutting down on request.
     Stopping,
 }
 
 impl Phase {
-    /// Whether the recovery of its own data is over. It says nothing of the other nodes.
+    /// Whether recovery of the local data has finished, regardless of the state of other nodes.
     pub fn is_started(self) -> bool {
         match self {
             Phase::Joining | Phase::Reading | Phase::Replaying => false,
@@ -44,10 +42,10 @@ impl Phase {
         }
     }
 
-    /// Whether the node's thread goes on, if its last sign of life is so long ago.
+    /// Whether the node's thread counts as alive after making no progress for this long.
     pub fn goes_on(self, silence: Duration) -> bool {
         match self {
-            // There are no turns, and others decide how long it takes.
+            // The event loop is not running, and the duration depends on external parties.
             Phase::Joining | Phase::Stopping => true,
             Phase::Reading | Phase::Repairing => silence < READING_PATIENCE,
             Phase::Replaying | Phase::Running => silence < TURN_PATIENCE,
@@ -55,35 +53,35 @@ impl Phase {
     }
 }
 
-/// The signs of life of a node; see the module.
+/// The node's lifecycle phase and liveness, readable from any thread.
 pub struct Activity {
     phase: watch::Sender<Phase>,
-    /// The beginning of the last turn, by [`clock_ms`].
+    /// Start time of the last turn, in [`clock_ms`] time.
     turned_ms: AtomicU64,
-    /// The last index that was applied in [`Phase::Replaying`].
+    /// The last index applied during [`Phase::Replaying`].
     replayed: AtomicU64,
-    /// Repairs of the log that have begun.
+    /// Number of WAL repairs started.
     pub repairs: Counter,
     state: Mutex<State>,
 }
 
-/// What changes with the phase.
+/// Progress tracking for the current phase.
 struct State {
-    /// The begin of the phase, by [`clock_ms`].
+    /// Start time of the current phase, in [`clock_ms`] time.
     since_ms: u64,
-    /// The indexes before and at the end of what is replayed.
+    /// The applied index before the replay, and the last index to replay.
     replay: (u64, u64),
     disk: Arc<Work>,
-    /// The steps on the disk at the last look, and the time at which they were new.
+    /// The disk operation count at the last poll, and the time at which it last changed.
     seen: (u64, u64),
 }
 
-/// How far a recovery is.
+/// The progress of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// From 0 to 100.
+    /// Percentage completed, from 0 to 100.
     pub percent: u8,
-    /// The remaining time if it goes on like this.
+    /// Estimated remaining time at the current rate.
     pub left: Option<Duration>,
 }
 
@@ -93,30 +91,30 @@ impl Progress {
         let percent = u128::from(done) * 100 / u128::from(total.max(1));
         let left = took.as_millis() * u128::from(total - done) / u128::from(done.max(1));
         let left = Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX));
-        // The first moments say little.
+        // An estimate from the first moments would be unreliable.
         let is_known = took >= ESTIMATE_AFTER && done > 0;
         Progress { percent: percent as u8, left: is_known.then_some(left) }
     }
 }
 
-/// `41 %, 12 s left`.
+/// Formats as `41%, 12 s left`.
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} %", self.percent)?;
+        write!(f, "{}%", self.percent)?;
         self.left.map_or(Ok(()), |left| write!(f, ", {} s left", left.as_secs() + 1))
     }
 }
 
-/// What the node is doing, and how far it is.
+/// Formats the phase and its progress as a predicate that follows "the node".
 impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.phase() {
-            Phase::Joining => "asks the cluster for a place",
-            Phase::Reading => "reads its data",
-            Phase::Replaying => "replays its log",
-            Phase::Repairing => "repairs its log",
-            Phase::Running => "runs",
-            Phase::Stopping => "stops",
+            Phase::Joining => "is joining the cluster",
+            Phase::Reading => "is loading its data",
+            Phase::Replaying => "is replaying its WAL",
+            Phase::Repairing => "is repairing its WAL",
+            Phase::Running => "is running",
+            Phase::Stopping => "is shutting down",
         })?;
         self.progress().map_or(Ok(()), |progress| write!(f, ": {progress}"))
     }
@@ -136,19 +134,18 @@ impl Default for Activity {
     }
 }
 
-/// For those who watch.
+/// Methods for observers.
 impl Activity {
-    /// What the node is doing.
     pub fn phase(&self) -> Phase {
         *self.phase.borrow()
     }
 
-    /// Tells each change of the phase.
+    /// Subscribes to phase changes.
     pub fn phases(&self) -> watch::Receiver<Phase> {
         self.phase.subscribe()
     }
 
-    /// How far the recovery is; `None` if there is none.
+    /// The progress of the current recovery, or `None` if the node is not recovering.
     pub fn progress(&self) -> Option<Progress> {
         let (phase, state) = (self.phase(), self.state.lock());
         let took = Duration::from_millis(clock_ms().saturating_sub(state.since_ms));
@@ -163,8 +160,8 @@ impl Activity {
         }
     }
 
-    /// The time since the last sign of life of the node's thread. That is a turn. While the thread
-    /// reads, repairs or saves its data, it is also a step on the disk, as seen by these calls.
+    /// Time since the node's thread last made progress, normally by running a turn. While it loads,
+    /// repairs or saves data, a disk operation also counts, from the first call that observes it.
     pub fn silence(&self) -> Duration {
         let now = clock_ms();
         let turned = self.turned_ms.load(Ordering::Relaxed);
@@ -183,9 +180,9 @@ impl Activity {
     }
 }
 
-/// For the node.
+/// Methods for the node's thread.
 impl Activity {
-    /// Another phase begins.
+    /// Switches to a new phase.
     pub fn enter(&self, phase: Phase) {
         let now = clock_ms();
         {
@@ -198,7 +195,7 @@ impl Activity {
         self.phase.send_replace(phase);
     }
 
-    /// The data is read from now on, by way of this disk.
+    /// Enters [`Phase::Reading`], and returns a disk whose operations count as progress.
     pub(super) fn read(&self) -> CountedDisk {
         let disk = CountedDisk::default();
         self.state.lock().disk = Arc::clone(disk.work());
@@ -206,37 +203,37 @@ impl Activity {
         disk
     }
 
-    /// The entries after `applied` up to `last` are applied from now on.
+    /// Enters [`Phase::Replaying`] for the entries after `applied`, up to `last`.
     pub(super) fn replay(&self, applied: Index, last: Index) {
         self.replayed.store(applied.0, Ordering::Relaxed);
         self.state.lock().replay = (applied.0, last.0.max(applied.0));
         self.enter(Phase::Replaying);
     }
 
-    /// So far the replay is.
+    /// Records the last index that the replay has applied.
     pub(super) fn replayed(&self, applied: Index) {
         self.replayed.store(applied.0, Ordering::Relaxed);
     }
 
-    /// A turn begins at this time of [`clock_ms`].
+    /// Records the start of a turn, in [`clock_ms`] time.
     pub(super) fn turn(&self, clock_ms: u64) {
         self.turned_ms.store(clock_ms, Ordering::Relaxed);
     }
 }
 
-/// The time since the machine was started, also while it slept. Leases are counted by it.
+/// Milliseconds since boot, including time spent suspended. Leases are measured with this clock.
 pub(super) fn clock_ms() -> u64 {
     clock_ns() / 1_000_000
 }
 
-/// The time since 1970, by a clock that people set.
+/// Milliseconds since the Unix epoch. This clock can jump.
 pub(super) fn wall_clock_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// A turn takes milliseconds. With a busy processor and a slow disk it may take seconds.
+/// A turn normally takes milliseconds, but can take seconds with a busy CPU and a slow disk.
 const TURN_PATIENCE: Duration = Duration::from_secs(30);
-/// The longest step on a disk is the allocation of a segment.
+/// Must exceed the longest single disk operation, which is allocating a WAL segment.
 const READING_PATIENCE: Duration = Duration::from_secs(60);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 
@@ -247,11 +244,11 @@ mod tests {
     #[test]
     fn a_recovery_tells_how_far_it_is() {
         let of = |done, total, s| Progress::new((done, total), Duration::from_secs(s)).to_string();
-        assert_eq!(of(0, 0, 0), "0 %");
-        assert_eq!(of(41, 100, 0), "41 %");
-        assert_eq!(of(25, 100, 4), "25 %, 13 s left");
-        assert_eq!(of(u64::MAX, 7, 2), "100 %, 1 s left");
-        assert_eq!(of(0, u64::MAX, 9), "0 %");
+        assert_eq!(of(0, 0, 0), "0%");
+        assert_eq!(of(41, 100, 0), "41%");
+        assert_eq!(of(25, 100, 4), "25%, 13 s left");
+        assert_eq!(of(u64::MAX, 7, 2), "100%, 1 s left");
+        assert_eq!(of(0, u64::MAX, 9), "0%");
         let activity = Activity::default();
         activity.replay(Index(10), Index(20));
         activity.replayed(Index(15));
@@ -278,6 +275,6 @@ mod tests {
         assert!(!is_alive());
         activity.enter(Phase::Stopping);
         activity.turn(long_ago);
-        assert!(is_alive(), "a node that stops is left to its supervisor");
+        assert!(is_alive(), "the supervisor enforces the shutdown timeout");
     }
 }

@@ -1,8 +1,7 @@
-//! The node's certificates while it runs: read again when their files change or on SIGHUP. A node
-//! with the signer's key renews its own. Connections with revoked certificates end.
+//! Reloads the node's certificates when their files change or on SIGHUP, and closes connections
+//! that use revoked ones. A node with the intermediate CA's key renews its own certificate.
 //!
-//! **Always:** files that cannot be used change nothing: the old certificates stay in use, and one
-//! line of the log gives the reason.
+//! If the new files are unusable, the old certificates stay in use and the reason is logged once.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -20,7 +19,7 @@ use crate::proto::users::Revocations;
 use crate::quic::{self, Keyring, PortKind};
 use crate::task::{self, Boxed};
 
-/// Watches the files of a running node, which are in this state since the keyring was read.
+/// Watches the certificate files. The [`Stamp`] is their state when the keyring was loaded.
 pub(super) fn watch(
     settings: &Settings,
     (keyring, seen): (Keyring, Stamp),
@@ -37,7 +36,7 @@ pub(super) fn watch(
         told: None,
         next_renewal: Instant::now(),
     };
-    // Before the first client comes.
+    // Apply revocations before the first client connects.
     watcher.revoke();
     Box::pin(watcher.run())
 }
@@ -47,13 +46,13 @@ struct Watcher {
     keyring: Keyring,
     endpoints: [(PortKind, Endpoint); 2],
     revocations: watch::Receiver<Arc<Revocations>>,
-    /// The files that were read last, whether they could be used or not.
+    /// State of the certificate files when they were last read, whether or not they were usable.
     seen: Stamp,
-    /// Files that had changed at the last look, and may still be written to.
+    /// State of the files if the last poll found them changed. They may still be being written.
     changing: Option<Stamp>,
-    /// The last reported reason why they could not be used.
+    /// The reload error that was logged last.
     told: Option<String>,
-    /// When the next try to renew the certificate may be.
+    /// Earliest time for the next renewal attempt.
     next_renewal: Instant,
 }
 
@@ -78,7 +77,7 @@ impl Watcher {
                 }
                 Ok(()) = self.revocations.changed() => self.revoke(),
                 Some(()) = async { hangups.as_mut()?.recv().await } => {
-                    tracing::info!("SIGHUP: reads the certificates again");
+                    tracing::info!("received SIGHUP; reloading certificates");
                     self.told = None;
                     self.reload().await;
                 }
@@ -86,7 +85,8 @@ impl Watcher {
         }
     }
 
-    /// Makes a new certificate in time, if the signer's key is here. The next looks find it.
+    /// Renews the node's certificate when due, if the intermediate CA's key is available. A later
+    /// poll picks up the new file.
     async fn renew(&mut self) {
         let (current, certs) = (self.keyring.current(), &self.settings.certs);
         let is_due = current.certificate().renewal_in().is_zero();
@@ -96,25 +96,25 @@ impl Watcher {
         self.next_renewal = Instant::now() + current.certificate().renewal_pause();
         let settings = Arc::clone(&self.settings);
         match task::spawn_blocking(move || renew(&settings)).await {
-            Ok(Ok(path)) => tracing::info!("{} is renewed", path.display()),
-            Ok(Err(error)) => tracing::warn!("the certificate cannot be renewed: {error}"),
+            Ok(Ok(path)) => tracing::info!("renewed {}", path.display()),
+            Ok(Err(error)) => tracing::warn!("cannot renew the certificate: {error}"),
             Err(_) => {}
         }
     }
 
-    /// Takes the present content of the files, or reports once why it cannot be used.
+    /// Reloads the certificate files, or logs once why they are unusable.
     async fn reload(&mut self) {
         self.seen = Stamp::of(&self.settings.certs, &self.settings.name);
         self.changing = None;
         let settings = Arc::clone(&self.settings);
-        // The node's thread must not wait for a disk.
+        // Disk I/O must not block the node's thread.
         let loaded = task::spawn_blocking(move || load_credentials(&settings)).await;
         let Ok(loaded) = loaded else { return };
         match loaded.map_err(|error| error.to_string()).and_then(|new| self.take(new)) {
             Ok(()) => self.told = None,
             Err(why) if self.told.as_ref() == Some(&why) => {}
             Err(why) => {
-                tracing::warn!("the certificates are not reloaded, the old ones stay: {why}");
+                tracing::warn!("cannot reload certificates, keeping the old ones: {why}");
                 self.told = Some(why);
             }
         }
@@ -124,29 +124,31 @@ impl Watcher {
         let old = self.keyring.current();
         let (ours, theirs) = (&old.identity().cluster, &new.identity().cluster);
         if ours != theirs {
-            return Err(format!("they are of cluster {theirs}, and this node is of {ours}"));
+            return Err(format!(
+                "they belong to cluster {theirs}, but this node belongs to {ours}"
+            ));
         }
         if old.are(&new) {
-            tracing::info!("the certificates are the same as before");
+            tracing::info!("certificates are unchanged");
             return Ok(());
         }
         let new = new.revoking(Arc::clone(&self.revocations.borrow()));
         self.put_to_use(&new)?;
         let days = days_left(new.not_after());
-        tracing::info!("new certificates are in use: that of this node expires in {days} days");
+        tracing::info!("reloaded certificates; this node's certificate expires in {days} days");
         warn(&new);
         Ok(())
     }
 
-    /// Takes over what the cluster has revoked.
+    /// Applies the cluster's current revocation list.
     fn revoke(&mut self) {
         let revocations = Arc::clone(&self.revocations.borrow_and_update());
         if let Err(why) = self.put_to_use(&self.keyring.current().revoking(revocations)) {
-            tracing::error!("revoked certificates are not refused: {why}");
+            tracing::error!("cannot apply certificate revocations: {why}");
         }
     }
 
-    /// All ports and connections use these credentials from now on.
+    /// Switches all listeners and connections to these credentials.
     fn put_to_use(&self, new: &Credentials) -> Result<(), String> {
         for (kind, endpoint) in &self.endpoints {
             let reloaded = quic::reload(endpoint, *kind, new);
@@ -157,14 +159,14 @@ impl Watcher {
     }
 }
 
-/// Logs a line for each certificate that is not trusted.
+/// Logs a warning for each certificate that is not trusted.
 fn warn(credentials: &Credentials) {
     for line in credentials.left_out() {
         tracing::warn!("{line}");
     }
 }
 
-/// The certificates for `status`.
+/// Certificate expiry information for the `status` response.
 pub(super) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
     let each = certificates(credentials).map(|(name, certificate)| {
         let since_1970 = certificate.not_after.duration_since(SystemTime::UNIX_EPOCH);
@@ -177,14 +179,14 @@ pub(super) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
     each.collect()
 }
 
-/// The certificates of the node and of the authorities, each with the name of its file.
+/// The node's certificate and the CA certificates, each with its file stem.
 fn certificates(credentials: &Credentials) -> impl Iterator<Item = (String, &Certificate)> {
     let own = (credentials.identity().name().to_owned(), credentials.certificate());
     let authorities = credentials.authorities().iter().map(|ca| ("ca".to_owned(), ca));
     std::iter::once(own).chain(authorities)
 }
 
-/// Whole days until then, negative after it.
+/// Whole days until `moment`; negative if it has passed.
 fn days_left(moment: SystemTime) -> i64 {
     let days = |time: Duration| i64::try_from(time.as_secs() / 86_400).unwrap_or(i64::MAX);
     match moment.duration_since(SystemTime::now()) {
@@ -193,16 +195,16 @@ fn days_left(moment: SystemTime) -> i64 {
     }
 }
 
-/// The credentials of a starting node, and the state of their files just before they were read.
+/// Loads the credentials at startup, with the state of their files just before they were read.
 ///
 /// # Errors
-/// As [`load_credentials`].
+/// See [`load_credentials`].
 pub(super) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
     let seen = Stamp::of(&settings.certs, &settings.name);
     Ok((Keyring::new(load_credentials(settings)?), seen))
 }
 
-/// A look costs four system calls. A change counts once two looks saw it.
+/// Each poll costs four system calls. Files are reloaded once two polls see the same change.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

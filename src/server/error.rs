@@ -1,4 +1,4 @@
-//! Why a node does not start, or why it stops.
+//! Errors that prevent a node from starting, or that stop it.
 
 use std::path::PathBuf;
 
@@ -7,107 +7,109 @@ use crate::proto::command::Level;
 use crate::raft::Index;
 use crate::{node, pki, quic, wal};
 
-/// Why a node does not start, or why it stops.
+/// An error that prevents a node from starting, or that stops it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Certificates and keys.
+    /// The certificates or keys are unusable.
     #[error(transparent)]
     Credentials(#[from] pki::Error),
-    /// Sockets.
+    /// A socket operation failed.
     #[error(transparent)]
     Transport(#[from] quic::Error),
-    /// The data directory.
+    /// The data directory is unusable.
     #[error(transparent)]
     Data(#[from] node::Error),
-    /// The log failed while the node ran. The node can acknowledge no more writes.
-    #[error("the log failed, the node stops: {0}")]
+    /// The WAL failed at runtime, so the node can no longer acknowledge writes.
+    #[error("WAL failure, shutting down: {0}")]
     Log(wal::Error),
-    /// The certificate is another node's.
-    #[error("the certificate of {certificate} cannot run the node {name}")]
+    /// The certificate was not issued to this node.
+    #[error("cannot run node {name} with the certificate of {certificate}")]
     WrongCertificate { certificate: String, name: String },
-    /// The node is not in its own list of members.
-    #[error("{0} is not in the list of members")]
+    /// The configured member list does not include this node.
+    #[error("{0} is not in the member list")]
     NotAMember(String),
-    /// The file of a node that joined.
+    /// The `joined.toml` file is unusable.
     #[error(transparent)]
     Joined(#[from] joined::Error),
-    /// A new cluster was to begin in the directory of a node that asked to join one.
+    /// Tried to bootstrap a cluster in the data directory of a node that has requested to join one.
     #[error(
-        "{} is of a node that has asked to join a cluster: go on with `quicraft node --join \
-         HOST:PORT`, or give an empty directory to the new cluster", .0.display()
+        "{} belongs to a node that has started to join a cluster: resume with `quicraft node \
+         --join HOST:PORT`, or use an empty directory for the new cluster", .0.display()
     )]
     Joining(PathBuf),
-    /// The node asked to join and was never told its id.
-    #[error("{0} is not yet a member: start it with --join HOST:PORT of a node of the cluster")]
-    NotJoined(String),
-    /// The store differs from the other nodes' stores.
+    /// The node requested to join but never received its member ID.
     #[error(
-        "this node's state is not that of the others after entry {index}: it has {own:016x}, \
-         {others}. It stops, so that nobody reads what is wrong. Keep a copy of its data directory \
-         for the authors of this program, then remove it and start the node with --rejoin"
+        "{0} is not a member yet: start it with --join HOST:PORT, using any cluster node's address"
+    )]
+    NotJoined(String),
+    /// The store's hash differs from the other nodes' hashes.
+    #[error(
+        "this node's state diverged from its peers after entry {index}: it has {own:016x}, \
+         {others}. Shutting down to avoid serving incorrect data. Keep a copy of the data \
+         directory for a bug report, then remove it and start the node with --rejoin"
     )]
     Diverged { index: Index, own: u64, others: String },
-    /// An administrator removed the node for ever.
+    /// An administrator permanently removed the node from the cluster.
     #[error(
-        "{by} says that this node was removed from the cluster: it stops; its data directory is of \
-         no more use to it"
+        "this node was removed from the cluster, according to {by}; shutting down. It can no \
+         longer use its data directory"
     )]
     Removed { by: String },
-    /// Another data directory acts for the node.
+    /// The node's member ID is bound to a different data directory.
     #[error(
-        "{by} says that another data directory acts for this node: start the node with `quicraft \
-         node --rejoin`, so that a new member takes its place, since this directory has forgotten \
-         what the node voted for and confirmed"
+        "this member is registered with a different data directory, according to {by}. This \
+         directory lacks the member's votes and acknowledged entries: run `quicraft node \
+         --rejoin` to replace it with a new member"
     )]
     OtherData { by: String },
-    /// A committed entry of this node's log contradicts one of another member's log.
+    /// A committed entry in this node's Raft log conflicts with another member's log.
     #[error(
-        "{by} contradicts what is committed here at index {index}: one of the two has lost data. \
-         This node stops, so that its copy is not overwritten. Keep a copy of its data directory, \
-         and find out which of the two is right"
+        "{by} conflicts with the entry committed here at index {index}: one of the two nodes has \
+         lost data. Shutting down so that the local copy is not overwritten. Back up the data \
+         directory, then determine which node is correct"
     )]
     Contradicted { by: String, index: Index },
-    /// A snapshot came for which there is no room beside the present store.
+    /// A received snapshot does not fit in memory alongside the current store.
     #[error(
-        "the node starts again with the snapshot at index {index}, which does not fit into \
-         store_max beside the present store"
+        "restarting to load the snapshot at index {index}, which does not fit within store_max \
+         alongside the current store"
     )]
     NoRoomBeside { index: Index },
-    /// The log contains a command of a later version.
+    /// The Raft log contains a command from a newer version.
     #[error(
-        "entry {index} of the log needs a newer quicraft than this one, {}: nothing is lost; start \
-         the node with that version",
+        "log entry {index} requires a newer quicraft than {}: no data is lost; start the node \
+         with the newer version",
         env!("QUICRAFT_VERSION")
     )]
     NewerEntry { index: Index },
-    /// The cluster has a feature level of a later version.
+    /// The cluster's feature level is higher than this version supports.
     #[error(
-        "the cluster has feature level {needed}, this quicraft supports up to {supported}: nothing \
-         is lost; start a newer quicraft"
+        "the cluster is at feature level {needed}, but this quicraft supports up to {supported}: \
+         no data is lost; start a newer quicraft"
     )]
     LevelTooHigh { needed: Level, supported: Level },
-    /// Another node says that this version is too old.
-    #[error("{by} refuses this node: {why}")]
+    /// A peer rejected this node because its version is too old.
+    #[error("{by} rejected this node: {why}")]
     TooOld { by: String, why: String },
-    /// Nothing can be written to the data directory.
+    /// The data directory is on a read-only file system.
     #[error(
-        "{} is on a file system that is mounted read-only: mount it for writing. A service of \
-         systemd needs ReadWritePaths={}", .0.display(), .0.display()
+        "{} is on a read-only file system: mount it read-write. A systemd service needs \
+         ReadWritePaths={}", .0.display(), .0.display()
     )]
     ReadOnly(PathBuf),
-    /// The system has no randomness.
-    #[error("the system gives no random numbers, so no data directory can be made")]
+    /// The system's random number generator failed.
+    #[error("cannot create a data directory: the system's random number generator failed")]
     NoRandomness,
-    /// The node lost its data, and the cluster accepts no new member in its place.
-    #[error("cannot become a new member in the place of this one: {0}")]
+    /// The node lost its data, and the cluster rejected a replacement member.
+    #[error("cannot replace this member with a new one: {0}")]
     NoSuccessor(String),
-    /// The system gives no threads.
+    /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Threads(std::io::Error),
 }
 
 impl Error {
-    /// Whether the node can continue only with a newer version of the program.
+    /// Whether the node needs a newer version of Quicraft to continue.
     pub fn needs_newer(&self) -> bool {
         match self {
             Error::NewerEntry { .. } | Error::LevelTooHigh { .. } | Error::TooOld { .. } => true,
@@ -116,8 +118,8 @@ impl Error {
         }
     }
 
-    /// Whether another process has one of the node's ports. That may be this node's own former
-    /// process, if it ended just now.
+    /// Whether another process is using one of the node's ports. It may be the node's previous
+    /// process, if that has only just exited.
     pub fn is_port_taken(&self) -> bool {
         matches!(self, Error::Transport(quic::Error::AddressInUse { .. }))
     }

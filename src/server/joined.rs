@@ -1,8 +1,8 @@
-//! The record that a node keeps beside its data after it has joined a running cluster.
+//! The `joined.toml` file in the data directory of a node that joined a running cluster.
 //!
-//! It holds the number of its data directory, by which the node can ask again after a crash and be
-//! recognised. It also holds the id that the node was given, and the nodes to ask for the members
-//! until its log names them.
+//! It stores the data directory ID, so that the cluster recognizes a join request retried after a
+//! crash. It also stores the assigned member ID, and the nodes to query for the membership until
+//! the local Raft log contains it.
 
 use std::path::{Path, PathBuf};
 
@@ -10,50 +10,50 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, Disk};
 
-/// The content of the file.
+/// The contents of `joined.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Joined {
-    /// The number of the data directory, drawn before the first request; never zero. It is text,
-    /// because TOML has no unsigned numbers of 64 bits.
+    /// The data directory ID, generated before the first join request; never zero. Stored as text
+    /// because TOML has no unsigned 64-bit integers.
     #[serde(with = "hex")]
     pub(super) data: u64,
-    /// The id in the answer, once it came.
+    /// The assigned member ID, once the join response has arrived.
     pub(super) id: Option<u64>,
-    /// Whether the log of this member is still to be made. Until then the data directory may hold
-    /// the id of the member that this one replaces.
+    /// Whether this member's WAL has yet to be created. Until then, the data directory may still
+    /// contain the ID of the member being replaced.
     #[serde(default)]
     pub(super) replaces: bool,
-    /// The members when it joined.
+    /// The cluster's members at the time of joining.
     #[serde(default)]
     pub(super) members: Vec<Known>,
 }
 
-/// A member in the answer to a joining node.
+/// A cluster member, as listed in a join response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Known {
-    /// Its name, as in its certificate.
+    /// The member's name, as in its certificate.
     pub name: String,
-    /// `host:port` for other nodes.
+    /// The peer address, as `host:port`.
     pub peer: String,
-    /// `host:port` for clients.
+    /// The client address, as `host:port`.
     pub client: String,
 }
 
-/// Why the file cannot be used.
+/// An error accessing `joined.toml`.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read or written.
+    /// The file cannot be read or written.
     #[error(transparent)]
     Disk(#[from] disk::Error),
-    /// Its content is invalid.
+    /// The file's contents are invalid.
     #[error("{}: {reason}", path.display())]
     Malformed { path: PathBuf, reason: String },
 }
 
 impl Joined {
-    /// The record of the data directory, if there is one.
+    /// Reads `joined.toml` from the data directory, if it exists.
     pub(super) fn read(disk: &dyn Disk, data: &Path) -> Result<Option<Joined>, Error> {
         let path = data.join(FILE);
         let file = match disk.open(&path) {
@@ -69,12 +69,12 @@ impl Joined {
         Ok(Some(joined))
     }
 
-    /// Writes it durably, completely or not at all.
+    /// Writes the file atomically and durably.
     pub(super) fn write(&self, disk: &dyn Disk, data: &Path) -> Result<(), Error> {
         let path = data.join(FILE);
         let new = path.with_extension("new");
-        let text = toml::to_string(self).expect("numbers and names are TOML");
-        let text = format!("# Made by `quicraft node --join`; it goes with the data.\n{text}");
+        let text = toml::to_string(self).expect("numbers and strings serialize to TOML");
+        let text = format!("# Created by `quicraft node --join`; keep it with the data.\n{text}");
         disk.create_dir(data)?;
         let file = disk.create(&new)?;
         file.write_at(0, text.as_bytes())?;
@@ -85,7 +85,7 @@ impl Joined {
 }
 
 const FILE: &str = "joined.toml";
-/// Longer than all members with their names and addresses.
+/// Large enough for the names and addresses of all members.
 const BYTES_MAX: usize = 1 << 20;
 
 mod hex {

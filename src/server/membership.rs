@@ -1,7 +1,7 @@
-//! The facts by which connections are judged: the members, the leader, revoked certificates, and
-//! whether this node still has a place.
+//! Shared state for admitting connections: the members, the leader, revoked certificates, and
+//! whether this node is still a member.
 //!
-//! **In and out:** the driver of the turns writes them, connections read them.
+//! The event-loop driver writes this state, and connection tasks read it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,27 +18,27 @@ use crate::proto::users::Revocations;
 use crate::raft::{NodeId, Term};
 use crate::text;
 
-/// The members, the leader and this node's place; see the module.
+/// The cluster's members and leader, as seen by connection tasks.
 pub struct Membership {
-    /// Which connections may speak as which node.
+    /// Decides which connections may act as which member.
     pub(super) admission: watch::Sender<Arc<Admission>>,
-    /// The leader and its term, as far as this node knows.
+    /// The leader and its term, if known.
     pub(super) leader: Mutex<Option<(NodeId, Term)>>,
-    /// The certificates that count no more.
+    /// The revoked certificates.
     revocations: watch::Sender<Arc<Revocations>>,
-    /// Why this node must end, if another one has told it so.
+    /// The reason this node must shut down, if another node has reported one.
     ending: Mutex<Option<Error>>,
 }
 
-/// The node at the other end of a connection.
+/// The remote node of a peer connection.
 pub(super) struct Speaker {
     pub(super) hello: PeerHello,
-    /// The name in its certificate.
+    /// The name in the remote node's certificate.
     pub(super) name: String,
 }
 
 impl Membership {
-    /// With this admission, and without a leader.
+    /// Creates the state with no known leader.
     pub(super) fn new(admission: Admission) -> Membership {
         Membership {
             admission: watch::Sender::new(Arc::new(admission)),
@@ -48,8 +48,8 @@ impl Membership {
         }
     }
 
-    /// Another node says that this one has no place. If it claims that another data directory acts
-    /// for this node, this node's own log is trusted more.
+    /// Requests shutdown with this error. A peer's claim that this member is bound to another data
+    /// directory is ignored if the local Raft log proves otherwise.
     pub(super) fn ends(&self, ending: Error) {
         if matches!(ending, Error::OtherData { .. }) && self.admission.borrow().is_seated() {
             return;
@@ -57,23 +57,23 @@ impl Membership {
         *self.ending.lock() = Some(ending);
     }
 
-    /// Whether this node waits for the other founders of a new cluster. A node in repair may seem
-    /// to.
+    /// Whether this node is waiting for the other initial members to bootstrap the cluster. May
+    /// also be true during a repair.
     pub fn is_founding(&self) -> bool {
         self.admission.borrow().is_founding()
     }
 
-    /// The others have founded their cluster without this node, which ends.
+    /// Requests shutdown because the other nodes bootstrapped the cluster without this one.
     pub fn comes_too_late(&self) {
-        self.ends(Error::OtherData { by: "the cluster of the others".to_owned() });
+        self.ends(Error::OtherData { by: "the already bootstrapped cluster".to_owned() });
     }
 
-    /// Why this node must end, if that was not taken before.
+    /// Takes the pending shutdown reason, if any.
     pub(super) fn take_ending(&self) -> Option<Error> {
         self.ending.lock().take()
     }
 
-    /// Sets the certificates that count no more.
+    /// Publishes the revocation list if it has changed.
     pub(super) fn set_revocations(&self, new: &Arc<Revocations>) {
         self.revocations.send_if_modified(|known| {
             let is_new = !Arc::ptr_eq(known, new);
@@ -84,22 +84,22 @@ impl Membership {
         });
     }
 
-    /// Follows them.
+    /// Subscribes to changes of the revocation list.
     pub(super) fn revocations(&self) -> watch::Receiver<Arc<Revocations>> {
         self.revocations.subscribe()
     }
 
-    /// Whether a removed member had the name; never for a client.
+    /// Whether `who` has the name of a removed member. Always false for a client.
     pub fn is_fenced(&self, who: &Who) -> bool {
         matches!(who, Who::Node { name } if self.admission.borrow().is_fenced(name))
     }
 
-    /// Resolves when the node is removed; never for a client.
+    /// Completes when the node `who` is removed from the cluster. Never completes for a client.
     pub async fn fenced(&self, who: &Who) {
         let mut admission = self.admission.subscribe();
         let Who::Node { name } = who else { return std::future::pending().await };
         if admission.borrow_and_update().is_fenced(name) {
-            // Time for one question, and for the answer why it is refused.
+            // Allow time for one request, so that the node learns why it is rejected.
             return tokio::time::sleep(FENCED_PATIENCE).await;
         }
         // The sender lives as long as self.
@@ -107,23 +107,23 @@ impl Membership {
     }
 }
 
-/// Checks that others can dial a member at the addresses that it announced.
+/// Checks that a member's advertised addresses can be dialed.
 ///
 /// # Errors
-/// The problem of one of the addresses.
+/// Describes the first invalid address.
 pub(super) fn check_contact<const N: usize>(addresses: [&String; N]) -> Result<(), String> {
     for address in addresses {
-        let bad = |why| format!("{} cannot be dialled: {why}", text::part(address));
+        let bad = |why| format!("cannot connect to {}: {why}", text::part(address));
         check_address(address).map_err(bad)?;
     }
     Ok(())
 }
 
-/// Checks the name and the addresses with which a node wants to join. With a node's certificate it
-/// can only be its own name.
+/// Validates the name and addresses in a join request. A caller with a node certificate may only
+/// join under the name in that certificate.
 ///
 /// # Errors
-/// The problem.
+/// Describes the invalid name or address.
 pub fn check_joining(name: &str, addresses: [&String; 2], who: &Who) -> Result<(), String> {
     pki::check_name(name).map_err(|error| error.to_string())?;
     if let Who::Node { name: own } = who
@@ -134,5 +134,5 @@ pub fn check_joining(name: &str, addresses: [&String; 2], who: &Who) -> Result<(
     check_contact(addresses)
 }
 
-/// How long a new connection of a removed node lasts.
+/// How long a new connection from a removed node stays open.
 const FENCED_PATIENCE: Duration = Duration::from_secs(2);

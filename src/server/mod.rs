@@ -1,21 +1,21 @@
-//! The node as a server: links to peers, the service for the doors, push-back, and the driver of
-//! the turns.
+//! Runs a node as a network server: peer connections, the service that frontends call,
+//! backpressure, and the event loop.
 //!
-//! **In and out:** [`run`] is a whole node, from settings to graceful stop, on one current-thread
-//! runtime. Doors hand requests to the [`Service`], and the node's next turn takes them. The
-//! messages of a turn go into the buffers of the streams to other nodes, and each buffer is written
-//! at once.
+//! [`run`] runs a node on one current-thread runtime, from its settings to graceful shutdown.
+//! Frontends submit requests to the [`Service`], and the next turn (one event-loop iteration)
+//! processes them. A turn appends its messages to per-peer stream buffers, which are flushed
+//! immediately. Raft roles, terms and files belong to `node`, and client protocols to
+//! [`crate::api`].
 //!
-//! **Always:** every queue has a bound and a rule: peers are held back, clients get `Busy`. No node
-//! and no client connects without a certificate of the cluster's authority. [`crate::auth`] is the
-//! only place that decides rights.
+//! `lifecycle` runs the node, `clients` handles client requests, `peers` manages peer connections,
+//! and `members` handles joining. `limits` bounds resource use, `monitoring` collects statistics,
+//! and `health` evaluates them. A follower redirects clients to the leader.
 //!
-//! **Left out:** roles, terms and files, which `node` has; the protocols of clients, which
-//! [`crate::api`] has.
+//! # Invariants
 //!
-//! **More:** `lifecycle` runs the node, `clients` takes their requests, `peers` has the links to
-//! other nodes, and `members` lets a node join. `limits` bounds all of them. `monitoring` collects
-//! figures, and `health` judges them. A client that asks a follower is told the leader.
+//! - Every queue is bounded. When one is full, peers get backpressure and clients get `Busy`.
+//! - Nodes and clients need a certificate from the cluster's CA to connect.
+//! - Permissions are decided only in [`crate::auth`].
 
 mod activity;
 mod certificates;

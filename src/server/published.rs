@@ -1,4 +1,4 @@
-//! What the driver publishes after each turn, for all who read without asking the node.
+//! State that the driver publishes after each turn, for readers that bypass the event loop.
 
 use std::sync::Arc;
 
@@ -6,20 +6,20 @@ use crate::node::{Numbers, Opening, Ticket};
 use crate::proto::client::{MemberInfo, Status};
 use crate::store::Users;
 
-/// The state after the last turn.
+/// The node's state after the last turn.
 #[derive(Default)]
 pub(crate) struct Published {
     pub(crate) status: Status,
     pub(crate) members: Vec<MemberInfo>,
-    /// For local reads; none while the node's log is being repaired.
+    /// The read view for local reads; `None` during a WAL repair.
     pub(crate) ticket: Option<Ticket>,
-    /// The users of the etcd API; none while the log is being repaired.
+    /// The etcd API's users; `None` during a WAL repair.
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) numbers: Numbers,
 }
 
 impl Published {
-    /// The state before the first turn, or during a repair of the log.
+    /// The state before the first turn, or during a WAL repair.
     pub(crate) fn of(opening: &Opening) -> Published {
         match opening {
             Opening::Ready(opened) => Published {

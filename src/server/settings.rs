@@ -1,4 +1,4 @@
-//! The settings of a node at its start, made by the configuration and read by the server.
+//! A node's startup settings, produced by `config` and read by the server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -6,52 +6,52 @@ use std::time::Duration;
 
 pub use crate::wal::LogIo;
 
-/// One member of the cluster, as every node's configuration lists it.
+/// A cluster member, as listed in every node's configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id, 1 or more; unique, never reused.
+    /// The member ID: at least 1, unique, and never reused.
     pub id: u64,
-    /// Its name, as in its certificate.
+    /// The member's name, as in its certificate.
     pub name: String,
-    /// `host:port` for other nodes.
+    /// The peer address, as `host:port`.
     pub peer_address: String,
-    /// `host:port` for clients.
+    /// The client address, as `host:port`.
     pub client_address: String,
 }
 
-/// The port for clients of etcd.
+/// Settings for the etcd port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdPort {
-    /// Its address; none if it is closed.
+    /// The listen address; `None` disables the etcd port.
     pub listen: Option<SocketAddr>,
-    /// `host:port` at which clients reach it, if that is not the address itself.
+    /// The `host:port` advertised to clients, if it differs from the listen address.
     pub advertise: Option<String>,
-    /// How clients prove their identity.
+    /// The TLS mode, which determines how clients authenticate.
     pub tls: EtcdTls,
-    /// Whether the port may be without TLS on an address that other machines reach.
+    /// Whether plaintext is allowed on an address that other machines can reach.
     pub is_insecure: bool,
-    /// How long a user stays logged in without a request.
+    /// How long an etcd auth token stays valid without a request.
     pub token_ttl: Duration,
-    /// How often a watch without changes tells its revision.
+    /// Interval between progress notifications on an idle watch.
     pub progress: Duration,
-    /// Threads that serve it.
+    /// Number of threads that serve the etcd port.
     pub threads: usize,
 }
 
-/// How clients of etcd prove their identity.
+/// The TLS mode of the etcd port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EtcdTls {
-    /// By a certificate of the cluster's authority.
+    /// Clients must present a certificate from the cluster's CA.
     #[default]
     Mutual,
-    /// Not at all. Only the node shows a certificate.
+    /// Only the server presents a certificate.
     Server,
-    /// Not at all, and nothing is encrypted.
+    /// Plaintext, with no certificates.
     Off,
 }
 
 impl EtcdPort {
-    /// The URL for clients, if the port is open.
+    /// The advertised client URL, if the etcd port is enabled.
     pub fn url(&self) -> Option<String> {
         let listen = self.listen?;
         let scheme = if self.tls == EtcdTls::Off { "http" } else { "https" };
@@ -60,72 +60,70 @@ impl EtcdPort {
     }
 }
 
-/// The port for probes and people, over HTTP.
+/// Settings for the HTTP port, which serves probes, metrics and the status page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HttpPort {
-    /// Its address; none if it is closed.
+    /// The listen address; `None` disables the HTTP port.
     pub listen: Option<SocketAddr>,
-    /// Whether it speaks TLS with the node's certificate.
+    /// Whether to serve TLS with the node's certificate.
     pub is_tls: bool,
-    /// Names by which visitors may reach it, beside those in the node's certificate.
+    /// Accepted host names, in addition to those in the node's certificate.
     pub hosts: Vec<String>,
-    /// The file with the token that its metrics need, if they need one.
+    /// The file containing the metrics token, if metrics require one.
     pub metrics_token: Option<PathBuf>,
 }
 
 /// The settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// This node's name: one of `members`, and the name in its certificate.
+    /// This node's name. It must match an entry in `members` and the node's certificate.
     pub name: String,
-    /// Directory of the log and the snapshots.
+    /// Directory for the WAL and snapshots.
     pub data: PathBuf,
     /// Directory with `ca.crt`, `NAME.crt` and `NAME.key`.
     pub certs: PathBuf,
-    /// How long the certificates are valid that nodes make.
+    /// Lifetime of the certificates that nodes issue.
     pub certificate_life: Duration,
-    /// The address for other nodes.
+    /// Listen address for peer connections.
     pub peer_listen: SocketAddr,
-    /// The address for clients.
+    /// Listen address for native client connections.
     pub client_listen: SocketAddr,
-    /// The port for clients of etcd.
     pub etcd: EtcdPort,
-    /// The port for probes and people.
     pub http: HttpPort,
     /// All members of the cluster, this one included.
     pub members: Vec<Member>,
-    /// How often a leader sends heartbeats.
+    /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
-    /// The shortest time without a leader after which an election begins.
+    /// Minimum time without a leader before an election starts.
     pub election_timeout: Duration,
-    /// Longest value that clients may write.
+    /// Maximum size of a value.
     pub value_bytes_max: usize,
-    /// Operations of a transaction.
+    /// Maximum number of operations in a transaction.
     pub txn_operations_max: usize,
-    /// Size of one log segment.
+    /// Size of one WAL segment.
     pub segment_bytes: u64,
-    /// Log bytes after which a snapshot is made and the log is cut.
+    /// WAL growth after which a snapshot is taken and the log is truncated.
     pub snapshot_log_bytes: u64,
-    /// This many of the newest revisions can be read ...
+    /// Number of most recent revisions that stay readable, subject to `history_age`.
     pub history_revisions: u64,
-    /// ... if they are not older than this.
+    /// Maximum age of readable history.
     pub history_age: Duration,
-    /// Bytes a second of a snapshot that is sent to another node or a client; 0 for no limit.
+    /// Rate limit for sending a snapshot to a peer or client, in bytes per second; 0 for no limit.
     pub transfer_rate: u64,
-    /// Bytes of the store above which growth is refused.
+    /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
-    /// The limit for the store of another node that comes as a snapshot.
+    /// Maximum size of a store that is received from another node as a snapshot.
     pub snapshot_store_bytes_max: u64,
-    /// Address space for an arena of the store.
+    /// Virtual address space reserved for each store arena.
     pub store_address_bytes: u64,
-    /// A part of the store's keys that has grown beyond this may be divided.
+    /// Size above which a store shard may be split.
     pub store_part_bytes: u64,
-    /// The most memory of the store together with the copy of a part that is divided.
+    /// Maximum memory for the store plus the copy of a shard that is being split.
     pub store_division_bytes_max: u64,
-    /// How the log is written.
+    /// The I/O method for WAL writes.
     pub log_io: LogIo,
-    /// Whether a leader may read by its lease.
+    /// Whether the leader may serve reads under its leader lease.
     pub lease_reads: bool,
-    /// Slower requests are logged; 0 for none.
+    /// Requests slower than this are logged; 0 disables the slow-request log.
     pub slow_request: Duration,
 }

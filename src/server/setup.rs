@@ -1,4 +1,4 @@
-//! Turns the settings of a node into the settings of its parts.
+//! Derives the options of the node's components from its settings.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use crate::proto::level::Levels;
 use crate::raft::{Config, Contact, DataId, NodeId, TICK_MS};
 use crate::{store, wal};
 
-/// The node's entry among the members.
+/// This node's entry in the configured member list.
 ///
 /// # Errors
 /// [`Error::NotAMember`].
@@ -25,11 +25,11 @@ pub(super) fn own_member(settings: &Settings) -> Result<&Member, Error> {
     own.ok_or_else(|| Error::NotAMember(settings.name.clone()))
 }
 
-/// The node's certificate and key. One that has expired while the node did not run is renewed if
-/// the signer's key is here.
+/// Loads the node's certificate and key. A certificate that expired while the node was down is
+/// renewed if the intermediate CA's key is available.
 ///
 /// # Errors
-/// If they cannot be used, or belong to another node.
+/// If the files are unusable or belong to another node.
 pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error> {
     let Settings { certs, name, .. } = settings;
     let mut loaded = Credentials::load(certs, name);
@@ -45,16 +45,16 @@ pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
     Err(Error::WrongCertificate { certificate: identity.to_string(), name: name.clone() })
 }
 
-/// Makes a new certificate for the node, by the signer whose key is here. Returns its path.
+/// Issues a new node certificate with the local intermediate CA, and returns its path.
 ///
 /// # Errors
-/// As [`Authority::renew`].
+/// See [`Authority::renew`].
 pub(super) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
     let terms = Terms::now(settings.certificate_life, true);
     Authority::load_signer(&settings.certs)?.renew_on(&settings.name, terms, false)
 }
 
-/// Refuses a data directory on a file system that is mounted read-only.
+/// Rejects a data directory on a read-only file system.
 ///
 /// # Errors
 /// [`Error::ReadOnly`].
@@ -66,7 +66,7 @@ pub(super) fn check_writable(settings: &Settings) -> Result<(), Error> {
 /// The options for opening the node's data directory.
 ///
 /// # Errors
-/// If the settings do not name the node, or nothing can be written there.
+/// If the member list lacks this node, or the data directory is read-only.
 pub(super) fn open_options(
     settings: &Settings,
     credentials: &Credentials,
@@ -87,7 +87,7 @@ pub(super) fn open_options(
     let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_nanos() as u64);
     let cluster = &credentials.identity().cluster;
     let secret = credentials.derive_secret(b"quicraft store hash");
-    // The founders have the configured ids. A node that joined got another id.
+    // Initial members use the configured IDs. A node that joined was assigned a different one.
     let founders = settings.members.iter().filter(|_| joined.is_none());
     let founders = founders.map(|member| (NodeId(member.id), member.name.clone())).collect();
     Ok(OpenOptions {
@@ -100,7 +100,9 @@ pub(super) fn open_options(
         },
         store: store::Options {
             arena_bytes: settings.store_address_bytes,
-            hash_seed: u64::from_le_bytes(*secret.first_chunk().expect("32 bytes hold 8")),
+            hash_seed: u64::from_le_bytes(
+                *secret.first_chunk().expect("the secret has at least 8 bytes"),
+            ),
             part_bytes: settings.store_part_bytes,
             division_bytes_max: settings.store_division_bytes_max,
             piece_bytes: store::PIECE_BYTES,
@@ -138,8 +140,7 @@ pub(super) fn open_options(
     })
 }
 
-/// The nodes' addresses: those that a node was told when it joined, overridden by those in its
-/// configuration.
+/// Member addresses from the join response, overridden by those in the configuration.
 fn configured(settings: &Settings, joined: Option<&Joined>) -> BTreeMap<String, Contact> {
     let told = joined.into_iter().flat_map(|joined| &joined.members);
     let told = told.map(|Known { name, peer, client }| [name, peer, client]);
@@ -152,28 +153,28 @@ fn configured(settings: &Settings, joined: Option<&Joined>) -> BTreeMap<String, 
     told.chain(configured).map(contact).collect()
 }
 
-/// The number of a new data directory.
+/// Generates a random ID for a new data directory.
 ///
 /// # Errors
-/// If the system has no randomness.
+/// If the system's random number generator fails.
 pub(super) fn draw_data() -> Result<DataId, Error> {
     let mut bytes = [0; 8];
     SystemRandom::new().fill(&mut bytes).map_err(|_| Error::NoRandomness)?;
     Ok(DataId(u64::from_le_bytes(bytes).max(1)))
 }
 
-/// The unit of the core's time.
+/// The duration of one Raft tick.
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
 
-/// After this part of the disk a snapshot is made. There may be eight times as much log, beside two
-/// snapshots and a third one in the making.
+/// A snapshot is due once the WAL has grown by the disk size divided by this. The disk must hold up
+/// to 8 times that much WAL, plus two snapshots and a third being written.
 const SNAPSHOT_DISK_PART: u64 = 32;
-/// Bytes of entries in one message between nodes.
+/// Maximum size of the entries in one `AppendEntries` message.
 const APPEND_BYTES_MAX: u64 = 256 << 10;
-/// Entries in one message between nodes.
+/// Maximum number of entries in one `AppendEntries` message.
 const APPEND_ENTRIES_MAX: usize = 4096;
-/// Bytes in flight to one follower: enough for a long path, and for entries that the follower's
-/// disk has not synced yet.
+/// Maximum bytes in flight to one follower: enough for a high-latency link plus the entries that
+/// the follower has not yet fsynced.
 const WINDOW_BYTES_MAX: u64 = 16 << 20;
-/// Bytes proposed and not committed; above it clients get `Busy`.
+/// Maximum bytes proposed but not committed. Above this, clients get `Busy`.
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;

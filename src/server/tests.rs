@@ -1,4 +1,4 @@
-//! A service without a node behind it, for tests of the doors.
+//! A [`Service`] without a running node, for frontend tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,6 @@ use crate::raft::{DataId, NodeId};
 use crate::store::snapshot::Dir;
 
 impl Service {
-    /// See the module.
     pub(crate) fn without_node(keyring: Keyring) -> Service {
         let mut settings = Config::parse(Path::new("node.toml"), "").unwrap().settings;
         settings.certs = "nowhere".into();

@@ -1,7 +1,7 @@
-//! Tokens for browsers. Each lets its holder read what the client may read that asked for it.
+//! UI tokens, which give a browser the read permissions of the client that requested them.
 //!
-//! **Always:** the node keeps a digest only, and only in memory. A token ends after an hour, and
-//! with the process. It outlasts a repair of the node.
+//! The node stores only a digest of each token, and only in memory. A token expires after one hour
+//! or when the process exits. It survives a repair of the node.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +13,24 @@ use crate::lock::Mutex;
 use crate::pki::{Identity, draw_token, token_digest};
 use crate::proto::client::Refusal;
 
-/// The tokens of a node.
+/// The UI tokens issued by this node, keyed by digest.
 #[derive(Default)]
 pub(crate) struct Tokens(Mutex<BTreeMap<[u8; 32], Holder>>);
 
-/// The client that asked for a token.
+/// The client that requested a token.
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     pub(crate) identity: Identity,
-    /// The last revocation of its certificates that was known then.
+    /// The latest revocation of the client's certificates that was known when the token was issued.
     pub(crate) revoked: Option<SystemTime>,
     pub(crate) until: Instant,
 }
 
 impl Tokens {
-    /// Makes a token.
+    /// Issues a new token.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// If there are too many tokens, or the random number generator fails.
     pub(crate) fn draw(
         &self,
         identity: Identity,
@@ -38,7 +38,7 @@ impl Tokens {
         now: Instant,
     ) -> Result<String, Refusal> {
         let letters = draw_token().ok_or_else(|| {
-            let reason = "the system gives no random numbers".to_owned();
+            let reason = "the system's random number generator failed".to_owned();
             Refusal::Invalid { reason }
         })?;
         let token = format!("{PREFIX}{letters}");
@@ -58,20 +58,20 @@ impl Tokens {
         Ok(token)
     }
 
-    /// The holder of a token that has not ended.
+    /// Looks up the holder of an unexpired token.
     pub(crate) fn find(&self, token: &str, now: Instant) -> Option<Holder> {
         let all = self.0.lock();
         all.get(&token_digest(token)).filter(|holder| now < holder.until).cloned()
     }
 }
 
-/// Tools that search for leaked secrets know a token by it.
+/// A fixed prefix lets secret scanners recognize leaked tokens.
 const PREFIX: &str = "qct_";
-/// How long a token lasts.
+/// Lifetime of a UI token.
 pub(crate) const TTL: Duration = Duration::from_secs(3600);
-/// Tokens of one client. The oldest makes room for another one.
+/// Maximum tokens per client. Issuing another one evicts the oldest.
 const TOKENS_EACH_MAX: usize = 16;
-/// Tokens of all clients.
+/// Maximum tokens across all clients.
 const TOKENS_MAX: usize = 4096;
 
 #[cfg(test)]

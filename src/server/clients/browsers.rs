@@ -1,4 +1,4 @@
-//! Clients that read with a browser.
+//! Issues and verifies the UI tokens that browsers use.
 
 use tokio::time::Instant;
 
@@ -11,16 +11,16 @@ use crate::proto::inspect::Pass;
 use crate::server::tokens::{Holder, TTL};
 
 impl Service {
-    /// Makes a token with which a browser may read what the caller may read.
+    /// Issues a UI token that gives a browser the caller's read permissions.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// If the caller is not a client with read permission, or the HTTP port is disabled.
     pub fn draw_token(&self, caller: &Caller) -> Result<Pass, Refusal> {
         caller.may(&[Access::all(Verb::Read)])?;
-        let no_port = "this node serves no HTTP: set http_listen in its node.toml";
+        let no_port = "the HTTP port of this node is disabled: set http_listen in its node.toml";
         let address = self.http.listen.ok_or_else(|| invalid(no_port))?;
         let Who::Client { name, .. } = &caller.identity.who else {
-            return Err(invalid("only a client gets a token"));
+            return Err(invalid("UI tokens are issued only to clients"));
         };
         let identity = Identity::client(&caller.identity.cluster, name, Role::ReadOnly);
         let revoked = self.revoked_before(&identity.who);
@@ -29,11 +29,11 @@ impl Service {
         Ok(Pass { is_tls, address: address.to_string(), token, ttl_s })
     }
 
-    /// The client whose token this is, and the end of the token.
+    /// Returns the client that a valid token was issued to, and the token's expiry time.
     pub fn holder(&self, token: &str) -> Option<(Caller, Instant)> {
         let Holder { identity, revoked, until } = self.tokens.find(token, Instant::now())?;
         if self.has_revoked_since(revoked, &identity.who) {
-            // A later revocation ends its link, too.
+            // Revoking a client's certificates also invalidates its earlier UI tokens.
             return None;
         }
         Some((self.caller(identity), until))

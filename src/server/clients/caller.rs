@@ -1,4 +1,4 @@
-//! Who asks, with which rights, and on which account.
+//! The sender of a request: its identity, permissions and resource account.
 
 use std::sync::Arc;
 
@@ -8,16 +8,16 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Principal;
 use crate::server::{Account, Accounts};
 
-/// A client or node that has proved its identity.
+/// An authenticated client or node.
 pub struct Caller {
     pub identity: Identity,
-    /// What it has shown, on a connection that may ask for another one.
+    /// The presented certificate, if the connection supports certificate renewal.
     pub certificate: Option<Certificate>,
-    /// Its share of the node's memory.
+    /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
-    /// The identity as it stands in the certificate.
+    /// The identity URI from the certificate.
     uri: Arc<str>,
-    /// The owner of its sessions.
+    /// The principal that owns the caller's sessions.
     owner: Principal,
     principal: auth::Principal,
 }
@@ -35,26 +35,26 @@ impl Caller {
         Caller { identity, certificate: None, account, uri, owner, principal }
     }
 
-    /// The owner of its sessions.
+    /// The principal that owns the caller's sessions.
     pub(crate) fn owner(&self) -> Principal {
         self.owner
     }
 
-    /// The identity as it stands in the certificate.
+    /// The identity URI from the certificate.
     pub(crate) fn uri(&self) -> Arc<str> {
         Arc::clone(&self.uri)
     }
 
-    /// Whether the caller has all these rights.
+    /// Checks that the caller is authorized for all of these accesses.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// [`Refusal::Denied`] if a permission is missing.
     pub fn may(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
         authorise(&self.principal, accesses).map_err(denied)
     }
 
-    /// This caller with the rights of a user only, as far as it has them itself.
+    /// Returns this caller restricted to the permissions that both it and the etcd user have.
     pub fn on_behalf(&self, user: Arc<Rights>) -> Caller {
         Caller {
             identity: self.identity.clone(),
@@ -66,13 +66,13 @@ impl Caller {
         }
     }
 
-    /// The rights of the user for whom it acts.
+    /// The permissions of the etcd user on whose behalf the caller acts.
     pub fn user(&self) -> Option<&Rights> {
         self.principal.user.as_deref()
     }
 }
 
-/// The refusal of a request that makes no sense.
+/// Builds the refusal for an invalid request.
 pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::Invalid { reason: reason.into() }
 }

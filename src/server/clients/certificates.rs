@@ -1,4 +1,4 @@
-//! Certificates while the cluster runs: new ones for clients, and those that count no more.
+//! Certificate operations on a running cluster: client renewal, revocation and CA rotation.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -16,10 +16,10 @@ use crate::store::Users;
 use crate::task;
 
 impl Service {
-    /// Another certificate for the client that asks, behind the trusted authorities.
+    /// Renews the caller's client certificate. Returns the trusted CAs and the new certificate.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// If the certificate is revoked or not renewable, or the node cannot catch up in time.
     pub async fn renew(
         self: &Arc<Self>,
         caller: &Caller,
@@ -27,14 +27,14 @@ impl Service {
     ) -> Result<[String; 2], Refusal> {
         let shown = caller.certificate.as_ref().filter(|it| it.renews_itself());
         let shown = shown.filter(|_| !caller.identity.is_node()).ok_or_else(|| {
-            invalid("it was made by hand: `quicraft cert renew` makes another one")
+            invalid("the certificate was issued manually: renew it with `quicraft cert renew`")
         })?;
-        // The new one counts as made before all revocations that this node does not know yet.
+        // Take the issue time first, so that revocations not yet applied here cover the new one.
         let made = SystemTime::now().max(shown.made_at());
         self.catch_up(&self.registrar(), Instant::now() + PATIENCE).await?;
         let revoked = self.revoked_before(&caller.identity.who);
         if revoked.is_some_and(|before| shown.is_from_before(before)) {
-            return Err(invalid("it was revoked"));
+            return Err(invalid("the certificate has been revoked"));
         }
         let (service, who) = (Arc::clone(self), caller.identity.who.clone());
         let new = task::spawn_blocking(move || service.desk.certify(who, &[], &public_key, made));
@@ -42,48 +42,48 @@ impl Service {
         Ok([new.authorities, new.certificate])
     }
 
-    /// Certificates of this owner from before this moment count no more.
+    /// The revocation cutoff: this owner's certificates issued before it are invalid.
     pub(super) fn revoked_before(&self, who: &Who) -> Option<SystemTime> {
         revoked_before(&*self.users()?, who)
     }
 
-    /// Whether there is a later revocation than the known one. A node in repair cannot tell.
+    /// Whether the owner has a newer revocation than `known`. Always false during a repair.
     pub(super) fn has_revoked_since(&self, known: Option<SystemTime>, who: &Who) -> bool {
         self.users().is_some_and(|users| revoked_before(&users, who) != known)
     }
 
-    /// The right of this caller to an answer that goes on until then.
+    /// Grants the caller a streaming response until the deadline or its next revocation.
     pub fn right_of(&self, caller: &Caller, until: Instant) -> Right {
         let who = caller.identity.who.clone();
         Right { until, revoked: self.revoked_before(&who), who }
     }
 
-    /// From now on no node takes the certificates of this owner that were made until now. The
-    /// caller must have checked the rights.
+    /// Revokes all existing certificates of this owner on all nodes. The caller must already be
+    /// authorized.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// If the owner is a member or the caller itself, or the revocation cannot be committed.
     pub async fn revoke(&self, caller: &Caller, owner: CertificateOwner) -> Result<(), Refusal> {
         check_name(&owner.name).map_err(|problem| invalid(problem.to_string()))?;
         let CertificateOwner { is_node, name } = &owner;
         if *is_node && self.members().0.iter().any(|member| member.name == *name) {
             return Err(invalid(format!(
-                "{name} is a member: `quicraft member remove {name}` shuts it out"
+                "{name} is a member: use `quicraft member remove {name}` to revoke its access"
             )));
         }
         if !is_node && !caller.identity.is_node() && caller.identity.name() == name {
             return Err(invalid(format!(
-                "{name} would shut itself out: use the certificate of another administrator"
+                "{name} cannot revoke its own access: use another administrator's certificate"
             )));
         }
         let credentials = self.credentials();
-        // No certificate outlasts its authority.
+        // No certificate outlives its CA, so the revocation can expire with the CA.
         let ends = credentials.authorities().iter().map(|authority| authority.not_after);
         let until_ms = ends.max().map_or(u64::MAX, milliseconds);
-        // Until the first one is in the log, the owner may get another certificate. The second one
-        // ends that, too.
+        // The owner can renew its certificate until the first revocation is committed. The second
+        // revocation covers such a certificate.
         for _ in 0..2 {
-            // The node that took an earlier revocation may have had another time.
+            // An earlier revocation may have been stamped by a node whose clock is ahead.
             let known = self.users().and_then(|users| {
                 users.newcomers.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
@@ -93,19 +93,18 @@ impl Service {
             let outcome = self.apply(caller, &op, Instant::now() + PATIENCE).await?;
             if matches!(outcome, Outcome::UsersRefused(_)) {
                 return Err(invalid(
-                    "too many owners have revoked certificates: replace the authority, which ends \
-                     all of them (`quicraft ca`)",
+                    "the revocation list is full: rotate the CA (`quicraft ca`), which \
+                     invalidates all of the revoked certificates",
                 ));
             }
         }
         Ok(())
     }
 
-    /// Takes a step on the way from one authority to another. The caller must have checked the
-    /// rights.
+    /// Performs one step of a CA rotation. The caller must already be authorized.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// [`Refusal::Invalid`] if the step cannot be performed.
     pub fn change_authority(&self, step: &AuthorityStep) -> Result<Authorities, Refusal> {
         let state = self.desk.take_step(&self.credentials(), step).map_err(invalid)?;
         let users = self.users();
@@ -116,7 +115,7 @@ impl Service {
     }
 }
 
-/// The right to an answer that goes on. It ends with the next revocation of its owner.
+/// Authorization for a streaming response, valid until a deadline or the owner's next revocation.
 pub struct Right {
     until: Instant,
     who: Who,
@@ -124,13 +123,13 @@ pub struct Right {
 }
 
 impl Right {
-    /// Whether it still holds at this node.
+    /// Whether the authorization is still valid on this node.
     pub fn holds(&self, service: &Service) -> bool {
         Instant::now() < self.until && !service.has_revoked_since(self.revoked, &self.who)
     }
 }
 
-/// Certificates of this owner from before this moment count no more.
+/// The revocation cutoff: this owner's certificates issued before it are invalid.
 pub(super) fn revoked_before(users: &Users, who: &Who) -> Option<SystemTime> {
     let (is_node, name) = match who {
         Who::Node { name } => (true, name),
@@ -141,11 +140,11 @@ pub(super) fn revoked_before(users: &Users, who: &Who) -> Option<SystemTime> {
     Some(SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms))
 }
 
-/// Milliseconds since 1970.
+/// Milliseconds since the Unix epoch.
 fn milliseconds(moment: SystemTime) -> u64 {
     let since = moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How long the nodes may take to agree.
+/// Timeout for each step that needs a quorum.
 const PATIENCE: Duration = Duration::from_secs(5);

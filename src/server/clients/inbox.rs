@@ -1,8 +1,7 @@
-//! Everything on its way to the node's next turn. Its lock is held only for moments, never across
-//! an await.
+//! Queues input for the node's next turn. The lock is held only briefly, never across an await.
 //!
-//! **Always:** each kind of input has a limit. At the limit peers are held back, and clients are
-//! refused as `Busy`. After [`Inbox::close`] nobody waits for an answer any more.
+//! Each kind of input is bounded. At the limit, peers get backpressure and clients get `Busy`.
+//! After [`Inbox::close`], no request is left waiting for a response.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,30 +15,30 @@ use crate::proto::peer::StateHash;
 use crate::raft::{Message, NodeId};
 use crate::wal::Batch;
 
-/// The input of the next turn; see the module.
+/// The input queue of the event loop.
 pub(crate) struct Inbox {
-    /// `None` once no turn will take it.
+    /// The queued input; `None` once the inbox is closed.
     waiting: Mutex<Option<Waiting>>,
-    /// Rung when there is input.
+    /// Notified when there is new input.
     pub(crate) bell: Notify,
-    /// Rung when a turn has taken the input.
+    /// Notified when a turn has drained the input.
     drained: Notify,
-    /// Requests that were refused because too much was waiting.
+    /// Number of requests rejected because the queue was full.
     busy: AtomicU64,
 }
 
 #[derive(Default)]
 struct Waiting {
     input: Input,
-    /// Requests that begin no turn yet, because others are about to come.
+    /// Requests held back from the next turn, to batch them with others that are about to arrive.
     gathered: Vec<Request>,
     gathered_bytes: usize,
-    /// When the first of them came.
+    /// Arrival time of the first gathered request.
     gathered_ns: u64,
 }
 
 impl Waiting {
-    /// The gathered requests belong to the next turn.
+    /// Moves the gathered requests into the next turn's input.
     fn admit(&mut self) {
         let Input { requests, request_bytes, arrived_ns, .. } = &mut self.input;
         if requests.is_empty() || self.gathered_ns < *arrived_ns {
@@ -49,7 +48,7 @@ impl Waiting {
         *request_bytes += std::mem::take(&mut self.gathered_bytes);
     }
 
-    /// Whether there is no room for so many more requests with so many bytes.
+    /// Whether adding this many requests and bytes would exceed the limits.
     fn is_full(&self, requests: usize, bytes: usize) -> bool {
         let waiting = self.input.requests.len() + self.gathered.len();
         let waiting_bytes = self.input.request_bytes + self.gathered_bytes;
@@ -69,10 +68,10 @@ impl Default for Inbox {
 }
 
 impl Inbox {
-    /// Adds everything that arrived to `input`, which has only ticks and a transfer yet. Gathered
-    /// requests wait for a tick at most.
+    /// Moves all queued input into `input`, which may only have its ticks and transfer flag set. A
+    /// tick also flushes the gathered requests.
     pub(crate) fn take(&self, input: &mut Input) {
-        // Both are taken out: the buffer that is swapped in would bring them once more.
+        // Take both out before the swap, or the swapped-in buffer would deliver them again.
         let (ticks, transfer) =
             (std::mem::take(&mut input.ticks), std::mem::take(&mut input.transfer));
         if let Some(waiting) = &mut *self.waiting.lock() {
@@ -86,8 +85,8 @@ impl Inbox {
         self.drained.notify_waiters();
     }
 
-    /// After the last turn: gives up what waits, and whatever comes later. A task that still waited
-    /// would hold the node's ports, and the node could not start again.
+    /// Rejects all queued and future requests, after the last turn. A task left waiting would keep
+    /// the node's ports open and prevent a restart.
     pub(crate) fn close(&self) {
         let rest = self.waiting.lock().take();
         self.drained.notify_waiters();
@@ -97,7 +96,7 @@ impl Inbox {
         }
     }
 
-    /// Changes the input and rings.
+    /// Modifies the queued input and wakes the event loop.
     pub(crate) fn tell(&self, change: impl FnOnce(&mut Input)) {
         if let Some(waiting) = &mut *self.waiting.lock() {
             change(&mut waiting.input);
@@ -105,7 +104,7 @@ impl Inbox {
         self.bell.notify_one();
     }
 
-    /// Adds messages of a peer. While too many wait already it blocks, which holds the peer back.
+    /// Queues a peer's messages. Waits while the queue is full, which applies backpressure.
     pub(crate) async fn receive(&self, messages: &mut Vec<(Message, Option<Batch>)>) {
         loop {
             let drained = self.drained.notified();
@@ -118,7 +117,7 @@ impl Inbox {
         self.tell(|input| input.messages.append(messages));
     }
 
-    /// Adds a peer's state hash. If there are too many, the newest counts.
+    /// Queues a peer's state hash, dropping the oldest one if the queue is full.
     pub(crate) fn hear_state_hash(&self, from: NodeId, told: StateHash) {
         let mut waiting = self.waiting.lock();
         let Some(Waiting { input, .. }) = &mut *waiting else { return };
@@ -128,7 +127,7 @@ impl Inbox {
         input.state_hashes.push((from, told));
     }
 
-    /// Adds requests of so many bytes together, or refuses them together.
+    /// Queues a batch of requests with a total size of `bytes`, or rejects the whole batch.
     pub(crate) fn request(&self, requests: &mut Vec<Request>, bytes: usize) {
         let is_added = self.add(requests, bytes, |waiting, requests| {
             if waiting.input.requests.is_empty() {
@@ -142,8 +141,8 @@ impl Inbox {
         }
     }
 
-    /// As [`Inbox::request`], but the turn begins only with [`Inbox::depart`]. Returns whether the
-    /// caller must see to that, because it is the first.
+    /// Like [`Inbox::request`], but does not wake the event loop until [`Inbox::flush`]. Returns
+    /// true for the first caller of a batch, which is responsible for flushing it.
     pub(crate) fn gather(&self, requests: &mut Vec<Request>, bytes: usize) -> bool {
         let is_first = self.add(requests, bytes, |waiting, requests| {
             let is_first = waiting.gathered.is_empty();
@@ -157,7 +156,7 @@ impl Inbox {
         is_first.unwrap_or(false)
     }
 
-    /// Begins a turn for the gathered requests, if there are any.
+    /// Wakes the event loop for the gathered requests, if any.
     pub(crate) fn depart(&self) {
         if let Some(waiting) = &mut *self.waiting.lock()
             && !waiting.gathered.is_empty()
@@ -167,7 +166,7 @@ impl Inbox {
         }
     }
 
-    /// Adds the requests by `add`, if there are any. Without room for them all are refused.
+    /// Queues a non-empty batch by calling `add`, or rejects all of it if it does not fit.
     fn add<R>(
         &self,
         requests: &mut Vec<Request>,
@@ -191,7 +190,7 @@ impl Inbox {
         None
     }
 
-    /// Requests that were refused because too much was waiting.
+    /// Number of requests rejected because the queue was full.
     pub(crate) fn busy(&self) -> u64 {
         self.busy.load(Ordering::Relaxed)
     }
@@ -201,13 +200,13 @@ fn refuse(requests: &mut Vec<Request>, refusal: &Refusal) {
     requests.drain(..).for_each(|request| request.asker.refuse(refusal.clone()));
 }
 
-/// Messages of peers that wait for a turn. Above it their readers pause.
+/// Maximum queued peer messages. Above this, peer streams are not read.
 const PEER_MESSAGES_MAX: usize = 4096;
-/// State hashes that wait for a turn; each node sends one a second.
+/// Maximum queued state hashes. Each node sends one per second.
 const STATE_HASHES_MAX: usize = 1024;
-/// Requests that wait for a turn; more are refused as `Busy`.
+/// Maximum queued requests. Further ones get `Busy`.
 const REQUESTS_MAX: usize = 65_536;
-/// Bytes of requests that wait for a turn; more are refused as `Busy`.
+/// Maximum total size of queued requests. Further ones get `Busy`.
 const REQUEST_BYTES_MAX: usize = 128 << 20;
 
 #[cfg(test)]
@@ -222,7 +221,7 @@ mod tests {
         let mut input = Input { ticks: 1, transfer: true, ..Input::default() };
         inbox.take(&mut input);
         assert!(input.ticks == 1 && input.transfer);
-        // The node's turn.
+        // Simulate the turn consuming its input.
         (input.ticks, input.transfer) = (0, false);
         for turn in 0..3 {
             inbox.take(&mut input);
@@ -238,7 +237,7 @@ mod tests {
             inbox.request(&mut vec![Request { asker, body: RequestBody::Read }], bytes);
             answer.try_recv()
         };
-        assert!(ask(REQUEST_BYTES_MAX - 1).is_err(), "it waits for the node");
+        assert!(ask(REQUEST_BYTES_MAX - 1).is_err(), "the request is queued");
         assert!(matches!(ask(2), Ok(Answer::Refused(Refusal::Busy { .. }))));
         let mut input = Input::default();
         inbox.take(&mut input);
@@ -268,7 +267,7 @@ mod tests {
         let mut held_back = std::pin::pin!(held_back);
         tokio::select! {
             biased;
-            () = &mut held_back => panic!("there was no room"),
+            () = &mut held_back => panic!("the queue should be full"),
             () = std::future::ready(()) => {}
         }
         inbox.close();
@@ -276,7 +275,7 @@ mod tests {
         inbox.receive(&mut later).await;
         for answer in [before, ask()] {
             let Ok(Answer::Refused(Refusal::NotLeader { leader: None })) = answer.await else {
-                panic!("the request was not taken, so it can be repeated anywhere")
+                panic!("an unprocessed request must be retryable on any node")
             };
         }
     }

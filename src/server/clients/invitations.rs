@@ -1,7 +1,7 @@
-//! Machines and programs that come with a token.
+//! Issues and redeems join tokens for new nodes and clients.
 //!
-//! **Always:** tokens are in the log, by the digests of their secrets. So each node that can make
-//! certificates knows them, and no two newcomers get one name.
+//! Tokens are replicated through the Raft log, keyed by the digest of their secret. Every node that
+//! can issue certificates therefore knows them, and no two joining nodes get the same name.
 
 use std::time::{Duration, SystemTime};
 
@@ -20,15 +20,15 @@ use crate::proto::users::{Invitation, Newcomer, UsersOp, UsersRefusal};
 use crate::server::activity::wall_clock_ms;
 
 impl Service {
-    /// Makes a token with which another machine can join, as a client with this role, or as a node.
-    /// The caller must have checked the rights.
+    /// Creates a join token for a client with this role, or for a node if there is no role. The
+    /// caller must already be authorized.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// If the name or role is invalid, or the token cannot be created or committed.
     pub async fn invite(&self, name: Option<String>, role: Option<&str>) -> Result<Pass, Refusal> {
         let id = self.node_id();
         let own = self.members().0.into_iter().find(|member| member.id == id);
-        let own = own.ok_or_else(|| invalid("this node is no member yet"))?;
+        let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
         let joins = if role.is_some() { Joins::Client } else { Joins::Node };
         let role = role.map(str::parse::<Role>).transpose();
         let role = role.map_err(|problem| invalid(problem.to_string()))?;
@@ -48,7 +48,7 @@ impl Service {
         let until = Instant::now() + PATIENCE;
         match self.apply(&self.registrar(), &Op::Users(op), until).await? {
             Outcome::UsersRefused(_) => {
-                Err(invalid("there are too many tokens: each ends after an hour"))
+                Err(invalid("too many outstanding tokens (each expires after 1 hour)"))
             }
             _ => Ok(Pass {
                 is_tls: true,
@@ -59,16 +59,16 @@ impl Service {
         }
     }
 
-    /// Answers a machine that shows a token.
+    /// Handles an enrollment request: redeems its join token and issues a certificate.
     ///
     /// # Errors
-    /// A line for the operator of the machine.
+    /// A message for the operator of the joining machine.
     pub async fn welcome(&self, request: &Request) -> Result<Welcome, String> {
         check_clock(request)?;
-        // A revocation that comes meanwhile counts for this certificate, too.
+        // Take the issue time first, so that a concurrent revocation covers this certificate.
         let begun = SystemTime::now();
         let (who, revoked) = self.admit(request, Instant::now() + PATIENCE).await?;
-        // After an earlier one this is a new beginning, whatever the clocks of the nodes say.
+        // Date the certificate after any earlier revocation, regardless of clock skew.
         let made = revoked.map_or(begun, |before| begun.max(before + CLOCKS_DIFFER));
         let files = self.desk.welcome(request, who, made)?;
         let members = self.members().0;
@@ -76,8 +76,8 @@ impl Service {
         Ok(Welcome { files, endpoints })
     }
 
-    /// The node or client that a machine becomes by its token, and the last revocation of earlier
-    /// certificates of that name.
+    /// Redeems a join token. Returns the identity that it grants, and the latest revocation of
+    /// earlier certificates with that name.
     async fn admit(
         &self,
         request: &Request,
@@ -86,7 +86,7 @@ impl Service {
         let (digest, key) = (token_digest(request.secret), token_digest(&request.public_key));
         let registrar = self.registrar();
         loop {
-            // Another node may have made the token.
+            // Another node may have issued the token.
             self.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
             let users = self.users().ok_or(LEADERLESS)?;
             let invitations = &users.newcomers.invitations;
@@ -132,21 +132,21 @@ impl Service {
         }
     }
 
-    /// Who writes tokens into the log.
+    /// The internal identity that writes join tokens to the Raft log.
     pub(super) fn registrar(&self) -> Caller {
         let credentials = self.credentials();
         self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))
     }
 }
 
-const UNKNOWN: &str = "the cluster does not know the token. `quicraft token` makes another one";
+const UNKNOWN: &str = "unknown token: create a new one with `quicraft token`";
 const ENDED: &str =
-    "the token has ended: it counts for an hour. `quicraft token` makes another one";
-const REPLACED: &str = "the authority of the cluster was replaced since the token was made. \
-                        `quicraft token` makes another one";
-const TAKEN: &str = "another machine has used the token: it counts once. `quicraft token` makes \
-                     another one";
-const LEADERLESS: &str = "the cluster has no leader that could let a machine in. Run the same \
-                          command again when it has one";
-/// How long the nodes may take to agree.
+    "the token has expired (tokens are valid for 1 hour): create a new one with `quicraft token`";
+const REPLACED: &str = "the cluster's CA was rotated after the token was issued: create a new one with `quicraft \
+     token`";
+const TAKEN: &str = "the token was already used by another machine (tokens are single-use): create a new one with \
+     `quicraft token`";
+const LEADERLESS: &str =
+    "cannot enroll because the cluster has no leader: run the same command again once it has one";
+/// Timeout for committing or redeeming a token.
 const PATIENCE: Duration = Duration::from_secs(8);

@@ -1,10 +1,10 @@
-//! What the doors call: [`service::Service`], and the ways of a request to the node's next turn.
+//! The interface for frontends: [`service::Service`], and the path of a request into the event
+//! loop.
 //!
-//! `caller` is who asks. `requests` are what callers may ask, and `inbox` holds them until that
-//! turn. `writes` and `session_pool` serve clients without sessions of their own, `watches` and
-//! `watch` those that follow changes, `browsers` browsers, and `invitations` machines that shall
-//! join. `retry` repeats a request while the
-//! cluster has no leader.
+//! `caller` identifies the sender, `requests` authorizes requests, and `inbox` queues them for the
+//! next turn. `writes` and `session_pool` serve clients whose protocol has no sessions. `watches`
+//! and `watch` serve watches, `browsers` issues UI tokens, and `invitations` handles join tokens.
+//! `retry` retries a request while the cluster has no leader.
 
 mod browsers;
 pub(super) mod caller;

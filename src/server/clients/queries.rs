@@ -1,4 +1,4 @@
-//! Questions to the node that need no session: about leases, members, and how far the node is.
+//! Requests that need no session: leases, membership changes, and the node's status.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -11,23 +11,23 @@ use crate::proto::client::{Doors, Manage, Refusal};
 use crate::proto::lease::LeaseRequest;
 use crate::raft::NodeId;
 
-/// How far a node is.
+/// A node's current term, revision and leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     pub term: u64,
-    /// The newest revision in its store.
+    /// The latest revision in the node's store.
     pub revision: u64,
-    /// The leader, as far as it knows.
+    /// The leader's ID, if known.
     pub leader: Option<u64>,
 }
 
-/// What this process takes, if the system tells.
+/// This process's resource usage, if the OS reports it.
 pub fn process_usage() -> Option<ProcessUsage> {
     disk::process_usage()
 }
 
 impl Service {
-    /// How far this node is now.
+    /// This node's current term, revision and leader.
     pub fn position(&self) -> Position {
         let published = self.published();
         let (term, leader) = (published.status.term, published.status.leader);
@@ -35,14 +35,14 @@ impl Service {
         Position { term, leader, revision: newest.unwrap_or(published.status.revision) }
     }
 
-    /// The room of the disk that has the data, if the system tells.
+    /// Size and free space of the data disk, if the OS reports them.
     pub fn space(&self) -> Option<Space> {
-        // The directory may be missing until the first snapshot.
+        // The snapshot directory may not exist until the first snapshot is taken.
         let found = self.snapshots.dir.path().ancestors().find_map(|path| OsDisk.space(path).ok());
         found.filter(|space| space.size_bytes < u64::MAX)
     }
 
-    /// The counters of the ports, and the memory of waiting requests.
+    /// Connection counters of the QUIC ports, and the memory used by buffered requests.
     pub(crate) fn doors(&self) -> Doors {
         let counts = &self.accounts.counts;
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
@@ -58,15 +58,15 @@ impl Service {
         }
     }
 
-    /// Numbers of the last turn that are not in the status.
+    /// Statistics from the last turn that are not part of the status.
     pub fn numbers(&self) -> Numbers {
         self.published().numbers
     }
 
-    /// Asks the leader about leases, or keeps one alive.
+    /// Sends a lease query or keep-alive to the leader.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// The refusal, if the request is rejected.
     pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Answer, Refusal> {
         match self.ask_one(|asked, asker| asked.add_lease(caller, asker, request, false)).await {
             Answer::Refused(refusal) => Err(refusal),
@@ -74,10 +74,10 @@ impl Service {
         }
     }
 
-    /// Changes the members or the leader. A node that does not lead forwards the request.
+    /// Changes the membership or transfers leadership. A follower forwards the request.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// The refusal, if the request is rejected.
     pub async fn manage(&self, caller: &Caller, manage: Manage) -> Result<NodeId, Refusal> {
         let accesses = [Access::all(Verb::Manage)];
         let body = RequestBody::Manage { manage, client: Some(caller.uri()) };

@@ -1,6 +1,6 @@
-//! Requests on their way to the node's next turn.
+//! Authorizes requests and batches them for the node's next turn.
 //!
-//! **Always:** a request is added only if its caller has the rights.
+//! A request is added to a batch only if its caller has the required permissions.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Command;
 use crate::proto::lease::LeaseRequest;
 
-/// Requests that go to the node together.
+/// A batch of requests that are submitted to the node together.
 #[derive(Default)]
 pub struct Requests {
     pub(super) requests: Vec<Request>,
@@ -19,13 +19,12 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// Adds a request with these accesses, if the caller has the rights. Otherwise it is refused.
+    /// Adds a request if the caller is authorized for these accesses, and rejects it otherwise.
     pub fn add(&mut self, caller: &Caller, accesses: &[Access<'_>], request: Request) {
         self.add_judged(caller.may(accesses), request, 0);
     }
 
-    /// Adds a command as the client has encoded it; `anywhere`: a node that does not lead forwards
-    /// it.
+    /// Adds a client-encoded command. If `anywhere` is set, a follower forwards it to the leader.
     pub fn add_write(&mut self, caller: &Caller, asker: Asker, command: Bytes, anywhere: bool) {
         let judged = judge_command(caller, &command);
         let (owner, bytes) = (caller.owner(), command.len());
@@ -36,8 +35,8 @@ impl Requests {
         self.add_judged(judged, Request { asker, body }, bytes);
     }
 
-    /// Adds a request about leases. Wherever it arrives, the leader answers; `forwarded`: another
-    /// node has sent it.
+    /// Adds a lease request, which is always handled by the leader. `forwarded` is set if the
+    /// request came from another node.
     pub fn add_lease(
         &mut self,
         caller: &Caller,
@@ -65,12 +64,12 @@ impl Requests {
     }
 }
 
-/// Whether the caller has the rights for this command.
+/// Checks that the caller is authorized to run this command.
 fn judge_command(caller: &Caller, command: &[u8]) -> Result<(), Refusal> {
     let decoded: Command<'_> = crate::proto::decode(command, "command")
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
     match decoded {
-        // The usual ones, without a list.
+        // Fast path for single-key writes, which avoids allocating a list of accesses.
         Command::Write { ref op, .. } if let Some(key) = op.key() => {
             caller.may(&[Access::key(Verb::Write, key)])
         }
@@ -78,5 +77,5 @@ fn judge_command(caller: &Caller, command: &[u8]) -> Result<(), Refusal> {
     }
 }
 
-/// The memory of a waiting request beside its bytes.
+/// Memory used by a queued request in addition to its payload.
 const REQUEST_OVERHEAD_BYTES: usize = 128;

@@ -1,4 +1,4 @@
-//! Repeats requests while a cluster has no leader, or too much to do.
+//! Retries requests while the cluster has no leader or is overloaded.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::proto::client::Refusal;
 
-/// The pauses between the tries of one request; each is longer than the one before.
+/// Exponential backoff between the attempts of one request.
 pub(crate) struct Pause(Duration);
 
 impl Default for Pause {
@@ -16,7 +16,7 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// Waits for the next try. False if it would come too late.
+    /// Sleeps until the next attempt. Returns false if that would be past the deadline.
     pub(crate) async fn take(&mut self, until: Instant) -> bool {
         if Instant::now() + self.0 >= until {
             return false;
@@ -27,10 +27,10 @@ impl Pause {
     }
 }
 
-/// Repeats a question that changes nothing, until it is answered or the time is up.
+/// Retries a read-only request until it succeeds or the deadline passes.
 ///
 /// # Errors
-/// The last refusal.
+/// The last refusal, if it is permanent or the deadline has passed.
 pub async fn patiently<T, F: Future<Output = Result<T, Refusal>>>(
     until: Instant,
     mut ask: impl FnMut() -> F,
@@ -48,7 +48,7 @@ pub async fn patiently<T, F: Future<Output = Result<T, Refusal>>>(
     }
 }
 
-/// Whether another try may have another answer.
+/// Whether the refusal is transient, so that a retry may succeed.
 pub(crate) fn passes(refusal: &Refusal) -> bool {
     matches!(refusal, Refusal::Unknown | Refusal::NotLeader { .. } | Refusal::Busy { .. })
 }

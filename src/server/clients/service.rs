@@ -1,11 +1,11 @@
-//! The service that every door calls. No door knows which node leads, or when turns are.
+//! The service that all frontends call. It hides leadership and the event loop from them.
 //!
-//! **In and out:** a door gives the caller, the keys that a request touches, and the request.
-//! [`Service::caller`] makes a [`Caller`] of an identity. Requests go to the node as [`Requests`],
-//! and each answer goes to the request's own [`Asker`]. Local reads, the members and the status are
-//! published after each turn, so they cost the node nothing.
+//! A frontend supplies the caller, the keys that a request accesses, and the request.
+//! [`Service::caller`] turns an identity into a [`Caller`]. Requests are submitted in batches
+//! ([`Requests`]), and each response goes to the request's [`Responder`]. The read view, members
+//! and status are published after each turn, so reading them does not involve the event loop.
 //!
-//! **Always:** a request reaches the node only if its caller has the rights.
+//! A request reaches the node only if its caller is authorized.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -40,70 +40,69 @@ use crate::server::{
 use crate::store::Users;
 use crate::wal::Batch;
 
-/// The node for its doors; see the module.
+/// The node's interface for frontends, and the state that they share.
 pub struct Service {
     pub(crate) inbox: Inbox,
-    /// The members.
+    /// The current members, leader and revoked certificates.
     pub membership: Membership,
-    /// The limits of each principal.
+    /// Per-principal resource quotas.
     pub accounts: Accounts,
-    /// The places of the ports.
+    /// Connection limits of the ports.
     pub gates: Gates,
-    /// For nodes that want to join.
+    /// Verifies the addresses of joining nodes.
     pub dial_back: DialBack,
-    /// Longest value that clients may write.
+    /// Maximum size of a value.
     pub value_bytes_max: usize,
-    /// Operations of a transaction.
+    /// Maximum number of operations in a transaction.
     pub txn_operations_max: usize,
-    /// The source of snapshots for clients.
+    /// Reads snapshot files for sending to clients and peers.
     pub snapshots: Source,
     pub(crate) keyring: Keyring,
     pub(crate) published: Mutex<Published>,
-    /// A client has read without asking the node.
+    /// Set when a client has performed a local read, bypassing the event loop.
     pub(crate) was_read: AtomicBool,
-    /// Whether this node has had all users of the etcd API since it last found a leader.
+    /// Whether the etcd user data is known to have caught up since this node last found a leader.
     pub knows_users: AtomicBool,
-    /// Whether this node has once had everything that was acknowledged, since its start.
+    /// Whether this node has caught up with all acknowledged writes at least once since it started.
     pub(crate) has_caught_up: AtomicBool,
-    /// The sessions of clients whose protocol has none.
+    /// Shared sessions for clients whose protocol has none.
     pub(crate) session_pool: SessionPool,
     pub(crate) watches: Watches,
-    /// Why snapshots do not arrive.
+    /// Deduplicates log messages about failed snapshot transfers.
     pub undelivered: Undelivered,
-    /// The numbers of this node.
     pub metrics: Arc<Metrics>,
-    /// Finds clients that send or read slowly.
+    /// Detects clients that send requests or read responses slowly.
     pub slow_clients: SlowClients,
-    /// How long the disks of the members took.
+    /// Recent slow fsyncs of this node and its followers.
     pub(crate) slow_syncs: SlowSyncs,
-    /// The connections with other nodes.
+    /// Peer connections and their statistics.
     pub traffic: Traffic,
-    /// The node's signs of life.
+    /// The node's lifecycle phase and liveness.
     pub activity: Arc<Activity>,
-    /// The last answers for probes.
+    /// The cached result of the last readiness check.
     pub(crate) round: Round,
-    /// Size of the store above which growth is refused.
+    /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
-    /// The URL of this node for clients of etcd.
+    /// The URL that this node advertises to etcd clients.
     pub(crate) etcd_url: Option<String>,
-    /// The port for browsers.
+    /// Settings of the HTTP port.
     pub(crate) http: HttpPort,
-    /// The tokens of browsers.
+    /// The UI tokens issued by this node.
     pub(crate) tokens: Arc<Tokens>,
-    /// The last ten minutes, for status pages.
+    /// Samples and events of the last 10 minutes, for the status page.
     pub(crate) recorder: Recorder,
-    /// What lasts, for the judgement of health.
+    /// Durations of ongoing problems, for health evaluation.
     pub(crate) trends: Trends,
-    /// The health of the cluster as this node judges it.
+    /// This node's latest evaluation of cluster health.
     pub findings: Findings,
-    /// How the process was started.
+    /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
-    /// The tokens of machines that shall join.
+    /// Issues join tokens and certificates.
     pub desk: Desk,
 }
 
-/// Sends the gathered requests when it is dropped, so also if the call has ended. Should the call
-/// stand still, they leave with the next tick.
+/// Flushes the gathered requests on drop, so that they are sent even if the call is cancelled. If
+/// the call stalls, the next tick flushes them.
 struct Departure<'a>(&'a Inbox);
 
 impl Drop for Departure<'_> {
@@ -113,17 +112,17 @@ impl Drop for Departure<'_> {
 }
 
 impl Service {
-    /// A client or node with this identity, and its account.
+    /// Creates the [`Caller`] for an authenticated identity, attached to its account.
     pub fn caller(&self, identity: Identity) -> Caller {
         Caller::new(identity, &self.accounts)
     }
 
-    /// Hands the requests to the node's next turn, or refuses them if too many are waiting.
+    /// Submits the requests for the node's next turn, or rejects them if the queue is full.
     pub fn ask(&self, asked: &mut Requests) {
         self.inbox.request(&mut asked.requests, std::mem::take(&mut asked.bytes));
     }
 
-    /// Sends one request and waits for the answer.
+    /// Submits one request and waits for the response.
     pub(crate) async fn ask_alone(
         &self,
         caller: &Caller,
@@ -133,8 +132,8 @@ impl Service {
         self.ask_one(|asked, asker| asked.add(caller, accesses, Request { asker, body })).await
     }
 
-    /// Sends the request that `add` adds, and waits for the answer. Calls that are ready at the
-    /// same moment share a turn of the node, because a turn costs more than a request.
+    /// Submits the request that `add` builds, and waits for the response. Concurrent calls are
+    /// batched into one turn, because a turn costs more than a request.
     pub(super) async fn ask_one(&self, add: impl FnOnce(&mut Requests, Asker)) -> Answer {
         let (mut asked, (asker, answer)) = (Requests::default(), Asker::alone());
         add(&mut asked, asker);
@@ -148,15 +147,15 @@ impl Service {
         answer.await.unwrap_or(Answer::Refused(Refusal::Unknown))
     }
 
-    /// Writes, and waits for the outcome; `anywhere`: a node that does not lead forwards it.
+    /// Submits a write and waits for its outcome. If `anywhere` is set, a follower forwards it.
     pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Answer {
         self.ask_one(|asked, asker| asked.add_write(caller, asker, command, anywhere)).await
     }
 
-    /// Permission to read these ranges.
+    /// Returns a read view with the given consistency, if the caller may read these ranges.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// The refusal, if the read is denied or cannot be served.
     pub async fn read(
         &self,
         caller: &Caller,
@@ -174,11 +173,11 @@ impl Service {
         }
     }
 
-    /// Permission to read a state that has this revision, which was acknowledged. The caller must
-    /// have checked the rights.
+    /// Returns a read view that includes `revision`, which must have been acknowledged. The caller
+    /// must already be authorized.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// The refusal, if the read cannot be served.
     pub async fn read_from(&self, caller: &Caller, revision: Revision) -> Result<Ticket, Refusal> {
         match self.read_now() {
             Ok(ticket) if ticket.at >= revision => Ok(ticket),
@@ -187,12 +186,12 @@ impl Service {
         }
     }
 
-    /// Waits until this node has published everything that is acknowledged by now.
+    /// Waits until this node has published all writes that were acknowledged before the call.
     ///
     /// # Errors
-    /// The last refusal, once the time is up.
+    /// The last refusal, if the deadline passes.
     pub async fn catch_up(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
-        // A turn publishes its state after its answers, and so before the answers of the next one.
+        // Read twice: a turn publishes its state after it responds, but before the next turn does.
         for _ in 0..2 {
             patiently(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
         }
@@ -200,29 +199,29 @@ impl Service {
         Ok(())
     }
 
-    /// Whether this node has once caught up since its start. Before that its store may be older
-    /// than what clients have read here before the start.
+    /// Whether this node has caught up at least once since it started. Until then, its store may be
+    /// older than what clients read from it before the restart.
     pub fn has_caught_up(&self) -> bool {
         self.has_caught_up.load(Ordering::Acquire)
     }
 
-    /// Permission to read the state that this node has applied. The caller must have checked the
-    /// rights with [`Caller::may`].
+    /// Returns a read view of the locally applied state. The caller must already be authorized with
+    /// [`Caller::authorize`].
     ///
     /// # Errors
-    /// The refusal for the answer, while nothing can be read.
+    /// [`Refusal::NotLeader`] while the node has no readable state.
     pub fn read_now(&self) -> Result<Ticket, Refusal> {
         self.was_read.store(true, Ordering::Relaxed);
         let ticket = self.published().ticket.clone();
         let Ticket { reader, users, .. } = ticket.ok_or(Refusal::NotLeader { leader: None })?;
-        // The answer to a write may come before the end of its turn. Reads after it show the write.
+        // Use the latest revision: a write can be acknowledged before its turn publishes.
         Ok(Ticket { at: reader.latest(), reader, users })
     }
 
-    /// Waits for a snapshot with every write that is acknowledged by now, and returns its index.
+    /// Waits for a snapshot that includes all writes acknowledged so far, and returns its index.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// The refusal, if the request is rejected.
     pub async fn snapshot(&self, caller: &Caller) -> Result<Index, Refusal> {
         let accesses = [Access::all(Verb::Read)];
         match self.ask_alone(caller, &accesses, RequestBody::Snapshot).await {
@@ -232,7 +231,7 @@ impl Service {
         }
     }
 
-    /// The entries in this log that another node lacks; `None` while too many requests are waiting.
+    /// Reads log entries that another node is missing. Returns `None` if the request queue is full.
     pub(crate) async fn fetch(&self, want: Want) -> Option<Option<Batch>> {
         match self.ask_at_once(RequestBody::Fetch(want), FETCH_BYTES_MAX).await {
             Answer::Fetched(found) => Some(found),
@@ -240,25 +239,25 @@ impl Service {
         }
     }
 
-    /// Sends a request for which nobody needs rights, and waits for the answer. The request counts
-    /// as so many bytes.
+    /// Submits an internal request, without authorization or batching, and waits for the response.
+    /// `bytes` is charged against the queue limit.
     pub(crate) async fn ask_at_once(&self, body: RequestBody, bytes: usize) -> Answer {
         let (asker, answer) = Asker::alone();
         self.inbox.request(&mut vec![Request { asker, body }], bytes);
         answer.await.unwrap_or(Answer::Refused(Refusal::Unknown))
     }
 
-    /// The certificate and the key that the node uses now.
+    /// The node's current certificate and key.
     pub fn credentials(&self) -> Arc<Credentials> {
         self.keyring.current()
     }
 
-    /// The users of the etcd API; none while the log is being repaired.
+    /// The etcd API's users; `None` during a WAL repair.
     pub fn users(&self) -> Option<Arc<Users>> {
         self.published().users.clone()
     }
 
-    /// The members, the leader, and the last log entry that is applied here.
+    /// The members, the leader's ID, and the local applied index.
     pub fn members(&self) -> (Vec<MemberInfo>, Option<u64>, u64) {
         let published = self.published();
         let Status { leader, applied_index, .. } = published.status;
@@ -269,7 +268,6 @@ impl Service {
         self.published().status.node_id
     }
 
-    /// The node's present status.
     pub fn status(&self) -> Status {
         let status = self.published().status.clone();
         let certificates = certificates::status(&self.keyring.current());
@@ -277,14 +275,14 @@ impl Service {
         Status { doors: self.doors(), certificates, watches, ..status }
     }
 
-    /// A panic leaves nothing half done under this lock.
+    /// Locks the published state. A panic cannot leave it partially updated.
     pub(crate) fn published(&self) -> MutexGuard<'_, Published> {
         self.published.lock()
     }
 }
 
-/// Rounds of other calls before the turn: those that are ready, and those whose requests arrive
-/// meanwhile.
+/// How often to yield before flushing a batch: once for calls that are already runnable, and once
+/// for calls whose requests arrive in the meantime.
 const YIELDS: usize = 2;
 
 #[cfg(test)]
@@ -311,14 +309,14 @@ mod tests {
         let mut second = pin!(service.ask_alone(&caller, &[], RequestBody::Read));
         tokio::select! {
             biased;
-            _ = &mut first => panic!("nobody has answered"),
-            _ = &mut second => panic!("nobody has answered"),
+            _ = &mut first => panic!("unexpected response"),
+            _ = &mut second => panic!("unexpected response"),
             () = ready(()) => {}
         }
-        // The first call stands still from now on.
+        // The first call is never polled again.
         let mut input = Input::default();
         service.take_input(&mut input);
-        assert_eq!(input.requests.len(), 0, "others may come along");
+        assert_eq!(input.requests.len(), 0, "the batch is still open");
         input.ticks = 1;
         service.take_input(&mut input);
         assert_eq!(input.requests.len(), 2);
@@ -326,11 +324,11 @@ mod tests {
             let mut third = pin!(service.ask_alone(&caller, &[], RequestBody::Read));
             tokio::select! {
                 biased;
-                _ = &mut third => panic!("nobody has answered"),
+                _ = &mut third => panic!("unexpected response"),
                 () = ready(()) => {}
             }
         }
         let rung = timeout(Duration::from_secs(10), service.inbox.bell.notified()).await;
-        assert!(rung.is_ok(), "a call that ends begins its turn");
+        assert!(rung.is_ok(), "a cancelled call flushes its batch");
     }
 }

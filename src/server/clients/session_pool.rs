@@ -1,13 +1,11 @@
-//! The sessions that this node lends to clients whose protocol has none: one for each principal.
+//! Shared sessions, one per principal, that `writes` uses for clients whose protocol has none.
 //!
-//! **Always:**
-//! - A client that goes away leaves nothing behind but an idle session, which its next connection
-//!   uses again.
-//! - A number is less than `SESSION_IN_FLIGHT_MAX` above the lowest open one. The cluster remembers
-//!   an outcome for each number from there on. So the window is bounded, not the count (thesis
-//!   6.3): otherwise a write that is tried again would find the session full of later ones.
+//! # Invariants
 //!
-//! **More:** `writes` writes with them.
+//! - A disconnected client leaves only an idle session behind, which its next connection reuses.
+//! - A sequence number is less than `SESSION_IN_FLIGHT_MAX` above the lowest pending one, because
+//!   the cluster remembers every outcome from there on. The window is bounded, not the count (Raft
+//!   thesis 6.3): otherwise a retried write could find the session full of later writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,30 +16,30 @@ use crate::lock::Mutex;
 use crate::proto::command::{Principal, SessionId};
 use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
 
-/// All shared sessions; see the module.
+/// The shared sessions, keyed by principal.
 #[derive(Default)]
 pub(crate) struct SessionPool(Mutex<BTreeMap<Principal, Arc<SharedSession>>>);
 
 /// The session of one principal.
 #[derive(Default)]
 pub(crate) struct SharedSession {
-    /// Opened by the first write.
+    /// The session ID. The first write opens the session.
     pub(crate) id: OnceCell<SessionId>,
     numbers: Mutex<Numbers>,
-    /// Writes that wait for a number, in their order.
+    /// Orders the writes that are waiting for a sequence number.
     queue: Queue<()>,
-    /// Rung when the window has room again.
+    /// Notified when the sequence window is no longer full.
     moved: Notify,
 }
 
 #[derive(Default)]
 struct Numbers {
     last: u64,
-    /// Writes that are under way.
+    /// Sequence numbers of the writes in flight.
     open: BTreeSet<u64>,
 }
 
-/// The number of a write. It is free once this is dropped.
+/// A write's sequence number, which occupies the window until dropped.
 pub(crate) struct Number<'a> {
     shared: &'a SharedSession,
     pub(crate) seq: u64,
@@ -57,7 +55,7 @@ impl SessionPool {
         Arc::clone(all.entry(principal).or_default())
     }
 
-    /// The store does not know this session any more. The next write opens another one.
+    /// Discards a session that the store no longer knows. The next write opens a new one.
     pub(crate) fn forget(&self, principal: Principal, shared: &Arc<SharedSession>) {
         let mut all = self.0.lock();
         if all.get(&principal).is_some_and(|known| Arc::ptr_eq(known, shared)) {
@@ -67,7 +65,7 @@ impl SessionPool {
 }
 
 impl SharedSession {
-    /// The next number, once the window has room for it.
+    /// Allocates the next sequence number, waiting while the window is full.
     pub(crate) async fn number(&self) -> Number<'_> {
         let _first = self.queue.lock().await;
         loop {
@@ -109,7 +107,7 @@ impl Drop for Number<'_> {
     }
 }
 
-/// Principals with a session. Above it, idle sessions are forgotten.
+/// Number of pooled sessions above which idle ones are discarded.
 const LENT_MAX: usize = 4096;
 
 #[cfg(test)]
@@ -129,7 +127,7 @@ mod tests {
         for _ in 1..SESSION_IN_FLIGHT_MAX {
             drop(shared.number().await);
         }
-        // Tokio lets a task take only so many locks in a row.
+        // Reset Tokio's cooperative budget, which the lock acquisitions above have used up.
         yield_now().await;
         let mut next = pin!(shared.number());
         assert!(timeout(Duration::ZERO, &mut next).await.is_err());

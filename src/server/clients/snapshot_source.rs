@@ -1,5 +1,4 @@
-//! Reads snapshot files that are sent to other nodes and to clients, beside the node's turns and at
-//! a limited rate.
+//! Reads snapshot files for sending to peers and clients, off the event loop and rate-limited.
 
 use std::io;
 use std::sync::Arc;
@@ -12,37 +11,37 @@ use crate::raft::Index;
 use crate::store::{self, Outgoing, snapshot};
 use crate::task;
 
-/// The place of the snapshots, and the rate at which they are sent.
+/// The snapshot directory, and the rate limit for sending snapshots.
 #[derive(Clone)]
 pub struct Source {
     pub(crate) dir: snapshot::Dir,
-    /// Bytes a second; 0 for no limit.
+    /// Bytes per second; 0 for no limit.
     pub(crate) rate: u64,
 }
 
 impl Source {
-    /// Limits one transfer to the rate.
+    /// Creates the rate limiter for one transfer.
     pub fn throttle(&self) -> Throttle {
         Throttle { rate: self.rate, next: Instant::now() }
     }
 }
 
-/// Why a snapshot cannot be read.
+/// An error reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It was removed, or never existed.
+    /// The snapshot was removed or never existed.
     #[error("there is no snapshot to send")]
     None,
-    /// The file.
+    /// The snapshot file could not be read.
     #[error(transparent)]
     Store(#[from] store::Error),
-    /// The node stops.
-    #[error("the thread that reads it is gone: {0}")]
+    /// The node is shutting down.
+    #[error("the snapshot reader thread has stopped: {0}")]
     Stopped(io::Error),
 }
 
 impl Error {
-    /// Whether the snapshot must be made anew. One that was removed meanwhile is not damaged.
+    /// Whether the snapshot is corrupt and must be retaken. A removed snapshot is not corrupt.
     pub fn is_damage(&self) -> bool {
         match self {
             Error::Store(store::Error::Disk(error)) if error.is_not_found() => false,
@@ -52,19 +51,19 @@ impl Error {
     }
 }
 
-/// A snapshot file that is read from an offset on.
+/// Reads a snapshot file in chunks, starting at an offset.
 pub struct Sending {
     file: Arc<Outgoing>,
     pub(crate) offset: u64,
-    /// Bytes that were read ahead, and their offset.
+    /// The read-ahead buffer, and its file offset.
     ahead: (Vec<u8>, u64),
 }
 
 impl Sending {
-    /// The snapshot at this index, from its beginning.
+    /// Opens the snapshot at this index, positioned at its start.
     ///
     /// # Errors
-    /// If it does not exist, or cannot be read.
+    /// If the snapshot does not exist or cannot be read.
     pub async fn open(source: &Source, index: Index) -> Result<Sending, Error> {
         let dir = source.dir.clone();
         let opened = blocking(move || Outgoing::open(&dir, index)).await;
@@ -72,12 +71,12 @@ impl Sending {
         Ok(Sending { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
     }
 
-    /// The last entry that it covers.
+    /// Index of the last log entry that the snapshot covers.
     pub fn index(&self) -> Index {
         self.file.index()
     }
 
-    /// The length of the file.
+    /// Size of the snapshot file.
     pub fn bytes(&self) -> u64 {
         self.file.bytes()
     }
@@ -86,10 +85,10 @@ impl Sending {
         self.file.digest()
     }
 
-    /// The next bytes; none at the end.
+    /// Reads the next chunk, which is empty at the end of the file.
     ///
     /// # Errors
-    /// If they cannot be read.
+    /// If the file cannot be read.
     pub async fn chunk(&mut self) -> Result<Vec<u8>, Error> {
         let (offset, (ahead, from)) = (self.offset, &mut self.ahead);
         if !(*from..*from + ahead.len() as u64).contains(&offset) {
@@ -104,7 +103,7 @@ impl Sending {
     }
 }
 
-/// Limits a transfer to a rate.
+/// Rate-limits one transfer.
 pub struct Throttle {
     rate: u64,
     next: Instant,
@@ -114,7 +113,7 @@ impl Throttle {
     /// Waits until `bytes` more may be sent.
     pub async fn spend(&mut self, bytes: usize) {
         if let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.rate) {
-            // The rate is a limit, not a target. So little of the unused time is made up for.
+            // The rate is a limit, not a target, so only a little unused time is carried over.
             let now = Instant::now();
             let begin = self.next.max(now.checked_sub(LATE_MAX).unwrap_or(now));
             self.next = begin + Duration::from_nanos(nanos);
@@ -125,12 +124,12 @@ impl Throttle {
     }
 }
 
-/// Read with one trip to another thread.
+/// Bytes read per handoff to a blocking thread.
 const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
-/// Timers are late by a millisecond, and the next shared file takes some to be read.
+/// Unused time that carries over. Covers timer lag and reading the next shared snapshot file.
 const LATE_MAX: Duration = Duration::from_millis(20);
 
-/// Runs file work beside the node's turns.
+/// Runs file I/O on a blocking thread, off the event loop.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, io::Error> {

@@ -1,8 +1,8 @@
-//! The URLs of the members for clients of etcd.
+//! Maintains the URLs that members advertise to etcd clients.
 //!
-//! **Always:** they are in the log, so each node also knows the URLs of members that are down. Each
-//! node writes its own one. The leader removes the URLs of former members, and the ones that came
-//! with the snapshot of another cluster.
+//! The URLs are replicated through the Raft log, so every node also knows those of members that are
+//! down. Each node writes its own URL. The leader removes the URLs of former members, and those
+//! restored from another cluster's snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use crate::server::EtcdPort;
 use crate::server::membership::check_contact;
 use crate::text;
 
-/// The URL of this node, if clients elsewhere can use it.
+/// This node's advertised URL, if remote clients can use it.
 pub(crate) fn own(port: &EtcdPort) -> Option<String> {
     let url = port.url()?;
     if let Err(why) = check(&url) {
-        tracing::warn!("clients of etcd are not told of this node: {why}; set etcd_advertise");
+        tracing::warn!("not advertising this node to etcd clients: {why}; set etcd_advertise");
         return None;
     }
     Some(url)
@@ -31,16 +31,16 @@ pub(crate) fn own(port: &EtcdPort) -> Option<String> {
 fn check(url: &str) -> Result<(), String> {
     match url.split_once("://") {
         Some(("http" | "https", address)) => check_contact([&address.to_owned()]),
-        _ => Err(format!("{} is no URL for clients of etcd", text::part(url))),
+        _ => Err(format!("{} is not a valid etcd client URL", text::part(url))),
     }
 }
 
-/// Keeps the URLs in the log up to date, until it is dropped.
+/// Keeps the replicated URLs up to date. Runs until dropped.
 pub(crate) async fn run(service: Arc<Service>) {
     let cluster = service.status().cluster;
     let caller = service.caller(Identity::client(&cluster, WRITER, Role::Admin));
-    // From then on the node may answer clients of etcd without a leader. Their first request may
-    // come too late for that.
+    // Catch up eagerly: afterwards the node can serve etcd clients without a leader, and the leader
+    // may be gone by the time their first request arrives.
     while service.catch_up(&caller, Instant::now() + PATIENCE).await.is_err() {
         sleep(EVERY).await;
     }
@@ -51,7 +51,7 @@ pub(crate) async fn run(service: Arc<Service>) {
             && service.catch_up(&caller, until).await.is_ok()
             && let Some(op) = service.outdated_url()
         {
-            // After a failure the next look finds the same.
+            // On failure, the next iteration finds the same outdated URL and retries.
             let _ = service.apply(&caller, &Op::Users(op), until).await;
         }
         sleep(EVERY).await;
@@ -59,17 +59,17 @@ pub(crate) async fn run(service: Arc<Service>) {
 }
 
 impl Service {
-    /// The URL of a member for clients of etcd, if it has told one.
+    /// The URL that a member advertises to etcd clients, if any.
     pub fn etcd_url(&self, member: u64) -> Option<String> {
         if member == self.node_id() {
             return self.etcd_url.clone();
         }
-        // An administrator may have written anything into the log.
+        // Validate the URL: an administrator could have written any value to the log.
         let usable = |url: &&String| check(url).is_ok();
         self.users()?.urls.get(&self.url_number(member)).filter(usable).cloned()
     }
 
-    /// The change for a URL in the log that is not the present one.
+    /// Returns an operation that corrects one outdated replicated URL, if there is one.
     fn outdated_url(&self) -> Option<UsersOp> {
         let (users, (members, leader, _)) = (self.users()?, self.members());
         let members: Vec<u64> = members.iter().map(|member| self.url_number(member.id)).collect();
@@ -83,18 +83,19 @@ impl Service {
         Some(UsersOp::SetUrl { member: *former, url: None })
     }
 
-    /// The number of a member in the table. A cluster that was restored from a snapshot has other
-    /// numbers than the old one, whose URLs would lead clients to the old nodes.
+    /// A member's key in the URL table. A cluster restored from a snapshot uses different keys than
+    /// the original, whose URLs would direct clients to the old nodes.
     fn url_number(&self, member: u64) -> u64 {
         let admission = self.membership.admission.borrow();
         let origin = admission.founding().map_or([0; 16], |founding| founding.origin);
-        u64::from_le_bytes(*origin.first_chunk().expect("16 bytes hold 8")).wrapping_add(member)
+        u64::from_le_bytes(*origin.first_chunk().expect("the origin has at least 8 bytes"))
+            .wrapping_add(member)
     }
 }
 
-/// The name of the writer among the owners of sessions.
+/// The client name that owns the session for URL updates.
 const WRITER: &str = "etcd-urls";
-/// How often a node compares the log with its own URL.
+/// How often a node checks whether the replicated URLs are outdated.
 const EVERY: Duration = Duration::from_millis(200);
-/// How long one try takes at most.
+/// Timeout for one attempt.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -1,8 +1,8 @@
-//! The beginning of a client's watch.
+//! Starts watches for clients.
 //!
-//! **Always:** a watch that begins with the next revision sees every write that is acknowledged
-//! after its beginning. A node that hears no leader for long ends its watches, so that their
-//! clients go on at another node.
+//! A watch that starts at the next revision sees every write acknowledged after it started. A node
+//! that has had no leader for too long cancels its watches, so that clients resume them on another
+//! node.
 
 use std::sync::Arc;
 
@@ -19,21 +19,21 @@ use crate::server::limits::budget::WatchPlace;
 use crate::server::limits::pace::Turn;
 use crate::watch::{Bell, Watched, Watcher};
 
-/// A watch of a client, which takes one of the client's places.
+/// An active watch, which holds part of its client's watch quota.
 pub struct Watching {
-    /// Reads its changes.
+    /// Reads the watch's events.
     pub watcher: Watcher,
-    /// The first revision that it reports.
+    /// The first revision that the watch reports.
     pub from: Revision,
     _place: WatchPlace,
 }
 
 impl Service {
-    /// Begins a watch, whose bell is rung with `number`. The bell may have other watches. The first
-    /// read tells whether the history reaches back to its beginning.
+    /// Starts a watch that signals the notifier with `number`. Watches may share a notifier. The
+    /// first read reveals whether the start revision has been compacted.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// If the range is invalid, access is denied, the quota is exhausted, or there is no leader.
     pub async fn watch(
         &self,
         caller: &Caller,
@@ -43,15 +43,15 @@ impl Service {
     ) -> Result<Watching, Refusal> {
         let Watch { keys, from, previous, kinds } = *watch;
         let end_bytes = if let End::Before(end) = keys.to { end.len() } else { 0 };
-        // The first key after the longest one has one byte more.
+        // A range bound just after the longest possible key is one byte longer than that key.
         if keys.from.len().max(end_bytes) > KEY_BYTES_MAX + 1 {
             return Err(Refusal::TooLarge { limit: KEY_BYTES_MAX as u64 });
         }
         if !range_is_valid(&keys) {
-            return Err(invalid("a key has 1 to 4096 bytes"));
+            return Err(invalid("keys must be 1 to 4096 bytes long"));
         }
         if keys.is_empty() {
-            return Err(invalid("the range has no keys: its end is not above its beginning"));
+            return Err(invalid("the range is empty: its end must be greater than its start"));
         }
         let accesses = [Access::range(Verb::Read, keys)];
         caller.may(&accesses)?;
@@ -68,20 +68,20 @@ impl Service {
         Ok(Watching { watcher, from, _place: place })
     }
 
-    /// The revisions that the watch which is the furthest behind has not read yet.
+    /// Number of revisions by which the slowest watch is behind.
     pub fn watch_lag(&self) -> u64 {
         self.watches.hub.lag()
     }
 
-    /// Waits for the time to make an answer with changes. So watches do not slow writes.
+    /// Waits for a permit to build a watch response, so that watches do not slow down writes.
     pub async fn turn_to_report(&self) -> Turn<'_> {
         self.watches.pace.turn().await
     }
 
-    /// Permission to read the changes for watches.
+    /// Returns a read view from which watches read their events.
     ///
     /// # Errors
-    /// The refusal with which all watches of this node end.
+    /// [`Refusal::NotLeader`] if all watches on this node must be cancelled.
     pub fn read_changes(&self) -> Result<Ticket, Refusal> {
         let ticket = self.published().ticket.clone();
         let is_cut_off = self.watches.is_cut_off();

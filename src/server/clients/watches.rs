@@ -1,7 +1,6 @@
-//! The node's side of its clients' watches: how far the store is, and whether a leader is heard.
+//! State shared by all watches on a node: the latest revision, pacing, and leader contact.
 //!
-//! **Left out:** the beginning of a watch, which `watch` has; the changes themselves, which
-//! [`crate::watch`] reads.
+//! `watch` starts a watch, and [`crate::watch`] reads its events.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,26 +8,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::server::limits::pace::Pace;
 use crate::watch::Hub;
 
-/// All watches of the node.
+/// State shared by all watches on the node.
 pub(crate) struct Watches {
     pub(crate) hub: Arc<Hub>,
     pub(crate) pace: Pace,
-    /// No leader was heard for long.
+    /// Whether the node has had no leader for too long.
     is_cut_off: AtomicBool,
 }
 
 impl Watches {
-    /// Without watches; for `seed` see [`Hub::new`].
+    /// For `seed`, see [`Hub::new`].
     pub(crate) fn new(seed: u64) -> Watches {
         let hub = Arc::new(Hub::new(seed));
         Watches { hub, pace: Pace::new(), is_cut_off: AtomicBool::new(false) }
     }
 
-    /// Whether this node has heard no leader for long. All watches end then.
+    /// Sets whether the node has had no leader for too long. If so, all watches are cancelled.
     pub(crate) fn set_cut_off(&self, is_cut_off: bool) {
         self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
         if is_cut_off {
-            // Each time, since a watch on another thread may have begun to wait meanwhile.
+            // Wake on every call, since a watch on another thread may have just started waiting.
             self.hub.wake_all();
         }
     }

@@ -1,12 +1,10 @@
-//! Writes for clients whose protocol has no sessions.
+//! At-most-once writes for clients whose protocol has no sessions.
 //!
-//! **In and out:** [`Service::apply`] takes an operation, and returns its outcome.
+//! [`Service::apply`] takes an operation and returns its outcome. If the leader fails, the node
+//! resends the operation with the same session and sequence number. If the outcome is not known by
+//! the deadline, or the session has expired in the meantime, the result is [`Refusal::Unknown`].
 //!
-//! **Always:** an operation is applied once at most. If a leader fails, the node sends the
-//! operation again with the same number in the same session. If its outcome is not known in time,
-//! or the session has ended meanwhile, the answer is [`Refusal::Unknown`].
-//!
-//! **Left out:** retries by the client itself. They are new operations.
+//! Retries by the client itself are new operations, and are not deduplicated.
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
@@ -21,18 +19,17 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Outcome, SessionId};
 
 impl Service {
-    /// Applies an operation once, whichever node leads; see the module.
+    /// Applies an operation at most once, on whichever node is the leader.
     ///
     /// # Errors
-    /// The refusal for the answer. Only with [`Refusal::Unknown`] the operation may have been
-    /// applied.
+    /// The refusal, if the write fails. Only with [`Refusal::Unknown`] may it have been applied.
     pub async fn apply(
         &self,
         caller: &Caller,
         op: &Op<'_>,
         until: Instant,
     ) -> Result<Outcome, Refusal> {
-        // A session may end for want of room, but hardly twice in a row.
+        // A session can be evicted when the session table is full, but rarely twice in a row.
         for _ in 0..SESSIONS_TRIED {
             let shared = self.session_pool.of(caller.owner());
             let opened = shared.id.get_or_try_init(|| self.open_session(caller, until)).await;
@@ -48,7 +45,7 @@ impl Service {
         Err(Refusal::BUSY)
     }
 
-    /// Sends a command until its outcome is known. `None` if its session had ended before.
+    /// Resends a command until its outcome is known. Returns `None` if its session had expired.
     async fn insist(
         &self,
         caller: &Caller,
@@ -78,7 +75,7 @@ impl Service {
     async fn open_session(&self, caller: &Caller, until: Instant) -> Result<SessionId, Refusal> {
         match self.insist(caller, encode(&Command::OpenSession), until).await {
             Ok(Some(Outcome::SessionOpened(id))) => Ok(id),
-            // Nothing of the operation itself was sent yet.
+            // Safe to retry, because the operation itself has not been sent.
             Ok(_) | Err(Refusal::Unknown) => Err(Refusal::NotLeader { leader: None }),
             Err(refusal) => Err(refusal),
         }
@@ -91,5 +88,5 @@ fn encode(command: &Command<'_>) -> Bytes {
     bytes.into()
 }
 
-/// Sessions that one write may find ended.
+/// Maximum number of sessions that one write tries.
 const SESSIONS_TRIED: usize = 3;

@@ -1,4 +1,4 @@
-//! Gathers the facts for the checks of probes.
+//! Collects the inputs for the liveness and readiness checks.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use crate::server::{Alarms, Condition, Facts, Phase, Service};
 use crate::task;
 
 impl Service {
-    /// The facts for all checks. A majority is asked at most twice a second, however many call
-    /// this.
+    /// Collects the inputs for all checks. The quorum is queried at most twice per second, however
+    /// many callers there are.
     pub async fn facts(self: &Arc<Service>) -> Facts {
         let service = Arc::clone(self);
         let condition = if self.activity.phase() == Phase::Stopping {
-            // It may be gone before a majority has answered.
+            // Skip the quorum read: the node may exit before it completes.
             self.condition(true)
         } else {
             self.round.answer(Instant::now(), || service.examine()).await
@@ -26,7 +26,7 @@ impl Service {
         Facts { condition, ..Facts::of(&self.activity) }
     }
 
-    /// What needs an operator now.
+    /// The active alarms, which need an operator's attention.
     pub fn alarms(&self) -> Alarms {
         let (is_full, certificates) = (self.is_full(), self.status().certificates);
         let published = self.published();
@@ -39,7 +39,7 @@ impl Service {
         }
     }
 
-    /// Whether writes that add data are refused, because the disk or the store is full.
+    /// Whether writes that add data are rejected because the disk or the store is full.
     pub fn is_full(&self) -> bool {
         let numbers = self.numbers();
         numbers.is_disk_full || numbers.is_store_full
@@ -48,7 +48,7 @@ impl Service {
     async fn examine(self: Arc<Service>) -> Condition {
         let until = Instant::now() + MAJORITY_PATIENCE;
         let reads_newest = patiently(until, || self.probe()).await.is_ok();
-        // The node's thread may hang while it publishes its state. This one must not hang with it.
+        // The node's thread may hang while holding the published state, so lock it elsewhere.
         let condition = task::spawn_blocking(move || self.condition(reads_newest)).await;
         condition.unwrap_or_default()
     }
@@ -67,7 +67,7 @@ impl Service {
         }
     }
 
-    /// Asks for the right to read what a majority has.
+    /// Checks that a linearizable read is possible.
     async fn probe(&self) -> Result<(), Refusal> {
         match self.ask_at_once(RequestBody::Probe, PROBE_BYTES).await {
             Answer::Ticket(_) => Ok(()),
@@ -77,5 +77,5 @@ impl Service {
     }
 }
 
-/// The memory of a waiting question.
+/// Memory charged for a queued probe request.
 const PROBE_BYTES: usize = 128;

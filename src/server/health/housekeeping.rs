@@ -1,5 +1,5 @@
-//! Work that is done once a second: it looks for requests that wait for room, and notes figures of
-//! the node and its links.
+//! Work done once per second: wakes requests that are waiting for buffer space, and samples node
+//! and peer statistics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::server::Service;
 
-/// Runs until it is dropped.
+/// Runs the housekeeping loop until dropped.
 pub(crate) async fn run(service: Arc<Service>) {
     let mut ticker = interval(EVERY);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);

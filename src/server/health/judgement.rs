@@ -1,8 +1,8 @@
-//! The node judges the cluster every two seconds, and logs what it finds.
+//! Evaluates cluster health every 2 seconds, and logs the findings.
 //!
-//! **Always:** a finding is logged when two judgements in a row have it, and when two have it no
-//! more. A node logs what concerns itself alone. The rest is logged by the leader, and by nodes
-//! without one.
+//! A finding is logged after two consecutive evaluations report it, and logged as resolved after
+//! two do not. Each node logs the findings that concern only itself. The rest are logged by the
+//! leader, and by nodes that have no leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::health::{Finding, Severity, judge};
 use crate::server::Service;
 use crate::text;
 
-/// Judges until it is dropped. `lines` outlasts the repairs of the node.
+/// Evaluates health periodically until dropped. The log state survives repairs of the node.
 pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<Lines>>) {
     let mut ticker = interval(EVERY);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -41,21 +41,21 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<Lines>>) {
     }
 }
 
-/// The findings that the log has told.
+/// Tracks which findings have been logged.
 #[derive(Default)]
 pub(crate) struct Lines(BTreeMap<Key, State>);
 
-/// A finding is the same as long as it is about the same members, whatever its numbers.
+/// Identifies a finding by its name and members, ignoring the numbers in its text.
 type Key = (String, Vec<String>);
 
 struct State {
     since: Instant,
-    /// Judgements in a row that differ from what was told.
+    /// Number of consecutive evaluations that disagree with the logged state.
     differ: u32,
     told: Option<Instant>,
 }
 
-/// What the log says of a finding.
+/// A log message about a finding.
 #[derive(Debug, PartialEq, Eq)]
 enum Line {
     Begins(Finding),
@@ -63,8 +63,8 @@ enum Line {
 }
 
 impl Lines {
-    /// The lines about a new judgement. What was told ends when nobody finds it any more, whoever
-    /// has to tell it by then.
+    /// Returns the messages to log for a new evaluation. A logged finding is resolved only when it
+    /// disappears entirely, even if another node has become responsible for logging it.
     fn next(
         &mut self,
         all: &[Finding],
@@ -119,13 +119,13 @@ impl Line {
                 if !members.is_empty() {
                     what += &format!(" ({})", members.join(", "));
                 }
-                tracing::info!(finding = %name, "over after {after_s} s: {what}");
+                tracing::info!(finding = %name, "resolved after {after_s} s: {what}");
             }
         }
     }
 }
 
-/// Whether a finding has what was told about these members: a second voter may be down by now.
+/// Whether a finding continues a logged one, for example after a second voter has gone down.
 fn is_of(finding: &Finding, (name, members): &Key) -> bool {
     let is_down = |name: &str| ["voter_down", "majority_down"].contains(&name);
     let is_same = finding.name == *name || is_down(&finding.name) && is_down(name);
@@ -134,9 +134,9 @@ fn is_of(finding: &Finding, (name, members): &Key) -> bool {
 }
 
 const EVERY: Duration = Duration::from_secs(2);
-/// What only one judgement says may be an election.
+/// Consecutive evaluations required. A finding that appears only once may be just an election.
 const IN_A_ROW: u32 = 2;
-/// A finding that lasts is logged again.
+/// Interval at which a persistent finding is logged again.
 const AGAIN: Duration = Duration::from_secs(86_400);
 
 #[cfg(test)]
@@ -155,17 +155,17 @@ mod tests {
             text: text.to_owned(),
             ..Finding::default()
         };
-        // A digit is the number in its text.
+        // One character per evaluation: a digit is the finding's text, and a dot is no finding.
         for (round, is) in (0..).zip("1..12345..6.7.....8".chars()) {
             let found = (is != '.').then(|| finding(&is.to_string()));
             let found: Vec<Finding> = found.into_iter().collect();
             for line in lines.next(&found, |_| true, begun + EVERY * round) {
                 told.push(match line {
                     Line::Begins(finding) => format!("{round}: {}", finding.text),
-                    Line::Ends { after_s, .. } => format!("{round}: over after {after_s}"),
+                    Line::Ends { after_s, .. } => format!("{round}: resolved after {after_s}"),
                 });
             }
         }
-        assert_eq!(told, ["4: 2", "9: over after 12"]);
+        assert_eq!(told, ["4: 2", "9: resolved after 12"]);
     }
 }

@@ -1,8 +1,8 @@
-//! The node's judgement of itself and of its cluster.
+//! Evaluates the health of the node and its cluster.
 //!
-//! `facts` are what the checks of probes judge; a check that fails is why a node is not ready.
-//! `judgement` looks at all members every two seconds. `overview` passes both on to probes, to the
-//! status page and to the service manager. `housekeeping` looks after leftovers once a second.
+//! `facts` collects the inputs for the liveness and readiness checks. `evaluation` polls all
+//! members every 2 seconds. `overview` exposes both to probes, the status page and the service
+//! manager. `housekeeping` runs periodic work once per second.
 
 mod facts;
 pub(super) mod housekeeping;

@@ -1,9 +1,7 @@
-//! The state of a node for those who watch over it: probes, the page, the service manager.
+//! Exposes a node's state to probes, the status page and the service manager.
 //!
-//! **In and out:** the program makes one [`Overview`] before the node begins. It outlasts the
-//! repairs of the node.
-//!
-//! **Always:** it can be read while the node's thread hangs.
+//! The process creates one [`Overview`] before the node starts, and keeps it across repairs. It can
+//! be read even while the node's thread hangs.
 
 use std::sync::Arc;
 
@@ -12,37 +10,36 @@ use crate::lock::Mutex;
 use crate::proto::report::Start;
 use crate::server::{Activity, Facts, Service, Tokens};
 
-/// The state of a node; see the module.
+/// A handle for observing a node, which stays valid across in-process restarts.
 #[derive(Default)]
 pub struct Overview {
     activity: Arc<Activity>,
     service: Mutex<Option<Arc<Service>>>,
-    /// The tokens of browsers, for each service of this node.
+    /// The UI tokens, shared by the successive services of this node.
     pub(crate) tokens: Arc<Tokens>,
-    /// How the process was started.
+    /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
-    /// The findings that its log has told.
+    /// The findings that have been logged.
     pub(crate) lines: Arc<tokio::sync::Mutex<Lines>>,
 }
 
 impl Overview {
-    /// Those of a process that was started like this.
     pub fn new(start: Start) -> Overview {
         Overview { start, ..Overview::default() }
     }
 
-    /// Its signs of life.
+    /// The node's lifecycle phase and liveness.
     pub fn activity(&self) -> &Arc<Activity> {
         &self.activity
     }
 
-    /// The service, once the node's data was read. Do not keep it: it holds the memory of the
-    /// store, and a node that was repaired gets another one.
+    /// The service, once the node's data has been loaded. Do not retain it: it pins the store's
+    /// memory, and a repair replaces it.
     pub fn service(&self) -> Option<Arc<Service>> {
         self.service.lock().clone()
     }
 
-    /// The facts for all checks of probes. It may take a moment to ask a majority.
+    /// Collects the inputs for all health checks, which may wait briefly for a quorum.
     pub async fn facts(&self) -> Facts {
         match self.service() {
             Some(service) => service.facts().await,
@@ -50,10 +47,10 @@ impl Overview {
         }
     }
 
-    /// The service is there, or it is gone.
+    /// Sets or clears the current service.
     pub(crate) fn serve(&self, service: Option<Arc<Service>>) {
         let before = std::mem::replace(&mut *self.service.lock(), service);
-        // Its end may take long, and must not hold the lock.
+        // Dropping the old service can be slow, so do it outside the lock.
         drop(before);
     }
 }

@@ -4,12 +4,12 @@ use crate::server::setup::{load_credentials, open_options};
 use crate::server::{Error, Settings};
 use crate::{node, quic, wal};
 
-/// Checks each condition for a start, and returns a line for each. `is_made` says whether the data
-/// directory must exist. Nothing is changed.
+/// Checks each startup precondition without changing anything, and returns one result for each. The
+/// flag specifies whether the data directory must already exist.
 pub fn check(settings: &Settings, is_made: bool) -> Vec<Result<String, Error>> {
     let credentials = match load_credentials(settings) {
         Ok(credentials) => credentials,
-        // Without them the owner of the data is unknown.
+        // The data directory cannot be verified without the identity in the certificates.
         Err(error) => return [Err(error)].into_iter().chain(ports(settings)).collect(),
     };
     let mut found = vec![Ok(format!("certificates of {}", credentials.identity()))];
@@ -20,13 +20,15 @@ pub fn check(settings: &Settings, is_made: bool) -> Vec<Result<String, Error>> {
             .map(|()| format!("data directory {data}")),
         false => node::holds_data(&crate::disk::OsDisk, &settings.data)
             .map(|is_there| match is_there {
-                true => format!("data directory {data}, which is there already"),
-                false => format!("data directory {data}, which is not there yet"),
+                true => format!("data directory {data} (already exists)"),
+                false => format!("data directory {data} (not created yet)"),
             })
             .map_err(Error::from),
     };
     if let Err(Error::Data(node::Error::Log(wal::Error::Locked { .. }))) = checked {
-        found.push(Ok(format!("data directory {data}; a node runs on it now, and has its ports")));
+        found.push(Ok(format!(
+            "data directory {data} (in use by a running node, as are the ports)"
+        )));
         return found;
     }
     found.push(checked);

@@ -1,8 +1,8 @@
-//! Drives the node's turns on the runtime's thread.
+//! Runs the node's event loop on the runtime's thread.
 //!
-//! The order is: drain, step, append, wake the sync thread, queue for peers, let the links send,
-//! then apply and reply. The only timer is the tick. A turn takes everything that arrived, so
-//! batches grow with load.
+//! Each turn drains the inbox, steps Raft, appends to the WAL, wakes the sync thread, queues peer
+//! messages, yields so that they are sent, and then applies entries and responds. The only timer is
+//! the tick. A turn takes all pending input, so batches grow with load.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,34 +30,34 @@ use crate::task;
 
 pub(crate) struct Driver {
     pub(crate) node: Node,
-    /// Takes the next status, and is then exchanged for the published one.
+    /// Scratch buffer for the next status, swapped with the published one after each turn.
     pub(crate) status: Status,
     pub(crate) threads: Threads,
     pub(crate) service: Arc<Service>,
     pub(crate) links: Links,
-    /// Where clients' writes go if another node leads.
+    /// Forwards client writes when another node is the leader.
     pub(crate) road: Road,
     pub(crate) leader: Option<NodeId>,
-    /// The version of the members that links and connections use now.
+    /// The membership version that peer links and admission currently reflect.
     pub(crate) members: Option<MembersVersion>,
     pub(crate) leaderless: Leaderless,
     pub(crate) notices: Notices,
     pub(crate) timing: Timing,
     pub(crate) syncs: LogSyncs,
     pub(crate) causes: LastingCauses,
-    /// The last entry that was committed before the start, until it is applied.
+    /// The commit index at startup; `None` once it has been applied.
     pub(crate) replays: Option<Index>,
 }
 
 impl Driver {
-    /// Runs turns until `shutdown`, then hands leadership on and stops cleanly.
+    /// Runs turns until `shutdown`, then transfers leadership and stops cleanly.
     ///
     /// # Errors
-    /// The log's failure: nothing can be acknowledged after it.
+    /// A fatal error, such as a WAL failure, after which no write can be acknowledged.
     pub(crate) async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), Error> {
         let mut ticker = interval(TICK);
-        // After a pause time continues from now. A burst of ticks would make a paused follower
-        // begin an election before it has read the messages that arrived meanwhile.
+        // Skip missed ticks. After a pause, a burst of ticks would make a follower start an
+        // election before reading the messages that arrived in the meantime.
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (mut input, mut output) = (Input::default(), Output::default());
         let mut shutdown = std::pin::pin!(shutdown);
@@ -76,18 +76,17 @@ impl Driver {
                     input.transfer = true;
                 }
             }
-            // Readers that are ready run before the turn, which then takes the input of all of
-            // them.
+            // Let runnable reader tasks go first, so that this turn batches all of their input.
             for _ in 0..YIELDS_BEFORE {
                 tokio::task::yield_now().await;
             }
             if let Err(error) = self.turn(&mut input, &mut output).await {
-                // The threads end before the directory can be opened again.
+                // The threads must exit before the data directory can be reopened.
                 self.threads.stop(false);
                 return Err(error);
             }
             if self.timing.has_answers() {
-                // The doors write the answers meanwhile.
+                // Yield so that the frontends can write the responses.
                 tokio::task::yield_now().await;
                 self.timing.written(&self.node, &self.service.accounts);
             }
@@ -109,14 +108,14 @@ impl Driver {
         }
     }
 
-    /// Whether another node takes over, or clients of etcd wait for answers. These clients never
-    /// repeat a write.
+    /// Whether shutdown should wait for a leadership transfer or for pending etcd requests. etcd
+    /// clients never retry a write.
     fn is_needed(&self) -> bool {
         let calls = self.service.metrics.calls.get();
         self.node.is_handing_over() || calls.is_some_and(|calls| calls.has_open())
     }
 
-    /// Adds everything that arrived since the last turn.
+    /// Collects all input that arrived since the last turn.
     fn gather(&mut self, input: &mut Input) -> Result<(), Error> {
         self.service.inbox.take(input);
         input.was_read |= self.service.was_read.swap(false, Ordering::Relaxed);
@@ -163,7 +162,7 @@ impl Driver {
         }
         self.timing.taken(&self.node, output, (arrived_ns, begun_ns), &self.service.slow_syncs);
         if sends {
-            // The links' tasks run before the store does: replication never waits for applying.
+            // Let the peer tasks send first, so that replication never waits for apply.
             for _ in 0..YIELDS {
                 tokio::task::yield_now().await;
             }
@@ -181,8 +180,8 @@ impl Driver {
         self.judge(output)?;
         if std::mem::take(&mut output.again) {
             self.service.inbox.bell.notify_one();
-            // Waiting on a bell that rings already lets neither other tasks nor the clock run. A
-            // long backlog would silence the node until it is applied.
+            // Awaiting an already signaled notifier does not yield to other tasks or timers.
+            // Without this yield, the node would be unresponsive until a long backlog is applied.
             tokio::task::yield_now().await;
         }
         if let Some(needed) = output.level {
@@ -195,7 +194,7 @@ impl Driver {
         }
     }
 
-    /// Tells the leader of a slow disk, before the answer that had to wait for it.
+    /// Reports a slow fsync to the leader, ahead of the acknowledgement that it delayed.
     fn tell_sync_time(&mut self, now_ns: u64) {
         let core = self.node.core();
         let slow = self.syncs.turn(core.last_index(), core.durable_index(), now_ns);
@@ -206,9 +205,9 @@ impl Driver {
         }
     }
 
-    /// Gives the checkpoint thread its work, and tells the others this node's state.
+    /// Dispatches work to the checkpoint thread, and sends the state hash to peers.
     fn hand_on(&self, output: &mut Output) {
-        // Before the next compaction takes memory of its own.
+        // Free unused memory before the next compaction allocates more.
         self.threads.free(std::mem::take(&mut output.unread));
         if let Some(job) = output.compaction.take() {
             self.threads.compact(job);
@@ -224,15 +223,15 @@ impl Driver {
         }
     }
 
-    /// Publishes the state after this turn, and then tells the watches.
+    /// Publishes the state after this turn, and then wakes the watches.
     fn publish(&mut self) {
         self.node.refresh(&mut self.status);
         let (ticket, numbers) = (self.node.ticket(), self.node.numbers());
         let (mut newest, mut users) = (Some(ticket.clone()), Some(Arc::clone(self.node.users())));
         self.service.membership.set_revocations(&self.node.users().newcomers.revocations);
         {
-            // Doors and probes wait for this lock, so everything is made before, and what is
-            // replaced is freed later.
+            // Frontends and probes contend for this lock, so new values are built before taking it
+            // and old values are dropped after releasing it.
             let mut published = self.service.published();
             std::mem::swap(&mut published.status, &mut self.status);
             std::mem::swap(&mut published.ticket, &mut newest);
@@ -251,7 +250,7 @@ impl Driver {
         }
     }
 
-    /// Links and connections take over the node's present members.
+    /// Propagates the current leader and membership to peer links and admission.
     fn follow_members(&mut self) {
         let leader = self.node.leader().map(|leader| (leader, self.node.term()));
         *self.service.membership.leader.lock() = leader;
@@ -264,19 +263,19 @@ impl Driver {
             self.service.published().members = members;
             self.service.membership.admission.send_replace(Arc::new(Admission::of(&self.node)));
             if self.node.core().is_unseated() {
-                let by = "the log that the others sent".to_owned();
+                let by = "the replicated log".to_owned();
                 self.service.membership.ends(Error::OtherData { by });
             }
         }
     }
 
-    /// A node that hears no leader asks for the members, since its log may not know the leader. It
-    /// also logs the founders for which a new cluster waits.
+    /// While there is no leader, queries peers for the membership, since the local log may not
+    /// include the leader. Also logs which initial members a new cluster is waiting for.
     fn look_around(&mut self) {
         let (now, leaderless) = (Instant::now(), &mut self.leaderless);
         let has_leader = self.node.leader().is_some();
         if !has_leader || now >= leaderless.since + leaderless.patience {
-            // The others may have changed the users meanwhile, also while this process was stopped.
+            // The etcd users may have changed in the meantime, also if this process was suspended.
             self.service.knows_users.store(false, Ordering::Relaxed);
         }
         if has_leader {
@@ -298,15 +297,14 @@ impl Driver {
             let missing = self.links.missing().join(", ");
             if !missing.is_empty() {
                 tracing::warn!(
-                    "a new cluster begins once all its founders have met: {missing} cannot be \
-                     reached yet"
+                    "waiting for all initial members to bootstrap the cluster: cannot reach \
+                     {missing} yet"
                 );
             }
         }
     }
 
-    /// Stops the node if its log or its store contradicts the other nodes, or if it has no place
-    /// among them.
+    /// Returns an error, which stops the node, if its log or store conflicts with its peers'.
     fn judge(&self, output: &mut Output) -> Result<(), Error> {
         if let Some((peer, index)) = output.contradictions.drain(..).next() {
             return Err(Error::Contradicted { by: self.node.name_of(peer), index });
@@ -322,22 +320,22 @@ impl Driver {
                 return Err(Error::Diverged { index, own, others });
             }
             tracing::error!(
-                "the stores differ after entry {index}: this one has {own:016x}, {others}; whoever \
-                 has no majority with it stops"
+                "state hashes differ after entry {index}: this node has {own:016x}, {others}; \
+                 nodes in the minority will shut down"
             );
         }
         Ok(())
     }
 
-    /// Logs changes for people.
+    /// Logs and counts role and leader changes.
     fn report(&mut self, output: &mut Output) {
         let events = &self.service.metrics.turns.events;
         for (term, role) in output.roles.drain(..) {
             match role {
-                RoleKind::Leader => tracing::info!("leads in term {term}"),
+                RoleKind::Leader => tracing::info!("became leader in term {term}"),
                 RoleKind::Candidate => {
                     events.elections.add(1);
-                    tracing::info!("runs for leader in term {term}");
+                    tracing::info!("started an election in term {term}");
                 }
                 RoleKind::Follower | RoleKind::PreCandidate => {
                     events.prevotes.add(u64::from(role == RoleKind::PreCandidate));
@@ -352,24 +350,24 @@ impl Driver {
             match self.leader {
                 Some(leader) if !own => {
                     let name = self.node.name_of(leader);
-                    tracing::info!("follows {name} in term {}", self.node.term());
+                    tracing::info!("following leader {name} in term {}", self.node.term());
                 }
                 Some(_) => {}
-                None => tracing::info!("has no leader"),
+                None => tracing::info!("no leader"),
             }
         }
     }
 }
 
-/// How long a stopping node waits for another leader, and for the last calls.
+/// How long shutdown waits for a leadership transfer and for pending etcd requests.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a node without a leader keeps its watches.
+/// How long a node without a leader keeps its watches open.
 const WATCHES_PATIENCE: Duration = Duration::from_secs(2);
-/// How often a node without a leader asks for the members.
+/// How often a node without a leader queries its peers for the membership.
 const QUESTION_EVERY: Duration = Duration::from_secs(1);
-/// How often the missing founders of a new cluster are logged.
+/// How often the missing initial members of a new cluster are logged.
 const WORD_EVERY: Duration = Duration::from_secs(30);
-/// Rounds of other tasks before a turn.
+/// Number of yields to other tasks before a turn.
 const YIELDS_BEFORE: usize = 2;
-/// Rounds of other tasks between sending and applying.
+/// Number of yields to other tasks between sending messages and applying entries.
 const YIELDS: usize = 4;

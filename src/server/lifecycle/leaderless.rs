@@ -1,27 +1,26 @@
-//! How long a node has heard no leader, and what it does about that.
+//! Timers for what a node does while it has no leader.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The state of a node that hears no leader.
+/// Tracks how long the node has been without a leader.
 pub(crate) struct Leaderless {
-    /// How long it waits before it asks other nodes for the members.
+    /// How long to wait without a leader before querying peers for the membership.
     pub(crate) patience: Duration,
-    /// When it heard a leader for the last time.
+    /// When the node last had a leader.
     pub(crate) since: Instant,
     pub(crate) next_question: Instant,
-    /// When it next logs the founders that are missing.
+    /// When to next log the initial members that are unreachable.
     pub(crate) next_word: Instant,
 }
 
 impl Leaderless {
-    /// For a node with this patience.
     pub(crate) fn new(patience: Duration) -> Leaderless {
         let now = Instant::now();
         Leaderless { patience, since: now, next_question: now, next_word: now + FOUNDERS_PATIENCE }
     }
 }
 
-/// If all founders are there, a new cluster is founded earlier than this.
+/// Delay before missing initial members are first logged. A normal bootstrap finishes sooner.
 const FOUNDERS_PATIENCE: Duration = Duration::from_secs(2);

@@ -1,8 +1,8 @@
-//! A node from its start to its end.
+//! The lifecycle of a node, from startup to shutdown.
 //!
-//! `run` is the whole of it. `new_service` makes the service once the data was read, and `driver`
-//! gives the node its turns. `repair` is a node whose log is damaged. `notices` and `leaderless`
-//! tell the operator what happens in between.
+//! `run` is the entry point. `new_service` builds the service once the data is loaded, and `driver`
+//! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt. `notices` and
+//! `leaderless` log status messages for the operator.
 
 pub(super) mod check;
 pub(super) mod driver;
@@ -12,14 +12,13 @@ pub(super) mod notices;
 pub(super) mod repair;
 pub(super) mod run;
 
-/// How a run of a node ended.
+/// Why a node's run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It was told to stop.
+    /// Shutdown was requested.
     Stopped,
-    /// It must run again at once: its data directory was repaired or made anew, or damage was
-    /// found.
+    /// Restart immediately: the data directory was repaired or recreated, or corruption was found.
     Again,
-    /// It must run again at once, with a snapshot that has arrived.
+    /// Restart immediately to load a received snapshot.
     WithSnapshot,
 }

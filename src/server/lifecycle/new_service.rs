@@ -1,4 +1,4 @@
-//! Makes the service of a node, once its data was read.
+//! Builds a node's [`Service`] once its data has been loaded.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::server::{
     Watches,
 };
 
-/// The service for the doors of a node in this state. Its links use `endpoint`.
+/// Builds the service from the node's initial state. `endpoint` is used for peer connections.
 pub(crate) fn service(
     (settings, overview): (&Settings, &Overview),
     keyring: &Keyring,

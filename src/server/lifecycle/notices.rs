@@ -1,10 +1,8 @@
-//! Log lines for the operator about the node alone: its recovery, lost log lines, and a
-//! configuration that contradicts the cluster.
+//! Logs messages about the local node: completed recovery, dropped log lines, and a configuration
+//! that disagrees with the cluster's membership.
 //!
-//! **In and out:** the driver shows the node after each turn, and lines of the log come out.
-//!
-//! **Left out:** events of single connections and requests; the health of the cluster
-//! (`judgement`).
+//! The driver calls this module after each turn. Cluster health is logged by `evaluation`, and
+//! events on individual connections and requests are logged where they occur.
 
 use std::time::Duration;
 
@@ -15,30 +13,30 @@ use crate::node::Node;
 use crate::raft::Index;
 use crate::server::{Member, Settings};
 
-/// The messages that were logged, and those that are pending.
+/// Tracks which operator messages are still to be logged.
 pub(crate) struct Notices {
     begun: Instant,
-    /// The last entry that was there at the start, until it is applied.
+    /// The last log index at startup; `None` once it has been applied.
     recovering: Option<Index>,
-    /// The lost log lines of which the log tells, and the time of the last try.
+    /// The number of dropped log lines reported so far, and the time of the last attempt.
     lost_lines: (u64, Instant),
-    /// The configuration, until it was compared with the cluster.
+    /// The configured name and members; `None` once they have been compared with the cluster.
     configured: Option<(String, Vec<Member>)>,
 }
 
 impl Notices {
-    /// For a node that began to read its log at `begun` and found entries up to `last`.
+    /// Takes the time at which recovery started, and the last log index that it found.
     pub(crate) fn new(settings: &Settings, begun: Instant, last: Index) -> Notices {
         Notices {
             begun,
-            // The first entry only names the founders of the cluster.
+            // The first entry only lists the initial members, so it is not worth reporting.
             recovering: Some(last).filter(|last| *last > Index(1)),
             lost_lines: (0, begun),
             configured: Some((settings.name.clone(), settings.members.clone())),
         }
     }
 
-    /// A turn is over.
+    /// Logs any messages that are due. Called after each turn.
     pub(crate) fn tell(&mut self, node: &Node) {
         if self.recovering.is_some_and(|last| node.applied().0 >= last) {
             self.recovering = None;
@@ -52,19 +50,19 @@ impl Notices {
         }
     }
 
-    /// This line may be lost, too. Then it is tried again.
+    /// Logs the number of dropped log lines, and retries later if this message is dropped too.
     fn tell_lost_lines(&mut self) {
         let (lost, (told, tried)) = (LOG_LINES_LOST.get(), self.lost_lines);
         if lost == told || tried.elapsed() < LOST_LINES_EVERY {
             return;
         }
         let count = lost - told;
-        tracing::warn!("{count} log lines were lost: standard error did not take them");
+        tracing::warn!("dropped {count} log lines: standard error did not accept them");
         let is_told = LOG_LINES_LOST.get() == lost;
         self.lost_lines = (if is_told { lost } else { told }, Instant::now());
     }
 
-    /// Logs the errors of the configured members, once the real ones are known.
+    /// Logs differences between the configured and the actual members, once those are known.
     fn compare(&mut self, node: &Node) {
         let membership = node.core().membership();
         if membership.members().is_empty() || membership.is_founding() {
@@ -81,7 +79,7 @@ impl Notices {
         let wrong = differences(&name, &members, &own, &known, reached);
         if !wrong.is_empty() {
             tracing::warn!(
-                "the configuration contradicts the cluster, whose word counts: {}. \
+                "node.toml disagrees with the cluster's membership; using the cluster's: {}. \
                  Correct [[members]] and name",
                 wrong.join("; ")
             );
@@ -89,8 +87,8 @@ impl Notices {
     }
 }
 
-/// The errors in a configured name and list. `own` and `known` come from the cluster. `reached`
-/// gives the address of a member, and whether it is this node.
+/// Lists how the configured name and members differ from the cluster's. `reached` returns a
+/// member's actual address, and whether that member is this node.
 fn differences(
     name: &str,
     listed: &[Member],
@@ -100,31 +98,31 @@ fn differences(
 ) -> Vec<String> {
     let mut wrong = Vec::new();
     if name != own {
-        wrong.push(format!("the data directory is that of {own}, not of {name}"));
+        wrong.push(format!("the data directory belongs to {own}, not {name}"));
     }
     for member in listed {
         match reached(member) {
-            None if member.name != name => wrong.push(format!("{} is no member", member.name)),
+            None if member.name != name => wrong.push(format!("{} is not a member", member.name)),
             Some((address, false)) if address != member.peer_address => wrong.push(format!(
-                "{} is reached at {address}, not at {}",
+                "{} has address {address}, not {}",
                 member.name, member.peer_address
             )),
-            // This node's own configuration decides about its address.
+            // This node's own address is determined by its configuration.
             None | Some(_) => {}
         }
     }
-    // A node that joined needs no list but its own entry.
+    // A node that joined only needs to list itself.
     let is_list = listed.len() > 1;
     let lacking =
         known.iter().filter(|known| is_list && listed.iter().all(|it| it.name != **known));
-    wrong.extend(lacking.map(|name| format!("{name} is a member, too")));
+    wrong.extend(lacking.map(|name| format!("{name} is a member but is not listed")));
     wrong
 }
 
-/// How often lost log lines are told. While nobody reads standard error, each try pushes an older
-/// line out of the reports.
+/// How often dropped log lines are reported. While standard error is blocked, each attempt evicts
+/// an older line from the diagnostics buffer.
 const LOST_LINES_EVERY: Duration = Duration::from_secs(60);
-/// By then the others have announced their addresses.
+/// Delay that gives the other nodes time to advertise their addresses.
 const COMPARE_AFTER: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
@@ -147,13 +145,13 @@ mod tests {
         };
         let of = |name: &str, listed: &[Member]| differences(name, listed, "n1", &known, reached);
         assert!(of("n1", &[member("n1", 1), member("n2", 2)]).is_empty());
-        assert!(of("n1", &[member("n1", 9), member("n2", 2)]).is_empty(), "its own word counts");
-        assert!(of("n1", &[member("n1", 1)]).is_empty(), "it joined");
+        assert!(of("n1", &[member("n1", 9), member("n2", 2)]).is_empty(), "own address may differ");
+        assert!(of("n1", &[member("n1", 1)]).is_empty(), "a joined node lists only itself");
         let wrong = of("n1", &[member("n1", 1), member("n2", 7), member("n3", 3)]);
-        assert_eq!(wrong, ["n2 is reached at h:2, not at h:7", "n3 is no member"]);
+        assert_eq!(wrong, ["n2 has address h:2, not h:7", "n3 is not a member"]);
         let wrong = of("n1", &[member("n1", 1), member("n3", 3)]);
-        assert_eq!(wrong, ["n3 is no member", "n2 is a member, too"]);
+        assert_eq!(wrong, ["n3 is not a member", "n2 is a member but is not listed"]);
         let wrong = of("x", &[member("x", 1)]);
-        assert_eq!(wrong, ["the data directory is that of n1, not of x"]);
+        assert_eq!(wrong, ["the data directory belongs to n1, not x"]);
     }
 }

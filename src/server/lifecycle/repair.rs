@@ -1,6 +1,5 @@
-//! A node whose log or snapshot is damaged, as other nodes see it. It tells its status, answers
-//! nodes that repair their own logs, and asks for the entries or keys that it lacks. It does
-//! nothing else.
+//! Runs a node whose WAL or snapshot is corrupt. Such a node only reports its status, serves
+//! entries to other repairing nodes, and fetches the entries or keys that it is missing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,18 +25,18 @@ use crate::server::{Ask, Ended, Error, Inbox, Phase, Service, Settings};
 use crate::task;
 use crate::wal::Batch;
 
-/// What comes from the node that was asked.
+/// Data received from a peer during a repair.
 enum Found {
-    /// The entries, or that it lacks them.
+    /// The requested entries, or `None` if the peer does not have them.
     Entries(Want, Option<Batch>),
-    /// An encoded message with keys.
+    /// An encoded message containing keys.
     Keys(Bytes),
 }
 
-/// Repairs until there is a result.
+/// Runs the repair until it completes, the member is replaced, or shutdown is requested.
 ///
 /// # Errors
-/// [`Error::Removed`], and errors that prevent a new member.
+/// [`Error::Removed`], or an error that prevents replacing the member.
 pub(crate) async fn run(
     mut repair: Box<Repair>,
     settings: &Settings,
@@ -61,7 +60,7 @@ pub(crate) async fn run(
                 if !found.is_some_and(|found| take(&mut repair, from, found)) {
                     asked = None;
                 }
-                // A node without an answer is asked again after a pause, because it may come back.
+                // An unresponsive peer may come back, so it is queried again after a pause.
                 if is_silent {
                     continue;
                 }
@@ -77,7 +76,7 @@ pub(crate) async fn run(
         service.activity.turn(clock_ms());
         match service.membership.take_ending() {
             Some(Error::OtherData { by }) => repair.lose(format!(
-                "not even the number of the data directory can be read: {by} knows another one"
+                "even the data directory ID is unreadable: {by} has a different one on record"
             )),
             Some(ending) => return Err(ending),
             None => {}
@@ -90,11 +89,11 @@ pub(crate) async fn run(
         }
         match outcome {
             Outcome::Mendable => return mend(repair),
-            // The answer under way may still bring what is missing.
+            // The pending response may still contain the missing data.
             Outcome::Lost(_) if asked.is_some() => {}
             Outcome::Lost(why) => {
                 if told.insert(why.clone()) {
-                    tracing::warn!("{why}: a new member shall take this node's place");
+                    tracing::warn!("{why}: requesting a new member to replace this one");
                 }
                 if successor.is_none() {
                     let others = repair.others().map(|(_, contact)| contact.client_address.clone());
@@ -115,14 +114,14 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether the questions may begin. Keys count as lost once one node lacks them and the others are
-/// silent. So all nodes get some time to connect first.
+/// Whether fetching may start. Keys are considered lost once one peer lacks them and the rest do
+/// not respond, so all peers first get time to connect.
 fn may_ask(repair: &Repair, links: &Links, begun: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
     !repair.is_of_snapshot() || begun.elapsed() >= CONNECTING || are_connected()
 }
 
-/// Takes what a node has sent. Returns whether more of its answer is wanted.
+/// Passes a peer's data to the repair. Returns whether more of the response is needed.
 fn take(repair: &mut Repair, from: NodeId, found: Found) -> bool {
     match found {
         Found::Entries(want, answer) => {
@@ -130,30 +129,31 @@ fn take(repair: &mut Repair, from: NodeId, found: Found) -> bool {
             false
         }
         Found::Keys(body) => {
-            let keys = proto::decode(&body, "part of the keys");
-            let keys = keys.inspect_err(|error| tracing::warn!("a node answers with a {error}"));
+            let keys = proto::decode(&body, "key chunk");
+            let keys =
+                keys.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}"));
             keys.is_ok_and(|keys| repair.answered_keys(from, &keys) && keys != FetchedKeys::End)
         }
     }
 }
 
-/// All that was missing is here. The next run opens it and reports the damages.
+/// Writes the repaired data. The next run opens it and reports the corruption.
 fn mend(repair: Box<Repair>) -> Result<Ended, Error> {
-    let what = if repair.is_of_snapshot() { "snapshot" } else { "log" };
+    let what = if repair.is_of_snapshot() { "snapshot" } else { "WAL" };
     repair.mend()?;
-    tracing::warn!("the {what} is mended, the node starts again");
+    tracing::warn!("the {what} was repaired; restarting the node");
     Ok(Ended::Again)
 }
 
-/// Another member takes the place of this one, in the same data directory.
+/// Replaces this member with a new one in the same data directory.
 fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<Ended, Error> {
     new.write(&OsDisk, &settings.data)?;
     joining::finish_replacing(settings, &service.credentials())?;
-    tracing::warn!("starts again as the new member {}", new.id.unwrap_or_default());
+    tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
     Ok(Ended::Again)
 }
 
-/// Asks a node, and passes its answer on for as long as that is wanted.
+/// Fetches from a peer, and streams the response into the channel until the receiver is dropped.
 async fn fetch_from(connection: Connection, wanted: Wanted, answers: Sender<Found>) -> Option<()> {
     match wanted {
         Wanted::Entries(want) => {
@@ -168,7 +168,7 @@ async fn fetch_from(connection: Connection, wanted: Wanted, answers: Sender<Foun
     }
 }
 
-/// The node that was asked, and the next thing from it, unless its answer has ended.
+/// Waits for the next item from the queried peer. The item is `None` at the end of the response.
 async fn next_found(
     asked: &mut Option<(NodeId, Receiver<Found>)>,
 ) -> Option<(NodeId, Option<Found>)> {
@@ -179,25 +179,25 @@ async fn next_found(
 fn report(repair: &Repair, outcome: &Outcome) {
     if *outcome == Outcome::Wanting && repair.is_of_snapshot() {
         tracing::warn!(
-            "in repair: {} parts of its snapshot are still wanted from other nodes; until then \
-             this node takes no part. If the others are gone for good, `quicraft snapshot restore` \
-             begins a new cluster with a backup",
+            "repair in progress: {} snapshot shards must still be fetched from other nodes before \
+             this node can participate. If those nodes are permanently lost, use `quicraft \
+             snapshot restore` to start a new cluster from a backup",
             repair.wanted_parts()
         );
     } else if *outcome == Outcome::Wanting {
         tracing::warn!(
-            "in repair: {} entries are still wanted from other nodes; until then this node takes \
-             no part. If the others are gone for good, `quicraft log salvage` decides to go on \
-             without these entries",
+            "repair in progress: {} entries must still be fetched from other nodes before this \
+             node can participate. If those nodes are permanently lost, use `quicraft log \
+             salvage` to continue without these entries",
             repair.wanted_entries()
         );
     }
 }
 
-/// Answers waiting requests with entries that are certain in the log, and refuses all others.
-/// Messages of peers are dropped.
+/// Serves queued fetch requests from the entries known to be intact, and rejects all other
+/// requests. Raft messages are dropped.
 fn answer(repair: &Repair, inbox: &Inbox) {
-    // As at a tick, when all that waits is taken.
+    // Simulate a tick, so that gathered requests are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
     for Request { asker, body } in input.requests {
@@ -209,7 +209,7 @@ fn answer(repair: &Repair, inbox: &Inbox) {
 }
 
 const TICK: Duration = Duration::from_millis(50);
-/// A node that runs is connected after this time.
+/// Time within which any running peer is expected to connect.
 const CONNECTING: Duration = Duration::from_secs(3);
-/// How often the progress is logged.
+/// How often repair progress is logged.
 const WORD_EVERY: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! A whole node, from its settings to its graceful stop.
+//! Runs a node, from its settings to graceful shutdown.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -36,12 +36,12 @@ use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
 
 /// Runs a node until `shutdown` resolves. Must be called on a current-thread tokio runtime.
-/// `open_door` serves clients on their port, and `overview` shows others what the node does. A node
-/// whose log is damaged fetches missing entries from the others. If that is impossible, `ask` asks
-/// the cluster for a new member in its place.
+/// `start_frontends` starts serving clients, and `overview` exposes the node's state. A node with a
+/// corrupt WAL fetches the missing entries from its peers. If that is impossible, it calls `join`
+/// to request a replacement member.
 ///
 /// # Errors
-/// See [`Error`]. No acknowledged write is lost by it.
+/// See [`Error`]. No error loses an acknowledged write.
 pub async fn run(
     (settings, overview): (&Settings, &Overview),
     open_door: impl FnOnce(Arc<Service>, Endpoint, Keyring),
@@ -57,7 +57,7 @@ pub async fn run(
         (options.raft.id, node::data_id(&options)?, options.identity.cluster);
     let (has_others, store_options) = (options.has_others, options.store);
     let mut dir = node::snapshots_dir(&options.disk, &settings.data);
-    // Ports first, so that a taken one does not cost a recovery.
+    // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new();
     let ports = Ports::bind(settings, &credentials, &gates)?;
     let begun = Instant::now();
@@ -69,7 +69,7 @@ pub async fn run(
             let receiver = Receiver::new(dir.clone(), cluster, (store_options, limit));
             (Admission::of(&opened.node), opened.node.core().promise_ms(), Some(receiver))
         }
-        // It answers no leader.
+        // A repairing node does not respond to leaders, so it makes no lease promise.
         Opening::Repair(repair) => (repair.admission(), 0, None),
     };
     let service = Arc::new(service(
@@ -110,14 +110,14 @@ pub async fn run(
     };
     drop(upkeep);
     service.inbox.close();
-    // The ticket keeps the old store, and the next start needs its memory.
+    // The read view pins the old store, whose memory the next run needs.
     service.published().ticket = None;
     ports.close().await;
     overview.serve(None);
     result
 }
 
-/// The work beside the node's turns. It ends when this is dropped.
+/// Spawns the background tasks, which are aborted when the returned set is dropped.
 fn upkeep(
     service: &Arc<Service>,
     overview: &Overview,
@@ -132,13 +132,13 @@ fn upkeep(
     work.into_iter().collect()
 }
 
-/// Damage that is found while the node runs is repaired at the next start. So is a
-/// snapshot loaded that does not fit beside the present store.
+/// Turns two errors into restarts: corruption found at runtime, which startup repairs, and a
+/// received snapshot that does not fit alongside the current store.
 fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<Ended, Error> {
     match ended {
         Ok(()) => Ok(Ended::Stopped),
         Err(Error::Log(error @ wal::Error::Corrupt(_))) if has_others => {
-            tracing::error!("{error}: the node starts again, in repair");
+            tracing::error!("{error}; restarting the node to repair it");
             Ok(Ended::Again)
         }
         Err(error @ Error::NoRoomBeside { .. }) => {
@@ -149,17 +149,19 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<Ended, Error>
     }
 }
 
-/// Waits for the end of promises from before the start that are longer than the present ones.
+/// Shortens the persisted lease promise once any longer promise from a previous run has expired.
 async fn outlast(promise: Promise) {
     let Some(rest) = promise.outlasts() else { return };
     sleep(rest).await;
     let shortened = task::spawn_blocking(move || promise.shorten()).await;
     if let Ok(Err(error)) = shortened {
-        tracing::warn!("the next start waits for promises that are over by then: {error}");
+        tracing::warn!(
+            "cannot shorten the stored leader lease, so the next start waits longer: {error}"
+        );
     }
 }
 
-/// A node that is ready to run.
+/// Starts the background threads and builds the event-loop driver.
 fn driver(
     (node, writer, notes): (Node, Writer, Vec<String>),
     settings: &Settings,
@@ -179,7 +181,7 @@ fn driver(
     let threads = threads.map_err(Error::Threads)?;
     let last = node.core().last_index();
     tracing::info!(
-        "ready: log up to index {last}, clients at {}, peers at {}; quicraft {}",
+        "ready: last log index {last}, clients at {}, peers at {}; quicraft {}",
         settings.client_listen,
         settings.peer_listen,
         env!("QUICRAFT_VERSION")

@@ -1,11 +1,11 @@
-//! Limits on the memory and places of a node, for one principal and for all together.
+//! Per-principal and node-wide resource quotas.
 //!
-//! They cover unread answers, incomplete requests, reads that wait for room, unanswered questions,
-//! and the windows of connections.
+//! They cover unread responses, partial requests, deferred reads, pending requests, watches, and
+//! flow-control windows.
 //!
-//! **Always:** an [`Account`] belongs to one principal and covers all its connections. It lives as
-//! long as one of them. Each count of an account counts for the node as well. Counting costs an
-//! addition for each batch, never one for each request.
+//! An [`Account`] covers all connections of one principal, and lives as long as any of them. Usage
+//! charged to an account is also charged to the node. Accounting costs one addition per batch,
+//! never one per request.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -19,24 +19,24 @@ use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::report::Client;
 use crate::quic::Meter;
 
-/// Counters of the whole node.
+/// Node-wide counters of how often each limit was hit.
 #[derive(Default)]
 pub struct Counts {
-    /// Reads that waited for room for their answers.
+    /// Reads that were deferred until there was buffer space for their responses.
     pub held_reads: AtomicU64,
-    /// Streams that ended because their client read no answers.
+    /// Streams closed because the client did not read its responses.
     pub not_taken: AtomicU64,
-    /// Streams that ended because a request was not complete in time.
+    /// Streams closed because a request did not arrive completely in time.
     pub half_frames: AtomicU64,
-    /// Requests that were refused because their principal had too many.
+    /// Requests rejected because their principal had too many pending.
     pub busy: AtomicU64,
 }
 
-/// All accounts of a node.
+/// The accounts of all principals, and the node-wide totals.
 pub struct Accounts {
-    /// The counters for people.
+    /// Counters for `status` and metrics.
     pub counts: Counts,
-    /// The unread answers of the whole node.
+    /// Bytes of unread responses across all principals.
     pub(crate) replies: Arc<Meter>,
     pub(crate) halves: Arc<Meter>,
     pub(crate) held: Arc<Meter>,
@@ -44,31 +44,30 @@ pub struct Accounts {
     by_principal: Mutex<BTreeMap<String, Weak<Account>>>,
 }
 
-/// One principal's account.
+/// The resource usage of one principal.
 pub struct Account {
-    /// Answers that QUIC has not taken.
+    /// Bytes of responses that QUIC has not yet accepted for sending.
     pub replies: Arc<Meter>,
-    /// Incomplete requests.
+    /// Bytes of partially received requests.
     pub halves: Arc<Meter>,
-    /// Reads that wait for their index, or for room for their answers.
+    /// Bytes of reads that are waiting for their read index, or for response buffer space.
     pub held: Arc<Meter>,
     connections: AtomicUsize,
     taken: Taken,
     taken_by_all: Arc<Taken>,
 }
 
-/// What one principal has taken, or all together.
+/// Resource usage of one principal, or of the whole node.
 #[derive(Default)]
 struct Taken {
-    /// Unanswered questions.
+    /// Requests awaiting a response.
     requests: AtomicUsize,
     watches: AtomicUsize,
-    /// Window bytes of connections, beyond the least that each has.
+    /// Flow-control window bytes granted above each connection's minimum.
     window_bytes: AtomicUsize,
 }
 
 impl Accounts {
-    /// Without any account.
     pub(crate) fn new() -> Accounts {
         Accounts {
             counts: Counts::default(),
@@ -80,12 +79,12 @@ impl Accounts {
         }
     }
 
-    /// A request was refused because its principal has too many.
+    /// Counts a request rejected because its principal has too many pending.
     pub fn count_busy(&self) {
         self.counts.busy.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A stream was ended because nothing was taken of its answers.
+    /// Counts a stream closed because the client did not read its responses.
     pub fn count_not_taken(&self) {
         self.counts.not_taken.fetch_add(1, Ordering::Relaxed);
     }
@@ -108,7 +107,7 @@ impl Accounts {
         account
     }
 
-    /// The name of a principal that has an account, for log lines.
+    /// Looks up the name of a principal that has an account, for log messages.
     pub(crate) fn name_of(&self, owner: Principal) -> Option<String> {
         let all = self.by_principal.lock();
         let identities = all.keys().take(NAMES_MAX).filter_map(|uri| uri.parse::<Identity>().ok());
@@ -132,7 +131,7 @@ impl Accounts {
         counted.into_iter().filter_map(client).take(CLIENTS_MAX).collect()
     }
 
-    /// Tells all waiting tasks to check again whether there is room.
+    /// Wakes all tasks that are waiting for buffer space, so that they check again.
     pub(crate) fn ring(&self) {
         let all = self.by_principal.lock();
         for account in all.values().filter_map(Weak::upgrade) {
@@ -147,42 +146,41 @@ impl Accounts {
 }
 
 impl Account {
-    /// The connections that are open now.
+    /// The number of open connections.
     pub(super) fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
     }
 
-    /// The number of further questions that may wait for their answers.
+    /// How many more pending requests the per-principal and node-wide limits allow.
     pub fn request_room(&self) -> usize {
         let [own, all] = self.taken().map(|taken| taken.requests.load(Ordering::Relaxed));
         REQUESTS_MAX.saturating_sub(own).min(NODE_REQUESTS_MAX.saturating_sub(all))
     }
 
-    /// Adds so many waiting questions.
+    /// Charges newly received requests to this account.
     pub fn asked(&self, requests: usize) {
         for taken in self.taken() {
             taken.requests.fetch_add(requests, Ordering::Relaxed);
         }
     }
 
-    /// Removes so many waiting questions.
+    /// Releases requests that have received their responses.
     pub fn answered(&self, requests: usize) {
         for taken in self.taken() {
             taken.requests.fetch_sub(requests, Ordering::Relaxed);
         }
     }
 
-    /// What it has taken itself, and what all have.
+    /// The usage of this principal, and the node-wide usage.
     fn taken(&self) -> [&Taken; 2] {
         [&self.taken, &self.taken_by_all]
     }
 }
 
-/// A connection of a principal, which is counted for people until this is dropped.
+/// Guard that includes a connection in its principal's connection count until dropped.
 pub struct Connected(Arc<Account>);
 
 impl Connected {
-    /// One more.
     pub fn new(account: &Arc<Account>) -> Connected {
         account.connections.fetch_add(1, Ordering::Relaxed);
         Connected(Arc::clone(account))
@@ -195,18 +193,18 @@ impl Drop for Connected {
     }
 }
 
-/// The place of one watch, which is free again when this is dropped.
+/// The quota held by one watch, released on drop.
 pub(crate) struct WatchPlace {
     account: Arc<Account>,
-    /// Long keys take the places of several watches.
+    /// Quota units held. A watch with long keys takes several.
     places: usize,
 }
 
 impl WatchPlace {
-    /// A place for a watch of keys with so many bytes, if the principal and the node have one left.
+    /// Acquires quota for a watch, or returns `None` if the principal or the node is at its limit.
     pub(crate) fn take(account: &Arc<Account>, key_bytes: usize) -> Option<WatchPlace> {
         let places = 1 + key_bytes / WATCH_BYTES;
-        // Counted first, so that two at the same moment do not take the last place.
+        // Increment before checking, so that two concurrent callers cannot both take the last unit.
         let place = WatchPlace { account: Arc::clone(account), places };
         let taken = account.taken();
         let [own, all] = taken.map(|taken| taken.watches.fetch_add(places, Ordering::Relaxed));
@@ -222,26 +220,26 @@ impl Drop for WatchPlace {
     }
 }
 
-/// The window of one connection in each direction. QUIC holds this much for it whatever else is
-/// limited. The bytes are returned when this is dropped.
+/// A connection's flow-control window in each direction. QUIC may buffer this much regardless of
+/// other limits. The bytes are released on drop.
 pub struct Window {
     account: Arc<Account>,
     extra: usize,
 }
 
 impl Window {
-    /// With the least window of a connection.
+    /// Starts with the minimum window size.
     pub fn new(account: Arc<Account>) -> Window {
         Window { account, extra: 0 }
     }
 
-    /// Widens the window by a part of the free bytes, so that some are left for the next
-    /// connection. Returns whether the window has grown.
+    /// Grows the window by a fraction of the free budget, leaving some for later connections.
+    /// Returns whether the window grew.
     pub fn widen(&mut self) -> bool {
         let windows = self.account.taken().map(|taken| &taken.window_bytes);
         let [own, all] = windows.map(|bytes| bytes.load(Ordering::Relaxed));
         let left = NODE_WINDOW_BYTES_MAX.saturating_sub(all);
-        // A principal's own rest counts as well as the node's.
+        // Both the principal's and the node's remaining budget apply.
         let own_left = WINDOW_BYTES_MAX.min(left).saturating_sub(own);
         let may = (own_left / 8).min(left / 8);
         let most = CONNECTION_WINDOW_BYTES_MAX - CONNECTION_WINDOW_BYTES_MIN;
@@ -269,48 +267,47 @@ impl Drop for Window {
     }
 }
 
-/// Unread answers of one principal: far more than a fast reader leaves. One answer may exceed the
-/// limit.
+/// Maximum unread response bytes per principal, far more than a fast reader accumulates. A single
+/// response may exceed the limit.
 const REPLY_BYTES_MAX: usize = 16 << 20;
-/// Clients on a status page.
+/// Maximum number of clients listed on the status page.
 const CLIENTS_MAX: usize = 32;
-/// Names that are compared for a log line.
+/// Maximum number of accounts searched to find a client name for a log message.
 const NAMES_MAX: usize = 1024;
-/// Of all principals: a quarter of the memory that all floods together may take.
+/// Maximum unread response bytes per node: 25% of the total memory allowed under flooding.
 const NODE_REPLY_BYTES_MAX: usize = 64 << 20;
-/// Incomplete requests of one principal. One connection at a time may hold as much again and one
-/// request beyond it, so that each request gets complete.
+/// Maximum bytes of partial requests per principal. One connection at a time may buffer as much
+/// again plus one request, so that every request can eventually complete.
 const HALF_BYTES_MAX: usize = 16 << 20;
-/// Of all principals.
+/// Maximum bytes of partial requests per node.
 const NODE_HALF_BYTES_MAX: usize = 32 << 20;
-/// Reads of one principal that wait, with their keys; more are refused as `Busy`.
+/// Maximum bytes of deferred reads per principal, including keys. Further reads get `Busy`.
 const HELD_BYTES_MAX: usize = 8 << 20;
-/// Of all principals.
+/// Maximum bytes of deferred reads per node.
 const NODE_HELD_BYTES_MAX: usize = 32 << 20;
-/// Unanswered questions of one principal, as many as eight full streams have. More are refused as
-/// `Busy`.
+/// Maximum pending requests per principal, enough for 8 full streams. Further ones get `Busy`.
 const REQUESTS_MAX: usize = 131_072;
-/// Of all principals. Each takes some hundred bytes.
+/// Maximum pending requests per node. Each uses a few hundred bytes.
 const NODE_REQUESTS_MAX: usize = 262_144;
-/// Watches of one principal. More are refused as `Busy`.
+/// Maximum watches per principal. Further ones get `Busy`.
 const WATCHES_MAX: usize = 16_384;
-/// Of all principals.
+/// Maximum watches per node.
 const NODE_WATCHES_MAX: usize = 65_536;
-/// A watch takes one more place for each so many bytes of its keys.
+/// A watch takes one extra quota unit per this many bytes of keys.
 const WATCH_BYTES: usize = 1 << 10;
-/// The window of a connection while no other one has more than the least.
+/// Maximum connection window, granted while all other connections have the minimum.
 const CONNECTION_WINDOW_BYTES_MAX: usize = 2 << 20;
-/// The least window of a connection, also before its other side has shown a certificate: a few
-/// large datagrams.
+/// Minimum connection window, enough for a few large datagrams. It also applies before the remote
+/// side has authenticated.
 const CONNECTION_WINDOW_BYTES_MIN: usize = crate::quic::CLIENT_WINDOW_BYTES_MIN as usize;
-/// Windows of one principal beyond the least. 16 connections get 256 kB each. With less, QUIC would
-/// announce new room every few batches. QUIC may hold two and a half times as much of bytes that
-/// arrive out of order.
+/// Total window bytes above the minimum per principal, enough for 256 kB on each of 16 connections.
+/// With less, QUIC would send a window update every few batches. QUIC may buffer 2.5 times this
+/// amount when data arrives out of order.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// Of all principals.
+/// Total window bytes above the minimum per node.
 const NODE_WINDOW_BYTES_MAX: usize = 32 << 20;
 
-// At most one value and one request beyond the limit are on their way.
+// At most one value and one request are in flight beyond the limits.
 const _: () = assert!(VALUE_BYTES_CEILING <= 64 << 20);
 
 #[cfg(test)]
@@ -329,14 +326,14 @@ mod tests {
                 windows.push(window);
             }
         }
-        assert_eq!(windows[0].bytes(), 2 << 20, "the first has all that a connection may have");
+        assert_eq!(windows[0].bytes(), 2 << 20, "the first connection gets the maximum window");
         assert!(windows[1].bytes() > 1 << 20);
         let granted = accounts.taken.window_bytes.load(Ordering::Relaxed);
         assert!(granted <= NODE_WINDOW_BYTES_MAX, "{granted}");
         let of_one: usize = windows[..300].iter().map(|window| window.extra).sum();
         assert!(of_one <= WINDOW_BYTES_MAX, "{of_one}");
         let mut modest = Window::new(accounts.of("modest"));
-        assert!(modest.widen(), "something is left for another principal");
+        assert!(modest.widen(), "budget remains for another principal");
         windows.clear();
         drop(modest);
         assert_eq!(accounts.taken.window_bytes.load(Ordering::Relaxed), 0);

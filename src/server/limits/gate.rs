@@ -1,12 +1,10 @@
-//! The places of a port: for handshakes that have begun, and, apart from these, for connections
-//! whose other side has shown a certificate.
+//! Admission control for a QUIC port, with separate limits for handshakes in progress and for
+//! authenticated connections. Permissions are checked elsewhere.
 //!
-//! **Always:** without a free place a connection is ignored or refused, never queued. The other
-//! side's QUIC tries an ignored handshake again, so a crowd of honest clients gets in one after the
-//! other. Beyond a small number of open handshakes, a dialler must first prove that it owns its
-//! address (a Retry). That costs this node neither memory nor a signature.
-//!
-//! **Left out:** rights on a connection.
+//! At a limit, a connection attempt is ignored or refused, never queued. The remote QUIC stack
+//! retransmits an ignored handshake, so a burst of legitimate clients is admitted gradually. Once a
+//! few handshakes are in progress, a new sender must first validate its address with a Retry, which
+//! costs this node neither memory nor a signature.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,17 +21,17 @@ use crate::proto::client::Door;
 use crate::proto::closing::Closing;
 use crate::quic::{self, Disconnect, PortKind, Refusals};
 
-/// The places of a port; see the module.
+/// Limits the handshakes and connections on one QUIC port.
 pub struct Gate {
     port: PortKind,
-    /// The log lines about refused connections.
+    /// Rate-limited logging of refused connections.
     pub refusals: Refusals,
-    /// The handshakes that failed, by their reason.
+    /// Failed handshakes, counted by reason.
     pub handshakes: Handshakes,
     connections_max: usize,
     per_principal_max: usize,
     state: Mutex<State>,
-    /// Handshakes that the port's socket ignored before they came here.
+    /// Handshakes that were dropped at the socket, before reaching the gate.
     unseen: Arc<AtomicU64>,
 }
 
@@ -41,25 +39,25 @@ pub struct Gate {
 struct State {
     half_open: Places,
     by_address: BTreeMap<IpAddr, Places>,
-    /// When the second of the `begun` began.
+    /// Start of the current one-second rate window.
     second: Option<Instant>,
     by_principal: BTreeMap<String, usize>,
     door: Door,
 }
 
-/// Handshakes of one address, or of all addresses.
+/// Handshake counts for one address, or for all addresses.
 #[derive(Clone, Copy, Default)]
 struct Places {
-    /// Those whose address is not proven.
+    /// Handshakes in progress whose source address is not validated.
     unproven: usize,
     proven: usize,
-    /// Begun within this second.
+    /// Handshakes admitted in the current second.
     begun: usize,
-    /// Those that were asked within this second to prove their address.
+    /// Retry packets sent in the current second.
     retried: usize,
 }
 
-/// The decision about a handshake.
+/// The admission decision for a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Admit,
@@ -67,27 +65,27 @@ enum Verdict {
     Ignore,
 }
 
-/// A handshake that has a place.
+/// An admitted handshake.
 pub struct Admitted {
     incoming: Incoming,
     half_open: HalfOpen,
 }
 
-/// The place of a handshake.
+/// The permit for a handshake in progress, released on drop.
 struct HalfOpen {
     gate: Arc<Gate>,
     address: IpAddr,
     is_proven: bool,
 }
 
-/// The place of a connection.
+/// The permit for an established QUIC connection, released on drop.
 pub struct Place {
     gate: Arc<Gate>,
     principal: String,
 }
 
 impl Gate {
-    /// With so many connections in all, and so many of each principal.
+    /// Creates a gate with a total and a per-principal connection limit.
     pub(crate) fn new(port: PortKind, connections_max: usize, per_principal_max: usize) -> Gate {
         Gate {
             port,
@@ -100,7 +98,7 @@ impl Gate {
         }
     }
 
-    /// A place for a handshake, if there is one.
+    /// Admits a handshake if the limits allow it. Otherwise sends a Retry or ignores it.
     pub fn admit(self: &Arc<Gate>, incoming: Incoming) -> Option<Admitted> {
         let address = place_of(incoming.remote_address().ip());
         let is_proven = incoming.remote_address_validated();
@@ -122,12 +120,12 @@ impl Gate {
         }
     }
 
-    /// Counts handshakes that are ignored before they come here.
+    /// The counter for handshakes dropped before they reach the gate.
     pub(crate) fn unseen(&self) -> &Arc<AtomicU64> {
         &self.unseen
     }
 
-    /// The counters of the port.
+    /// The port's handshake and connection counters.
     pub(crate) fn door(&self) -> Door {
         let state = self.state.lock();
         let half_open = state.half_open.unproven + state.half_open.proven;
@@ -135,26 +133,26 @@ impl Gate {
         Door { half_open: half_open as u64, ignored, ..state.door.clone() }
     }
 
-    /// Logs a failed handshake, unless the other side only went away.
+    /// Counts a failed handshake, and logs a warning if this node rejected it.
     fn on_failed(&self, error: &quic::Error) {
         self.handshakes.failed(error);
         match error {
             quic::Error::TimedOut { .. } => self.state.lock().door.timed_out += 1,
             _ => self.state.lock().door.failed += 1,
         }
-        let text = format!("a connection to the {} did not come about: {error}", self.port);
+        let text = format!("handshake failed on the {}: {error}", self.port);
         match error {
             quic::Error::Disconnected {
                 disconnect: Disconnect::RefusedHere { alert, .. }, ..
             } if *alert != ACCESS_DENIED => {
-                // No name is proven yet, so all strangers are counted together.
+                // The sender is unauthenticated, so rate-limit by TLS alert rather than name.
                 self.refusals.warn(&format!("alert {alert}"), text);
             }
             _ => tracing::debug!("{text}"),
         }
     }
 
-    /// A place for a connection of this principal, if there is one.
+    /// Acquires a connection permit for this principal, if the limits allow it.
     fn enter(self: &Arc<Gate>, principal: String) -> Option<Place> {
         let mut state = self.state.lock();
         let held = state.by_principal.get(&principal).copied().unwrap_or(0);
@@ -170,7 +168,7 @@ impl Gate {
 }
 
 impl State {
-    /// Decides about a handshake, and takes a place if it is admitted.
+    /// Decides whether to admit a handshake, and updates the counts.
     fn judge(&mut self, address: IpAddr, is_proven: bool, now: Instant) -> Verdict {
         if self.second.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
             self.second = Some(now);
@@ -221,8 +219,8 @@ impl Places {
 }
 
 impl Admitted {
-    /// Completes the handshake and returns a connection with a place. If there is none, that is
-    /// logged.
+    /// Completes the handshake and acquires a connection permit. Logs the reason and returns `None`
+    /// if either step fails.
     pub async fn accept(self) -> Option<(Connection, Identity, Place)> {
         let Admitted { incoming, half_open } = self;
         let accepted = quic::accept(incoming).await;
@@ -231,9 +229,10 @@ impl Admitted {
         let (connection, identity) = accepted.inspect_err(|error| gate.on_failed(error)).ok()?;
         let place = gate.enter(identity.to_string());
         if place.is_none() {
-            let reason = format!("{identity} has too many connections, or all together have");
+            let reason = format!("too many connections from {identity} or in total");
             connection.close(Closing::TooManyConnections.into(), reason.as_bytes());
-            gate.refusals.warn(&reason, format!("refused at the {}: {reason}", gate.port));
+            gate.refusals
+                .warn(&reason, format!("connection refused on the {}: {reason}", gate.port));
         }
         place.map(|place| (connection, identity, place))
     }
@@ -262,8 +261,8 @@ impl Drop for Place {
     }
 }
 
-/// The address under which places are counted. The owner of one IPv6 address has a whole network of
-/// them.
+/// The address under which handshakes are counted. IPv6 addresses are grouped by /64 prefix,
+/// because one host typically controls the whole prefix.
 fn place_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
@@ -275,26 +274,26 @@ fn place_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The TLS alert for a certificate of this cluster that is not allowed here (RFC 8446, 6.2). `quic`
-/// has logged it.
+/// The TLS alert sent for a certificate that belongs to this cluster but is not allowed on this
+/// port (RFC 8446, 6.2). `quic` has already logged that case.
 const ACCESS_DENIED: u8 = 49;
-/// Handshakes of addresses that may be forged. Each takes some 20 kB and half a millisecond of a
-/// processor. Above the limit an address must be proven.
+/// Maximum concurrent handshakes from unvalidated, possibly spoofed addresses. Each costs about 20
+/// kB and 0.5 ms of CPU. Above the limit, senders must validate their address.
 const UNPROVEN_MAX: usize = 16;
-/// Unproven handshakes of one address; a client or a node dials once.
+/// Maximum concurrent unvalidated handshakes per address. A client or node dials only once.
 const UNPROVEN_PER_ADDRESS_MAX: usize = 4;
-/// Handshakes of proven addresses: some 5 MB.
+/// Maximum concurrent handshakes from validated addresses, about 5 MB in total.
 const PROVEN_MAX: usize = 256;
-/// Handshakes of one proven address, which many clients may share.
+/// Maximum concurrent handshakes per validated address, which many clients may share.
 const PROVEN_PER_ADDRESS_MAX: usize = 64;
-/// Handshakes that may begin in one second: a sixth of a processor.
+/// Maximum new handshakes per second, about 1/6 of a CPU.
 const BEGUN_MAX: usize = 400;
-/// Handshakes of one address that may begin in one second.
+/// Maximum new handshakes per second from one address.
 const BEGUN_PER_ADDRESS_MAX: usize = 200;
-/// Handshakes that are asked in one second to prove their address, a twelfth of a processor. Each
-/// costs no memory, but a datagram and its encryption.
+/// Maximum Retry packets per second, about 1/12 of a CPU. A Retry needs no memory, but costs one
+/// encrypted datagram.
 const RETRIED_MAX: usize = 8000;
-/// Handshakes of one address that are asked for a proof in one second.
+/// Maximum Retry packets per second to one address.
 const RETRIED_PER_ADDRESS_MAX: usize = 2000;
 
 #[cfg(test)]

@@ -1,17 +1,17 @@
-//! Counts the handshakes that failed on a port, by their reason. An expired certificate of a client
-//! shows here first.
+//! Counts a port's failed handshakes by reason. These counters are the first sign of an expired
+//! client certificate.
 
 use std::io;
 
 use crate::metrics::Counter;
 use crate::quic::{self, Disconnect};
 
-/// The counted handshakes; see the file. Several threads count.
+/// Thread-safe counters of failed handshakes, one per reason.
 #[derive(Debug, Default)]
 pub struct Handshakes([Counter; REASONS.len()]);
 
 impl Handshakes {
-    /// A handshake of QUIC has failed.
+    /// Counts a failed QUIC handshake.
     pub(crate) fn failed(&self, error: &quic::Error) {
         self.count(match error {
             quic::Error::TimedOut { .. } => TIMED_OUT,
@@ -22,7 +22,7 @@ impl Handshakes {
         });
     }
 
-    /// A handshake of TLS over TCP has failed.
+    /// Counts a failed TLS handshake over TCP.
     pub fn failed_tcp(&self, error: &io::Error) {
         let tls = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
         self.count(match tls {
@@ -46,7 +46,7 @@ impl Handshakes {
     }
 }
 
-/// The reasons, with the alerts of TLS that mean them (RFC 8446, 6.2).
+/// The failure reasons, each with its corresponding TLS alerts (RFC 8446, 6.2).
 const REASONS: [(&str, &[u8]); 7] = [
     ("expired", &[45]),
     ("unknown_authority", &[48]),

@@ -1,15 +1,15 @@
-//! What clients and peers may take: connections, handshakes, memory, and the node's time.
+//! Limits on what clients and peers may consume: connections, handshakes, memory and CPU time.
 //!
-//! | limit | file | beyond it |
+//! | resource | module | when the limit is reached |
 //! |---|---|---|
-//! | memory, open requests and watches of a principal, and of all together, through all doors | `budget` | its requests are refused, its streams wait |
-//! | handshakes of QUIC, of an address and in all | `gate` | the other side proves its address, or is ignored |
-//! | connections by QUIC, of a principal and in all | `gate` | a new one is refused: a client needs one |
-//! | connections over TCP, of a client of etcd and in all | `places` | the longest idle one ends: clients keep some for later |
-//! | the part of the node's time that answers to watches take | `pace` | they wait |
+//! | memory, pending requests and watches, per principal and in total, across all frontends | `budget` | requests are rejected, streams are paused |
+//! | QUIC handshakes, per address and in total | `gate` | the sender must validate its address, or is ignored |
+//! | QUIC connections, per principal and in total | `gate` | new connections are refused (a client needs only one) |
+//! | TCP connections, per etcd client and in total | `tcp` | the longest idle connection is evicted (clients pool them) |
+//! | CPU time for watch responses | `pace` | watch responses are delayed |
 //!
-//! `ports` opens the node's two ports, and `handshakes` counts the failed handshakes. A door limits
-//! the memory of each of its connections: `api/quic/streams.rs`, `api/etcd/wire/open_requests.rs`.
+//! `ports` binds the two QUIC ports, and `handshakes` counts failed handshakes. Frontends limit
+//! per-connection memory themselves: `api/quic/streams.rs`, `api/etcd/wire/open_requests.rs`.
 
 pub(super) mod budget;
 pub(super) mod gate;

@@ -1,14 +1,11 @@
-//! Shares the node's thread between the answers to watches and all other work.
+//! Limits the share of the node's thread that is spent on watch responses.
 //!
-//! **In and out:** a door waits for a [`Turn`] before it makes an answer with changes, and ends the
-//! turn after it.
+//! A frontend acquires a [`Permit`] before it builds a response with events, and releases it
+//! afterwards. Frontends that run on their own threads are not paced.
 //!
-//! **Always:** the answers take a fixed part of the processor's time at most. Watches are served in
-//! the order in which they asked. Unused time is saved for a short burst, so a quiet node answers
-//! at once. Under load a watch waits longer. Its next answer then has more changes, and each costs
-//! less.
-//!
-//! **Left out:** watches of doors that have threads of their own.
+//! Watch responses use at most a fixed fraction of CPU time, and watches are served in FIFO order.
+//! Unused time accumulates for a short burst, so an idle node responds immediately. Under load a
+//! watch waits longer, so its next response batches more events at a lower cost per event.
 
 use std::time::{Duration, Instant};
 
@@ -19,14 +16,14 @@ use tokio::time::sleep_until;
 
 use crate::lock::Mutex;
 
-/// The turns of all watches; see the module.
+/// The CPU rate limiter shared by all watches.
 pub(crate) struct Pace {
-    /// Given in the order of the questions.
+    /// Permits, granted in FIFO order.
     places: Semaphore,
     share: Mutex<Share>,
 }
 
-/// Permission to make one answer.
+/// A permit to build one watch response.
 pub struct Turn<'a> {
     pace: &'a Pace,
     _place: SemaphorePermit<'a>,
@@ -38,7 +35,7 @@ impl Pace {
         Pace { places: Semaphore::new(TURNS_MAX), share }
     }
 
-    /// Waits until the watches before this one had their turns, and their share has time left.
+    /// Waits until earlier watches have been served and CPU budget is available.
     pub(crate) async fn turn(&self) -> Turn<'_> {
         let place = self.places.acquire().await.expect("the semaphore is never closed");
         loop {
@@ -52,8 +49,8 @@ impl Pace {
 }
 
 impl Turn<'_> {
-    /// Ends the turn after the other tasks have run. QUIC then has sent the answer, and the time
-    /// for that counts too.
+    /// Releases the permit after yielding to other tasks, so that the time QUIC spends sending the
+    /// response is also charged.
     pub async fn end(self) {
         yield_now().await;
     }
@@ -65,7 +62,7 @@ impl Drop for Turn<'_> {
     }
 }
 
-/// A time, and the processor's time that the node's thread has taken before it.
+/// An instant, with the CPU time that the node's thread had consumed by then.
 #[derive(Clone, Copy, Debug)]
 struct Moment {
     at: Instant,
@@ -80,13 +77,13 @@ impl Moment {
     }
 }
 
-/// The time that turns have taken. Turns at the same time count once.
+/// Tracks the CPU time used while permits are held. Overlapping permits are charged once.
 #[derive(Debug)]
 struct Share {
     under_way: usize,
-    /// Up to here `paid` counts them.
+    /// The point up to which usage has been charged to `paid`.
     counted: Moment,
-    /// At this time the turns so far have taken exactly their share.
+    /// The time at which the usage so far equals exactly the allowed share.
     paid: Instant,
 }
 
@@ -95,10 +92,10 @@ impl Share {
         Share { under_way: 0, counted: now, paid: now.at }
     }
 
-    /// Begins a turn.
+    /// Starts charging for a permit.
     ///
     /// # Errors
-    /// The time until which it has to wait.
+    /// If the budget is exhausted, returns the time to wait until.
     fn begin(&mut self, now: Moment) -> Result<(), Instant> {
         self.count(now);
         if self.paid > now.at {
@@ -123,12 +120,12 @@ impl Share {
     }
 }
 
-/// The answers may take one part of so many of the time.
+/// Watch responses may use 1/N of the time.
 const PART: u32 = 8;
-/// Time without answers that counts for later ones. A burst may take a part of it.
+/// Maximum idle time that is credited to a later burst, which may use its share of that time.
 const SAVED_MAX: Duration = Duration::from_millis(100);
-/// Answers that are made together. QUIC sends them in common datagrams, and a write that arrives
-/// meanwhile waits for no more than these.
+/// Maximum number of watch responses built together. QUIC packs them into shared datagrams, and an
+/// arriving write waits for at most this many.
 const TURNS_MAX: usize = 16;
 
 #[cfg(test)]
@@ -138,7 +135,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     impl Moment {
-        /// The thread works for a millisecond. Others have the processor for as long.
+        /// Simulates 1 ms of work on this thread, while other threads use the CPU for another 1 ms.
         fn work(&mut self) {
             self.busy += MS;
             self.at += 2 * MS;
@@ -152,7 +149,7 @@ mod tests {
         while now.at < begin.at + 1000 * MS {
             match share.begin(now) {
                 Ok(()) => {
-                    // A second one at the same time costs nothing more.
+                    // An overlapping permit costs nothing extra.
                     share.begin(now).unwrap();
                     now.work();
                     share.end(now);

@@ -1,9 +1,7 @@
-//! The places for connections over TCP: on the port for HTTP, and on the one for clients of etcd.
+//! Connection limits for the TCP listeners: the HTTP port and the etcd port. For QUIC, see `gate`.
 //!
-//! **Always:** when all places are taken, the connection that has been idle for the longest time
-//! gives up its place. So clients that hold connections and ask nothing cannot keep a probe out.
-//!
-//! **Left out:** QUIC, whose clients need one connection each (`gate`).
+//! At the limit, the connection that has been idle the longest is evicted, so clients that hold
+//! idle connections cannot lock out a health probe.
 
 use std::sync::{Arc, OnceLock};
 
@@ -13,13 +11,13 @@ use tokio::time::Instant;
 use super::budget::Account;
 use crate::lock::Mutex;
 
-/// The places of a port.
+/// Limits the number of connections on one TCP port.
 pub struct Places {
     taken: Mutex<Vec<Arc<State>>>,
     max: usize,
 }
 
-/// The place of a connection, until it is dropped.
+/// The permit for one TCP connection, released on drop.
 pub struct Place {
     places: Arc<Places>,
     state: Arc<State>,
@@ -28,27 +26,27 @@ pub struct Place {
 struct State {
     asked: Mutex<Asked>,
     leaves: Notify,
-    /// The client's, once it has shown its certificate.
+    /// The client's account, once it has presented a certificate.
     account: OnceLock<Arc<Account>>,
 }
 
 struct Asked {
-    /// Requests that are not answered yet.
+    /// Number of requests in progress.
     open: usize,
-    /// When the last one was over.
+    /// When the connection last became idle.
     since: Instant,
 }
 
-/// A request is answered until this is dropped.
+/// Guard that marks a request as in progress until dropped.
 pub struct Busy(Arc<State>);
 
 impl Places {
-    /// Of the port for HTTP.
+    /// The limiter for the HTTP port.
     pub fn of_http() -> Arc<Places> {
         Places::new(HTTP_MAX)
     }
 
-    /// Of the port for clients of etcd.
+    /// The limiter for the etcd port.
     pub fn of_etcd() -> Arc<Places> {
         Places::new(ETCD_MAX)
     }
@@ -57,7 +55,7 @@ impl Places {
         Arc::new(Places { taken: Mutex::default(), max })
     }
 
-    /// A place for a new connection; `None` if all others are busy.
+    /// Acquires a permit for a new connection. Returns `None` at the limit if none can be evicted.
     pub fn take(self: &Arc<Places>) -> Option<Place> {
         let mut taken = self.taken.lock();
         if taken.len() >= self.max && !end_longest_idle(&mut taken, |_| true) {
@@ -71,23 +69,23 @@ impl Places {
 }
 
 impl Place {
-    /// A request has come.
+    /// Marks the connection as busy with a request.
     pub fn ask(&self) -> Busy {
         self.state.asked.lock().open += 1;
         Busy(Arc::clone(&self.state))
     }
 
-    /// The connection is this client's. If the client has as many as it may, its longest idle one
-    /// ends. Returns false if none is idle.
+    /// Assigns the connection to a client. If the client is at its limit, evicts its longest idle
+    /// connection. Returns false if none is idle.
     #[must_use]
     pub fn belongs_to(&self, account: &Arc<Account>) -> bool {
-        // A connection has one certificate.
+        // A connection has only one certificate, so the account never changes.
         let _ = self.state.account.set(Arc::clone(account));
         account.connections() < ETCD_PER_PRINCIPAL_MAX || self.replace_idle()
     }
 
-    /// Ends the connection of the same client that was idle for the longest time, but never this
-    /// one. Returns whether there was one.
+    /// Evicts the same client's longest idle connection, other than this one. Returns whether there
+    /// was one.
     fn replace_idle(&self) -> bool {
         let _busy = self.ask();
         let own = self.state.account.get();
@@ -97,7 +95,7 @@ impl Place {
         end_longest_idle(&mut self.places.taken.lock(), is_own)
     }
 
-    /// Returns when others need the place.
+    /// Completes when this connection is evicted.
     pub async fn over(&self) {
         self.state.leaves.notified().await;
     }
@@ -119,7 +117,7 @@ impl Drop for Busy {
     }
 }
 
-/// Returns whether there was an idle connection that may end.
+/// Evicts the longest idle connection that matches the predicate. Returns whether there was one.
 fn end_longest_idle(taken: &mut Vec<Arc<State>>, may_end: impl Fn(&State) -> bool) -> bool {
     let idle = taken.iter().enumerate().filter_map(|(place, state)| {
         let asked = state.asked.lock();
@@ -130,12 +128,12 @@ fn end_longest_idle(taken: &mut Vec<Arc<State>>, may_end: impl Fn(&State) -> boo
     true
 }
 
-/// Connections at a time on the port for HTTP. A page in a browser has up to six.
+/// Maximum connections on the HTTP port. A browser opens up to six per page.
 const HTTP_MAX: usize = 64;
-/// Connections of clients of etcd.
+/// Maximum connections on the etcd port.
 const ETCD_MAX: usize = super::ports::CLIENTS_MAX;
-/// Connections of one client of etcd, so that one which forgets to close them leaves some for
-/// others. Three API servers of Kubernetes may have a thousand each.
+/// Maximum connections per etcd client, so that a client that leaks connections leaves some for
+/// others. Three Kubernetes API servers may open 1,000 each.
 const ETCD_PER_PRINCIPAL_MAX: usize = ETCD_MAX / 8 * 7;
 
 #[cfg(test)]
@@ -152,7 +150,7 @@ mod tests {
         let places = Places::of_http();
         let held: Vec<Place> = (0..HTTP_MAX).map(|_| places.take().unwrap()).collect();
         let mut busy: Vec<Busy> = held.iter().map(Place::ask).collect();
-        // One of them has two requests at a time.
+        // One connection has two concurrent requests.
         let second = held[9].ask();
         assert!(places.take().is_none());
         drop(second);

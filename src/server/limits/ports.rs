@@ -1,4 +1,4 @@
-//! The node's two ports: their endpoints, and how many connections each takes.
+//! The node's two QUIC ports (client and peer): their endpoints and connection limits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use crate::proto::closing::Closing;
 use crate::quic::{self, PortKind};
 use crate::server::{Error, Settings};
 
-/// The node's two ports.
+/// The QUIC endpoints for clients and peers.
 pub(crate) struct Ports {
     pub(crate) client: Endpoint,
     pub(crate) peer: Endpoint,
 }
 
 impl Ports {
-    /// Opens both.
+    /// Binds both ports.
     ///
     /// # Errors
-    /// If another process has one of them.
+    /// If either address is in use.
     pub(crate) fn bind(
         settings: &Settings,
         credentials: &Credentials,
@@ -37,12 +37,12 @@ impl Ports {
         Ok(Ports { client, peer })
     }
 
-    /// Both, each with its kind.
+    /// Both endpoints, each with its kind.
     pub(crate) fn by_kind(&self) -> [(PortKind, Endpoint); 2] {
         [(PortKind::Client, self.client.clone()), (PortKind::Peer, self.peer.clone())]
     }
 
-    /// Closes both, and gives the last packets a moment to leave.
+    /// Closes both endpoints, and waits briefly for the final packets to be sent.
     pub(crate) async fn close(&self) {
         self.peer.close(Closing::Stopping.into(), b"stopping");
         self.client.close(Closing::Done.into(), b"stopping");
@@ -54,18 +54,17 @@ impl Ports {
     }
 }
 
-/// The places of both ports.
+/// Admission control for the node's ports.
 pub struct Gates {
-    /// Of the port for clients.
+    /// The gate of the native client port.
     pub client: Arc<Gate>,
-    /// Of the port for nodes.
+    /// The gate of the peer port.
     pub peer: Arc<Gate>,
-    /// The handshakes that failed on the port for clients of etcd.
+    /// Failed handshakes on the etcd port.
     pub etcd: Handshakes,
 }
 
 impl Gates {
-    /// Without any connection.
     pub(crate) fn new() -> Gates {
         Gates {
             client: Arc::new(Gate::new(PortKind::Client, CLIENTS_MAX, CLIENTS_PER_PRINCIPAL_MAX)),
@@ -75,14 +74,14 @@ impl Gates {
     }
 }
 
-/// Connections of clients; more are refused. Each takes some 30 kB before its first request.
+/// Maximum client connections; more are refused. Each uses about 30 kB before its first request.
 pub(super) const CLIENTS_MAX: usize = 4096;
-/// Connections of one principal: an eighth, so that no principal takes them all.
+/// Maximum connections per principal: 1/8 of the total, so that none can exhaust the port.
 const CLIENTS_PER_PRINCIPAL_MAX: usize = 512;
-/// Connections with the other members in both directions, twice over after a reconnection, and with
-/// strangers that are refused.
+/// Maximum peer connections. Allows for both directions to every member, duplicates after a
+/// reconnect, and unknown peers that are about to be rejected.
 const PEERS_MAX: usize = quic::CONNECTIONS_MAX_DEFAULT;
-/// Connections of one member. It needs one, and its lost ones may not have timed out yet.
+/// Maximum connections per member. It needs only one, but lost ones may not have timed out yet.
 const PEERS_PER_MEMBER_MAX: usize = 16;
-/// How long a stopping node waits for its connections to end.
+/// How long shutdown waits for connections to close.
 const CLOSE_PATIENCE: Duration = Duration::from_millis(200);

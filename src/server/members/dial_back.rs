@@ -1,12 +1,12 @@
-//! Dials a node that wants to join, before the cluster changes: its own addresses may be mistyped,
-//! or lead to the node whose directory was copied.
+//! Verifies a joining node's addresses before the membership changes. They may be mistyped, or
+//! point to the node whose directory was copied.
 //!
-//! **In and out:** the joining node opens its ports ([`Waiting`]) and closes each connection with a
-//! number that it has drawn. A member dials the node's addresses ([`DialBack::find`]) and
-//! expects that number.
+//! The joining node opens its ports ([`JoinListener`]) and closes each connection with a random
+//! nonce. A member dials the node's addresses ([`DialBack::verify`]) and expects that nonce.
 //!
-//! **Always:** a name proves nothing here, because a copy has the same one. The address for clients
-//! never decides: it may lead there only from outside of the members' network.
+//! The node's name proves nothing, because a copy has the same name. A failure on the client
+//! address never blocks the join, because that address may be reachable only from outside the
+//! members' network.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ use crate::server::setup::{draw_data, load_credentials};
 use crate::server::{Error, Gate, Gates, Settings};
 use crate::task;
 
-/// The open ports of a node that wants to join.
+/// Keeps a joining node's ports open so that a member can dial back.
 pub struct Waiting {
-    /// The number that it shows.
+    /// The nonce sent to each node that connects.
     pub number: u64,
-    /// The ports are closed when this is dropped.
+    /// Dropping this sender closes the ports.
     stop: oneshot::Sender<()>,
-    /// Ends once the system has them back.
+    /// Completes once the ports have been released.
     closed: oneshot::Receiver<()>,
 }
 
@@ -41,14 +41,14 @@ impl Waiting {
     /// Opens the node's ports.
     ///
     /// # Errors
-    /// If another process has one of them, or the certificate is not the node's.
+    /// If a port is in use, or the certificate does not belong to the node.
     pub async fn open(settings: &Settings) -> Result<Waiting, Error> {
         let credentials = load_credentials(settings)?;
         let number = draw_data()?.0;
-        // They may be busy for a while after an earlier run.
+        // The ports may still be in use briefly after a previous run.
         free(settings).await;
-        // Connections that are being closed hold a port for seconds. They end with their runtime,
-        // and the node needs its ports at once.
+        // Use a separate runtime. Closing connections hold a port for seconds unless their runtime
+        // is dropped, and the node needs its ports immediately afterwards.
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime =
             runtime.map_err(|source| quic::Error::Bind { addr: settings.peer_listen, source })?;
@@ -71,18 +71,18 @@ impl Waiting {
             drop(runtime);
             let _ = end.send(());
         });
-        is_open.await.expect("the thread says how it went")?;
+        is_open.await.expect("the listener thread sends its result")?;
         Ok(Waiting { number, stop, closed })
     }
 
-    /// Closes the ports, and returns once the node can open them again.
+    /// Closes the ports, and returns once they can be bound again.
     pub async fn close(self) {
         drop(self.stop);
         let _ = self.closed.await;
     }
 }
 
-/// Closes each connection with the number.
+/// Accepts connections, and closes each with the nonce as the reason.
 fn show(number: u64, endpoint: Endpoint, gate: Arc<Gate>) {
     task::spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
@@ -96,7 +96,7 @@ fn show(number: u64, endpoint: Endpoint, gate: Arc<Gate>) {
     });
 }
 
-/// Waits a moment until both ports are free.
+/// Waits a few seconds at most for both ports to become free.
 async fn free(settings: &Settings) {
     for _ in 0..FREE_TRIES {
         if has_free_ports(settings) {
@@ -106,23 +106,22 @@ async fn free(settings: &Settings) {
     }
 }
 
-/// Whether no other process has one of the node's ports.
+/// Whether both of the node's QUIC ports can be bound.
 pub fn has_free_ports(settings: &Settings) -> bool {
     let mut addresses = [settings.client_listen, settings.peer_listen].into_iter();
     addresses.all(|address| quic::bind(address, true).is_ok())
 }
 
-/// What a member needs to dial a node that is no member yet.
+/// Lets a member dial a node that has not joined yet.
 pub struct DialBack {
-    /// The socket of all links.
+    /// The endpoint shared by all peer connections.
     endpoint: Option<Endpoint>,
-    /// The addresses of the nodes in this node's configuration, by their names.
+    /// Peer addresses from this node's configuration, keyed by node name.
     configured: BTreeMap<String, String>,
     places: Semaphore,
 }
 
 impl DialBack {
-    /// From the socket of this node's links.
     pub(crate) fn new(endpoint: Option<Endpoint>, settings: &[crate::server::Member]) -> DialBack {
         let address =
             |member: &crate::server::Member| (member.name.clone(), member.peer_address.clone());
@@ -130,8 +129,8 @@ impl DialBack {
         DialBack { endpoint, configured, places: Semaphore::new(DIALS_MAX) }
     }
 
-    /// Dials a node of this name that waits to join, at its addresses for nodes and for clients.
-    /// `None` while too many others are dialled.
+    /// Checks the peer and client addresses of a joining node. Returns `None` if too many checks
+    /// are already in progress.
     pub async fn find(
         &self,
         credentials: &Credentials,
@@ -140,7 +139,7 @@ impl DialBack {
         number: u64,
     ) -> Option<Vec<Finding>> {
         let _place = self.places.try_acquire().ok()?;
-        // Links prefer the address in the configuration, too.
+        // Also try the configured address, because peer links prefer it.
         let configured = self.configured.get(name).filter(|known| **known != peer);
         let peers: Vec<String> = [peer].into_iter().chain(configured.cloned()).collect();
         let clients = [client];
@@ -155,7 +154,7 @@ impl DialBack {
         Some(vec![finding(PEER_ADDRESS, peer), finding(CLIENT_ADDRESS, client)])
     }
 
-    /// Whether the node that shows this number is at one of the addresses.
+    /// Checks that the node with this nonce is listening on one of the addresses.
     async fn meet(
         &self,
         (credentials, name): (&Credentials, &str),
@@ -164,7 +163,7 @@ impl DialBack {
         number: u64,
     ) -> Result<(), String> {
         let Some(endpoint) = &self.endpoint else {
-            return Err("this node dials nobody".to_owned());
+            return Err("this node has no peer endpoint".to_owned());
         };
         let mut problems = Vec::new();
         for address in addresses {
@@ -184,30 +183,32 @@ impl DialBack {
                     Ok(lost) if !matches!(lost, ConnectionError::ApplicationClosed(_)) => {
                         Err(quic::explain(&lost).to_string())
                     }
-                    _ => Err(format!("another {name} runs there, perhaps the one that was copied")),
+                    _ => Err(format!(
+                        "a different {name} is running there, possibly the original of a copy"
+                    )),
                 }
             };
             match timeout(DIAL_PATIENCE, asked).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(problem)) => problems.push(format!("{address}: {problem}")),
-                Err(_) => problems.push(format!("{address}: no answer in time")),
+                Err(_) => problems.push(format!("{address}: timed out")),
             }
         }
         Err(problems.join("; "))
     }
 }
 
-/// The number as the reason of a closed connection.
+/// Formats the nonce as a connection close reason.
 fn shown(number: u64) -> String {
     format!("{number:016x}")
 }
 
-/// Nodes that are dialled at the same time. A cluster changes one member at a time.
+/// Maximum concurrent dial-backs. Membership changes one member at a time.
 const DIALS_MAX: usize = 4;
-/// How long it takes at most until one address is given up.
+/// Timeout for checking one address.
 const DIAL_PATIENCE: Duration = Duration::from_secs(2);
-/// A waiting node closes each connection at once, and a running one keeps it.
+/// How long to wait for the nonce. A joining node closes immediately; a running one does not.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
-/// Connections that are being closed hold a port for up to three seconds.
+/// Enough attempts to outlast closing connections, which hold a port for up to 3 seconds.
 const FREE_TRIES: usize = 100;
 const FREE_PAUSE: Duration = Duration::from_millis(50);

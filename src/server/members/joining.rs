@@ -1,5 +1,5 @@
-//! Creates the data directory of a new cluster's node, of a node that joins, or of one that lost
-//! its data and joins again.
+//! Creates the data directory for an initial member, a joining node, or a node that rejoins after
+//! losing its data.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,33 +19,33 @@ use crate::server::{Error, Known, Settings, joined};
 use crate::store::snapshot;
 use crate::{node, wal};
 
-/// Asks the cluster at these addresses for a change, until it is made, or returns why it never will
-/// be.
+/// Sends a membership change to the given endpoints, retrying until it succeeds or fails
+/// permanently.
 pub type Ask<'a> = dyn Fn(Manage, Vec<String>) -> Asked + 'a;
-/// The answer, when it comes.
+/// The pending result of a join request.
 pub type Asked = Pin<Box<dyn Future<Output = Result<Admitted, String>>>>;
 
-/// The answer to a node that joins.
+/// The response to a successful join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admitted {
     pub id: u64,
-    /// The present members.
+    /// The current members.
     pub members: Vec<Known>,
 }
 
-/// Makes the data directory of a new cluster's node.
+/// Creates the data directory for an initial member of a new cluster.
 ///
 /// # Errors
-/// If there is one already, the node has asked another cluster for a place, or the disk fails.
+/// If the directory already has data or a pending join, or on a disk error.
 pub fn init(settings: &Settings) -> Result<(), Error> {
     node::init(&founder_options(settings)?, Founding::of(founders(settings)))?;
     Ok(())
 }
 
-/// The options for the directory of a founder.
+/// The options for an initial member's data directory.
 fn founder_options(settings: &Settings) -> Result<node::OpenOptions, Error> {
     let credentials = load_credentials(settings)?;
-    // A founder under the id of a new member would fit into neither cluster.
+    // An initial member with an ID assigned by a join would be valid in neither cluster.
     if Joined::read(&OsDisk, &settings.data)?.is_some() {
         return Err(match node::holds_data(&OsDisk, &settings.data)? {
             true => node::Error::NotEmpty(settings.data.clone()).into(),
@@ -55,12 +55,12 @@ fn founder_options(settings: &Settings) -> Result<node::OpenOptions, Error> {
     open_options(settings, &credentials)
 }
 
-/// Makes the data directory of a new cluster's node from the snapshot file of another cluster.
-/// Returns its first revision, after `skipped` ones that are left out.
+/// Creates an initial member's data directory from another cluster's snapshot file. Returns the
+/// first revision, after skipping `skipped` revisions.
 ///
 /// # Errors
-/// If the certificate is of the same cluster as the file, the file is damaged, or the directory
-/// holds a node already.
+/// If the certificate belongs to the snapshot's own cluster, the file is corrupt, or the directory
+/// already has data.
 pub fn restore(
     settings: &Settings,
     from: &snapshot::Dir,
@@ -75,8 +75,8 @@ fn founders(settings: &Settings) -> BTreeMap<NodeId, String> {
     settings.members.iter().map(|member| (NodeId(member.id), member.name.clone())).collect()
 }
 
-/// The id under which the node of this data directory acts, and the addresses for clients of the
-/// nodes that know it; `None` without data.
+/// The member ID of this data directory, and the client addresses of the other known nodes. Returns
+/// `None` if there is no data.
 ///
 /// # Errors
 /// If the data directory cannot be read.
@@ -89,14 +89,14 @@ pub fn own_place(settings: &Settings) -> Result<Option<(u64, Vec<String>)>, Erro
     Ok(Some((id, known_others(settings, joined, std::iter::empty()))))
 }
 
-/// Whether the data directory holds data that has no place in the cluster with this mark: another
-/// directory acts for its node there, or the two were founded differently. The node's name proves
-/// nothing, because two clusters may have one authority.
+/// Whether the local data does not belong to the cluster with this fingerprint: the member is bound
+/// to another directory there, or the clusters were bootstrapped differently. The node's name
+/// proves nothing, because two clusters may share a CA.
 ///
 /// # Errors
-/// As [`ask_to_join`].
+/// See [`prepare_join`].
 pub fn is_foreign(settings: &Settings, theirs: &ClusterMark) -> Result<bool, Error> {
-    // Until a new member's log is made, the old one is still there.
+    // The old WAL remains until the replacement member's WAL has been created.
     let is_replaced = Joined::read(&OsDisk, &settings.data)?.is_some_and(|joined| joined.replaces);
     if is_replaced || !node::holds_data(&OsDisk, &settings.data)? {
         return Ok(false);
@@ -105,7 +105,7 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterMark) -> Result<bool, Err
     let (id, own) = seat((&options.raft.id, &node::data_id(&options)?));
     match theirs.seats.get(&id) {
         Some(acting) => Ok(*acting != own),
-        // A founder of another cluster, or a member that was removed from this one.
+        // An initial member of another cluster, or a member that was removed from this one.
         None => {
             let admission = node::admission_of(options)?;
             Ok(admission.is_some_and(|admission| mark_of(&admission).contradicts(theirs)))
@@ -113,23 +113,23 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterMark) -> Result<bool, Err
     }
 }
 
-/// A node that wants to join, and what it asks for.
+/// A joining node's request and local state.
 pub struct Joiner {
-    /// The request. It is the same join however often it is repeated.
+    /// The join request, which is idempotent.
     pub question: Manage,
     data: u64,
-    /// The data directory holds data that is of no use in this cluster. It stays until the node is
-    /// admitted.
+    /// Whether the directory has data that this cluster cannot use. The data is left untouched
+    /// until the node is admitted.
     has_useless_data: bool,
 }
 
-/// The request of a node that wants to join; `None` if its data directory holds a member already.
-/// A first request is stored, so that it is the same after a crash. A node that joins again may
-/// have useless data: data that was made by mistake with `--init`, of a member without a place in
-/// the cluster, or of another cluster (`is_foreign`).
+/// Prepares a join request, or returns `None` if the data directory already holds a member. The
+/// first request is persisted, so that a retry after a crash is identical. A rejoining node may
+/// have unusable data: created by mistake with `--init`, left by a superseded member, or belonging
+/// to another cluster (`is_foreign`).
 ///
 /// # Errors
-/// If the data directory cannot be written or read, or the certificate is not the node's.
+/// If the data directory is inaccessible, or the certificate does not belong to the node.
 pub fn ask_to_join(
     settings: &Settings,
     rejoins: bool,
@@ -139,7 +139,7 @@ pub fn ask_to_join(
     check_writable(settings)?;
     let known = Joined::read(&OsDisk, &settings.data)?;
     if known.as_ref().is_some_and(|joined| joined.replaces) {
-        // A crash came between the answer and the new log. The start makes that log.
+        // The node crashed between the join response and creating the WAL. Startup creates it.
         return Ok(None);
     }
     let holds_data = node::holds_data(&OsDisk, &settings.data)?;
@@ -150,13 +150,13 @@ pub fn ask_to_join(
             return Ok(None);
         }
     }
-    // The node may have voted and confirmed entries, and its log is lost. So this directory must
-    // not act for that member again.
+    // The member may have voted and acknowledged entries before its WAL was lost, so this directory
+    // must never act as that member again.
     let was_member = known.as_ref().is_some_and(|joined| joined.id.is_some());
     if was_member && !rejoins {
         return Err(node::Error::Empty(settings.data.clone()).into());
     }
-    // What is left of an old log names the old member, and would refuse the new one.
+    // Remnants of an old WAL carry the old member ID, and would be rejected by the new member.
     let has_useless_data = holds_data || was_member;
     let data = match known.filter(|_| !has_useless_data) {
         Some(joined) => joined.data,
@@ -168,23 +168,23 @@ pub fn ask_to_join(
     Ok(Some(Joiner { question: question(settings, data, rejoins)?, data, has_useless_data }))
 }
 
-/// Makes the data directory of a node that was admitted.
+/// Creates the data directory of a node whose join request was accepted.
 ///
 /// # Errors
-/// If there is one already, or the disk fails.
+/// If the directory already has data, or on a disk error.
 pub fn init_joined(settings: &Settings, node: &Joiner, admitted: Admitted) -> Result<(), Error> {
     let credentials = load_credentials(settings)?;
     let Admitted { id, members } = admitted;
     if node.has_useless_data {
         let name = &settings.name;
-        tracing::warn!("the data of {name} has no place in the cluster: it is kept beside");
+        tracing::warn!("the cluster cannot use the existing data of {name}: moving it aside");
         set_aside(&OsDisk, &settings.data).map_err(joined::Error::from)?;
     }
-    // If a crash comes before the log is made, the next start makes it.
+    // If the node crashes before the WAL is created, the next start creates it.
     let joined = Joined { data: node.data, id: Some(id), members, replaces: true };
     joined.write(&OsDisk, &settings.data)?;
     let made = node::init_learner(&open_options(settings, &credentials)?);
-    // Another process may have been faster. The next start must not replace its log.
+    // Another process may have created the WAL first. The next start must not replace it.
     let has_log = matches!(
         &made,
         Ok(()) | Err(node::Error::NotEmpty(_) | node::Error::Log(wal::Error::Locked { .. }))
@@ -195,13 +195,13 @@ pub fn init_joined(settings: &Settings, node: &Joiner, admitted: Admitted) -> Re
     Ok(made?)
 }
 
-/// What becomes of a node that has asked for its successor, once the answer comes.
+/// The pending result of a request to replace this member.
 pub(crate) type Successor = Pin<Box<dyn Future<Output = Result<Joined, String>>>>;
 
-/// Asks for a new member in the place of this node.
+/// Requests that a new member replace this one.
 ///
 /// # Errors
-/// If the settings lack the node's addresses, or the disk fails.
+/// If the settings lack the node's addresses, or on a disk error.
 pub(crate) fn succeed(
     settings: &Settings,
     others: impl Iterator<Item = String>,
@@ -209,7 +209,7 @@ pub(crate) fn succeed(
 ) -> Result<Successor, Error> {
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
     let endpoints = known_others(settings, joined, others);
-    // Drawn anew at each start. At worst a member that never started is replaced in its turn.
+    // Regenerated on each start. At worst, a member that never started is itself replaced.
     let data = draw_data()?.0;
     let asked = ask(question(settings, data, true)?, endpoints);
     Ok(Box::pin(async move {
@@ -218,7 +218,7 @@ pub(crate) fn succeed(
     }))
 }
 
-/// The addresses for clients of all other nodes that this one knows, with `more` of them.
+/// The client addresses of all other known nodes, plus those in `more`.
 fn known_others(
     settings: &Settings,
     joined: Joined,
@@ -227,7 +227,7 @@ fn known_others(
     let members = settings.members.iter().filter(|member| member.name != settings.name);
     let mut endpoints: Vec<String> = members.map(|member| member.client_address.clone()).collect();
     endpoints.extend(more);
-    // A node that joined may have only itself in its configuration.
+    // The configuration of a node that joined may list only that node.
     let known = joined.members.into_iter().filter(|known| known.name != settings.name);
     endpoints.extend(known.map(|known| known.client));
     endpoints.retain(|endpoint| check_address(endpoint).is_ok());
@@ -236,11 +236,11 @@ fn known_others(
     endpoints
 }
 
-/// The data directory becomes a new member's, if a record of that was written there. Its old
-/// content is kept beside it. After a crash or an error the next start begins it again.
+/// Completes a pending member replacement: moves the old data aside and creates the new member's
+/// WAL. After a crash or an error, the next start repeats this step.
 ///
 /// # Errors
-/// If the disk fails.
+/// On a disk error.
 pub(crate) fn finish_replacing(
     settings: &Settings,
     credentials: &Credentials,

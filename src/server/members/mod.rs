@@ -1,8 +1,8 @@
-//! How a node gets its place in a cluster.
+//! Bootstrapping, joining and rejoining a cluster.
 //!
-//! `joining` makes its data directory, `dial_back` tries its addresses before the cluster changes,
-//! and `cluster_mark` tells clusters of one authority apart. `replaced_data` keeps the data of the
-//! node's last life.
+//! `joining` creates the data directory, and `dial_back` verifies a joining node's addresses.
+//! `cluster_mark` distinguishes clusters that share a CA. `replaced_data` preserves the data of a
+//! replaced member.
 
 mod cluster_mark;
 pub(super) mod dial_back;

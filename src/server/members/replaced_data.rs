@@ -1,14 +1,13 @@
-//! The old content of a data directory after a new member took its place. It is kept beside the new
-//! data for inspection.
+//! Preserves a replaced member's data inside the data directory, for inspection.
 
 use std::path::Path;
 
 use crate::disk::{Disk, Reserve, Result};
 
-/// Moves log and snapshots to `lost-N`; the two newest of those are kept.
+/// Moves the WAL and snapshots to `lost-N`. Only the two newest such directories are kept.
 ///
 /// # Errors
-/// Errors of the disk. It can be repeated then.
+/// On a disk error, after which the call can be retried.
 pub(crate) fn set_aside(disk: &dyn Disk, data: &Path) -> Result<()> {
     let lost = |number: u64| data.join(format!("lost-{number}"));
     let names = disk.list_dirs(data)?;
@@ -30,7 +29,7 @@ pub(crate) fn set_aside(disk: &dyn Disk, data: &Path) -> Result<()> {
     disk.sync_dir(data)
 }
 
-/// The number of lost data directories that are kept.
+/// Number of `lost-N` directories to keep.
 const KEPT: usize = 2;
 
 #[cfg(test)]

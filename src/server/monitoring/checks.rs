@@ -1,18 +1,18 @@
-//! The checks of probes, each judged from the same facts.
+//! The liveness and readiness checks, all evaluated from the same [`Facts`].
 //!
-//! | check | what it asks | who asks |
+//! | check | passes if | endpoints |
 //! |---|---|---|
-//! | `turn` | does the node's thread go on? | `/livez`, `/readyz` |
-//! | `started` | is the recovery of the node's data over? | `/readyz` |
-//! | `not_stopping` | will the node go on? | `/readyz` |
-//! | `not_repairing` | is the log whole? | `/readyz` |
-//! | `non_learner` | has the node a vote? | `/readyz` |
-//! | `data_corruption` | is nobody sure that data differs? | `/readyz` |
-//! | `serializable_read` | can the node read what it has? | `/readyz` |
-//! | `linearizable_read` | can it read what a majority has? | `/readyz` |
+//! | `turn` | the node's thread is making progress | `/livez`, `/readyz` |
+//! | `started` | recovery of the local data has finished | `/readyz` |
+//! | `not_stopping` | the node is not shutting down | `/readyz` |
+//! | `not_repairing` | no WAL repair is in progress | `/readyz` |
+//! | `non_learner` | the node is not a learner | `/readyz` |
+//! | `data_corruption` | the CORRUPT alarm is not raised | `/readyz` |
+//! | `serializable_read` | the node can read its local data | `/readyz` |
+//! | `linearizable_read` | a quorum read succeeds | `/readyz` |
 //!
-//! **Always:** a node without a leader, with a full disk or with a slow one is alive. Who restarts
-//! it makes things worse.
+//! A node that has no leader, or whose disk is full or slow, still passes the liveness check,
+//! because restarting it would make things worse.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::lock::Mutex;
 use crate::server::{Activity, Phase};
 use crate::task;
 
-/// A check; see the module.
+/// A health check. The module documentation describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// `turn`
@@ -45,12 +45,12 @@ pub enum Check {
 }
 
 impl Check {
-    /// The checks of a node that lives.
+    /// The liveness checks.
     pub const ALIVE: &[Check] = &[Check::Turn];
-    /// The checks that need the node's signs of life only.
+    /// The checks that need only the node's [`Activity`].
     pub const OWN: &[Check] =
         &[Check::Turn, Check::Started, Check::NotStopping, Check::NotRepairing];
-    /// The checks of a node that clients may use. The last one needs other nodes.
+    /// The readiness checks. Only `linearizable_read` involves other nodes.
     pub const READY: &[Check] = &[
         Check::Turn,
         Check::Started,
@@ -76,82 +76,84 @@ impl Check {
     }
 }
 
-/// Everything that the checks look at.
+/// The inputs for all health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Facts {
-    /// What the node is doing.
+    /// The node's lifecycle phase.
     pub phase: Phase,
-    /// The time since the last sign of life of its thread.
+    /// Time since the node's thread last made progress.
     pub silence: Duration,
-    /// Its state in the cluster.
+    /// The node's state in the cluster.
     pub condition: Condition,
 }
 
-/// The state of a node in its cluster. While the node reads its data, nothing of it is true.
+/// A node's state in its cluster. All flags are false while the node is loading its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
-    /// It knows a leader.
+    /// Whether the node knows a leader.
     pub has_leader: bool,
-    /// It has no vote.
+    /// Whether the node is a non-voting member.
     pub is_learner: bool,
-    /// It can read what it has.
+    /// Whether the node can serve local reads.
     pub reads_own: bool,
-    /// It could read what a majority has.
+    /// Whether a linearizable read succeeded.
     pub reads_newest: bool,
-    /// What an operator should know of.
+    /// The active alarms.
     pub alarms: Alarms,
 }
 
-/// States that need an operator.
+/// Conditions that need an operator's attention.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Alarms {
-    /// The store or the disk is full, or somebody has raised this alarm.
+    /// The store or the disk is full, or the NOSPACE alarm has been raised.
     pub no_space: bool,
-    /// Somebody has raised the alarm that data differs.
+    /// The CORRUPT alarm has been raised.
     pub corrupt: bool,
-    /// The certificate of the node, or of the authority, has expired.
+    /// The node's certificate or a CA certificate has expired.
     pub certificate_expired: bool,
 }
 
 impl Facts {
-    /// The facts of a node whose data is not read yet.
+    /// The inputs for a node that has not loaded its data yet.
     pub fn of(activity: &Activity) -> Facts {
         let condition = Condition::default();
         Facts { phase: activity.phase(), silence: activity.silence(), condition }
     }
 
-    /// Whether a check holds.
+    /// Evaluates one check.
     ///
     /// # Errors
-    /// The reason, for people.
+    /// A human-readable reason if the check fails.
     pub fn judge(&self, check: Check) -> Result<(), &'static str> {
         let node = &self.condition;
         let (holds, otherwise) = match check {
-            Check::Turn => (self.phase.goes_on(self.silence), "the node's thread hangs"),
-            Check::Started => (self.phase.is_started(), "the node joins, or recovers its data"),
-            Check::NotStopping => (self.phase != Phase::Stopping, "the node was told to stop"),
-            Check::NotRepairing => (self.phase != Phase::Repairing, "the node repairs its log"),
+            Check::Turn => (self.phase.goes_on(self.silence), "the node's event loop is stalled"),
+            Check::Started => (self.phase.is_started(), "the node is joining or recovering"),
+            Check::NotStopping => (self.phase != Phase::Stopping, "the node is shutting down"),
+            Check::NotRepairing => {
+                (self.phase != Phase::Repairing, "the node is repairing its WAL")
+            }
             Check::NonLearner => (!node.is_learner, "the node is a learner"),
-            Check::DataCorruption => (!node.alarms.corrupt, "the alarm CORRUPT is raised"),
+            Check::DataCorruption => (!node.alarms.corrupt, "the CORRUPT alarm is raised"),
             Check::SerializableRead => (node.reads_own, "the node has no data to read"),
             Check::LinearizableRead if node.alarms.no_space => {
-                (node.reads_newest, "no newest data in time, and the disk or the store is full")
+                (node.reads_newest, "quorum read timed out, and the disk or the store is full")
             }
-            Check::LinearizableRead => (node.reads_newest, "no majority has answered in time"),
+            Check::LinearizableRead => (node.reads_newest, "quorum read timed out"),
         };
         if holds { Ok(()) } else { Err(otherwise) }
     }
 }
 
-/// The last round of questions. All who ask within a short time share it.
+/// Caches the latest readiness probe, so that callers within a short time share one result.
 #[derive(Default)]
 pub(crate) struct Round(Mutex<Option<(Instant, Answer)>>);
 
 type Answer = watch::Receiver<Option<Condition>>;
 
 impl Round {
-    /// The answer of the present round, or of a new one that `ask` begins. It goes on when its
-    /// caller is gone, so that impatient callers do not begin one after the other.
+    /// Returns the cached or in-flight result, or starts a new probe. The probe continues if its
+    /// caller is cancelled, so that callers with short timeouts do not each start another one.
     pub(crate) async fn answer<F>(&self, now: Instant, ask: impl FnOnce() -> F) -> Condition
     where
         F: Future<Output = Condition> + Send + 'static,
@@ -177,11 +179,11 @@ impl Round {
     }
 }
 
-/// How long an answer counts.
+/// How long a probe result is cached.
 const ROUND_EVERY: Duration = Duration::from_millis(500);
-/// How long a majority may take to answer.
+/// Timeout for the quorum read.
 pub(crate) const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a round may take. The thread that asks may hang itself.
+/// Timeout for a whole probe, in case the probing thread itself hangs.
 const ANSWER_PATIENCE: Duration = Duration::from_millis(2500);
 
 #[cfg(test)]
@@ -208,7 +210,7 @@ mod tests {
             })
         };
         let begin = Instant::now();
-        // Callers that give up leave the round to the next ones.
+        // Cancelled callers leave the probe running for later ones.
         for _ in 0..100 {
             assert!(timeout(Duration::ZERO, ask(begin)).await.is_err());
         }

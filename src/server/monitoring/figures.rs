@@ -1,28 +1,28 @@
-//! Figures of one second, made of metrics that only grow.
+//! Derives per-second samples from cumulative metrics.
 
 use crate::disk::ProcessLoad;
 use crate::metrics::{BUCKETS, Histogram, Metrics, bound};
 use crate::proto::report::{Sample, Times};
 
-/// The metrics at the last look.
+/// The metric values at the previous sample.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
     at_ms: u64,
-    /// Of reads, writes and syncs.
+    /// Histogram counts of reads, writes and fsyncs.
     counts: [Counts; 3],
-    /// What the process took.
+    /// The process's CPU and memory usage.
     load: ProcessLoad,
 }
 
-/// How many times fell into each bucket of a histogram.
+/// The number of observations in each histogram bucket.
 type Counts = [u64; BUCKETS + 1];
 
 impl Figures {
-    /// The requests, the syncs and the load since the last look.
+    /// Computes request, fsync and load statistics since the previous sample.
     pub(crate) fn look(&mut self, metrics: &Metrics, load: ProcessLoad, at_ms: u64) -> Sample {
         let now = [&metrics.turns.reads, &metrics.turns.writes, &metrics.log.sync];
         let now = now.map(Histogram::counts);
-        // The next look may come within the same millisecond.
+        // Two samples can fall in the same millisecond, so avoid dividing by zero.
         let took_ms = at_ms.saturating_sub(self.at_ms).max(1);
         self.at_ms = at_ms;
         let before = std::mem::replace(&mut self.counts, now);
@@ -30,7 +30,7 @@ impl Figures {
             let (now, before) = (now[kind], before[kind]);
             times(std::array::from_fn(|place| now[place].wrapping_sub(before[place])), took_ms)
         });
-        // The system tells nothing while the process may open no more files.
+        // The load is unavailable while the process is out of file descriptors.
         let load = if load == ProcessLoad::default() { self.load } else { load };
         let worked = load.cpu.saturating_sub(std::mem::replace(&mut self.load, load).cpu);
         let cpu_percent = worked.as_millis() as u64 * 100 / took_ms;
@@ -42,14 +42,14 @@ impl Figures {
 fn times(counts: Counts, took_ms: u64) -> Times {
     let count: u64 = counts.iter().sum();
     Times {
-        // Rounded up, so that a single one is seen.
+        // Round up, so that a single event is visible.
         count: count.saturating_mul(1000).div_ceil(took_ms),
         p50_us: quantile(&counts, count.div_ceil(2)),
         p99_us: quantile(&counts, (count * 99).div_ceil(100)),
     }
 }
 
-/// The time in microseconds within which so many ended, evenly spread over each bucket; 0 for none.
+/// The latency in microseconds at this rank, interpolated within its bucket; 0 for rank 0.
 fn quantile(counts: &Counts, mut rank: u64) -> u64 {
     let mut below_us = 0;
     for (place, &count) in counts.iter().enumerate() {
@@ -81,7 +81,7 @@ mod tests {
         let sample = figures.look(&metrics, load(9750), 10_500);
         let Sample { reads, writes, syncs, .. } = sample;
         assert_eq!(reads, Times::default());
-        // Half of them lie in the middle of the bucket from 125 to 250 us.
+        // The median falls in the middle of the bucket from 125 to 250 us.
         assert_eq!(writes, Times { count: 200, p50_us: 188, p99_us: 3000 });
         assert_eq!((syncs.count, syncs.p99_us), (2, 8_192_000));
         assert_eq!((sample.cpu_percent, sample.memory_bytes), (150, 7));

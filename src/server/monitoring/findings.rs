@@ -1,6 +1,4 @@
-//! The node's newest judgement of the cluster, for its metrics and for those who ask it.
-//!
-//! **Left out:** making it (`judgement`).
+//! Stores the node's latest evaluation of cluster health, for metrics and reports.
 
 use std::collections::BTreeMap;
 
@@ -8,29 +6,29 @@ use crate::health::{Facts, Judgement};
 use crate::lock::Mutex;
 use crate::proto::report::Start;
 
-/// The newest judgement; see the file.
+/// The latest health evaluation.
 #[derive(Default)]
 pub struct Findings(Mutex<Last>);
 
 #[derive(Default)]
 struct Last {
     judgement: Judgement,
-    /// How each member was started, as it told last.
+    /// How each member was started, according to its last report.
     starts: BTreeMap<u64, Start>,
 }
 
 impl Findings {
-    /// The newest judgement; without findings until the first one is made.
+    /// The latest health evaluation. It has no findings until the first evaluation has run.
     pub fn newest(&self) -> Judgement {
         self.0.lock().judgement.clone()
     }
 
-    /// How a member was started, also if it is down now.
+    /// How a member was last started, even if it is now down.
     pub(crate) fn start(&self, id: u64) -> Option<Start> {
         self.0.lock().starts.get(&id).cloned()
     }
 
-    /// Another judgement of these facts was made.
+    /// Stores a new evaluation, and the start information from the reports that it was based on.
     pub(crate) fn take(&self, facts: &Facts, judgement: Judgement) {
         let mut last = self.0.lock();
         for seen in &facts.members {

@@ -1,7 +1,7 @@
-//! What the node knows about itself: the figures behind metrics, log lines and the status page.
+//! Collects the data behind the node's metrics, log messages and status page.
 //!
-//! `checks` are the answers of probes. `slow` tells of slow requests, with the stages of `timing`
-//! and the disks of `syncs`. `recorder` keeps the last ten minutes, and `trends` what lasts.
+//! `checks` implements the health probes. `slow` logs slow requests, using `timing` and `syncs`.
+//! `recorder` keeps the last 10 minutes of samples, and `trends` tracks ongoing problems.
 
 pub(super) mod checks;
 mod figures;

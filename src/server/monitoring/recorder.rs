@@ -1,12 +1,12 @@
-//! What happened in the last ten minutes: figures of each second, and changes of state.
+//! Records the last 10 minutes of per-second samples and state changes.
 //!
-//! **In and out:** [`Recorder::record`] takes the node's status and its metrics once a second.
-//! [`Recorder::since`] returns samples and events for a [`Report`](crate::proto::report::Report).
-//! Their times are by a clock that nobody sets.
+//! [`Recorder::record`] takes the node's status and metrics once per second. [`Recorder::since`]
+//! returns samples and events, with monotonic timestamps, for a
+//! [`Report`](crate::proto::report::Report).
 //!
-//! **Always:** at most [`SAMPLES_MAX`] samples and [`EVENTS_MAX`] events. The oldest go first. One
-//! node records each event: a node the changes of its own role, a leader what happens to the other
-//! members. So the events of all nodes together have no event twice.
+//! At most [`SAMPLES_MAX`] samples and [`EVENTS_MAX`] events are kept; the oldest are dropped. A
+//! node records its own role changes, and only the leader records events about other members, so
+//! merging the events of all nodes produces no duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::proto::client::{MemberInfo, MemberKind, PeerStatus, RoleName, Status}
 use crate::proto::report::{Event, Sample};
 use crate::text;
 
-/// See the module.
+/// Keeps recent samples and events for the status page.
 #[derive(Default)]
 pub(crate) struct Recorder(Mutex<Records>);
 
@@ -27,27 +27,27 @@ struct Records {
     samples: VecDeque<Sample>,
     events: VecDeque<Event>,
     before: Option<View>,
-    /// The commit index at the last look.
+    /// The commit index at the previous sample.
     committed: u64,
     figures: Figures,
 }
 
-/// The part of a status whose changes are events.
+/// The status fields whose changes are recorded as events.
 #[derive(Clone, Debug, Default)]
 struct View {
     role: RoleName,
     has_leader: bool,
-    /// It has lost its leader.
+    /// Whether the node had a leader and has lost it.
     misses_leader: bool,
     members: BTreeMap<u64, (String, MemberKind)>,
-    /// Members that this leader does not hear.
+    /// Members that are not responding to this leader.
     silent: BTreeSet<u64>,
-    /// Those of them that were silent one second before, too.
+    /// Members that have been unresponsive for two consecutive samples.
     lost: BTreeSet<u64>,
 }
 
 impl Recorder {
-    /// A second is over.
+    /// Records the sample and events of the past second.
     pub(crate) fn record(
         &self,
         (status, members): (&Status, &[MemberInfo]),
@@ -66,11 +66,11 @@ impl Recorder {
         records.before = Some(view);
         let (leads, led_by) = (status.role == RoleName::Leader, status.leader);
         let committed = std::mem::replace(&mut records.committed, status.commit_index);
-        // The first look tells nothing.
+        // The first sample has no baseline.
         let entries = if committed > 0 { status.commit_index.saturating_sub(committed) } else { 0 };
         let lag =
             |peer: &PeerStatus| (peer.id, status.last_log_index.saturating_sub(peer.match_index));
-        // A new leader does not know yet where the others are.
+        // A new leader does not know its followers' match indexes yet.
         let is_known = |peer: &&PeerStatus| peer.match_index > 0;
         let lags = status.peers.iter().filter(is_known).map(lag).collect();
         records.samples.push_back(Sample { leads, led_by, entries, lags, ..figures });
@@ -82,7 +82,7 @@ impl Recorder {
         }
     }
 
-    /// Samples and events from this time on.
+    /// Returns the samples and events recorded at or after `from_ms`.
     pub(crate) fn since(&self, from_ms: u64) -> (Vec<Sample>, Vec<Event>) {
         let records = self.0.lock();
         let samples = records.samples.iter().filter(|sample| sample.at_ms >= from_ms);
@@ -95,7 +95,7 @@ impl View {
     fn of(status: &Status, members: &[MemberInfo], before: Option<&View>) -> View {
         let silent: BTreeSet<u64> =
             status.peers.iter().filter(|peer| !peer.alive).map(|peer| peer.id).collect();
-        // A new leader has not heard everybody yet.
+        // Require two samples, because a new leader has not heard from every member yet.
         let lost = before.map_or_else(BTreeSet::new, |before| &before.silent & &silent);
         let has_leader = status.leader.is_some();
         let has_known = |before: &View| before.has_leader || before.misses_leader;
@@ -111,21 +111,21 @@ impl View {
     }
 }
 
-/// The events between two looks at the same node, each with whether it is a warning.
+/// The events between two samples of the same node, each with a flag that marks warnings.
 fn changes(before: &View, now: &View, status: &Status) -> Vec<(bool, String)> {
     let (own, term) = (text::part(&status.name), status.term);
     let mut found = Vec::new();
     if before.role != now.role {
         match now.role {
-            RoleName::Leader => found.push((false, format!("{own} leads in term {term}"))),
-            RoleName::Repairing => found.push((true, format!("{own} repairs its log"))),
+            RoleName::Leader => found.push((false, format!("{own} became leader in term {term}"))),
+            RoleName::Repairing => found.push((true, format!("{own} is repairing its WAL"))),
             _ => {}
         }
     }
     match (before.misses_leader, now.misses_leader) {
-        (false, true) => found.push((true, format!("{own} hears no leader"))),
+        (false, true) => found.push((true, format!("{own} has no leader"))),
         (true, false) if now.role != RoleName::Leader => {
-            found.push((false, format!("{own} hears a leader again")));
+            found.push((false, format!("{own} has a leader again")));
         }
         _ => {}
     }
@@ -134,26 +134,26 @@ fn changes(before: &View, now: &View, status: &Status) -> Vec<(bool, String)> {
     }
     let name = |id: &u64| now.members.get(id).map_or_else(|| id.to_string(), |one| one.0.clone());
     let lost = now.lost.difference(&before.lost);
-    found.extend(lost.map(|id| (true, format!("{} does not answer", name(id)))));
+    found.extend(lost.map(|id| (true, format!("{} is unreachable", name(id)))));
     let back = before.lost.difference(&now.lost).filter(|id| now.members.contains_key(id));
-    found.extend(back.map(|id| (false, format!("{} answers again", name(id)))));
+    found.extend(back.map(|id| (false, format!("{} is reachable again", name(id)))));
     for (id, (name, kind)) in &now.members {
         let text = match (before.members.get(id).map(|one| one.1), kind) {
             (Some(old), new) if old == *new => continue,
-            (_, MemberKind::Voter) => format!("{name} has a vote now"),
-            (_, MemberKind::Learner) => format!("{name} is a member now, without a vote"),
-            (_, MemberKind::Leaving) => format!("{name} leaves"),
+            (_, MemberKind::Voter) => format!("{name} is now a voter"),
+            (_, MemberKind::Learner) => format!("{name} is now a learner"),
+            (_, MemberKind::Leaving) => format!("{name} is leaving"),
         };
         found.push((false, text));
     }
     let gone = before.members.iter().filter(|(id, _)| !now.members.contains_key(id));
-    found.extend(gone.map(|(_, (name, _))| (false, format!("{name} is no member any more"))));
+    found.extend(gone.map(|(_, (name, _))| (false, format!("{name} is no longer a member"))));
     found
 }
 
-/// Ten minutes.
+/// 10 minutes at one sample per second.
 const SAMPLES_MAX: usize = 600;
-/// More than a page shows.
+/// More events than the status page shows.
 const EVENTS_MAX: usize = 200;
 
 #[cfg(test)]
@@ -185,20 +185,20 @@ mod tests {
         let mut at_ms = 0;
         for (status, members, texts) in [
             (status(Candidate, true), two(), vec![]),
-            (status(Leader, false), two(), vec!["n1 leads in term 4"]),
-            // It was not heard before the election either.
+            (status(Leader, false), two(), vec!["n1 became leader in term 4"]),
+            // A follower that is silent for one sample after an election causes no event.
             (status(Leader, true), two(), vec![]),
             (status(Leader, false), two(), vec![]),
-            (status(Leader, false), two(), vec!["n2 does not answer"]),
+            (status(Leader, false), two(), vec!["n2 is unreachable"]),
             (status(Leader, false), two(), vec![]),
             (
                 status(Leader, true),
                 three(Learner),
-                vec!["n2 answers again", "n3 is a member now, without a vote"],
+                vec!["n2 is reachable again", "n3 is now a learner"],
             ),
-            (status(Leader, true), three(Voter), vec!["n3 has a vote now"]),
-            (status(Leader, true), two(), vec!["n3 is no member any more"]),
-            (status(Candidate, true), two(), vec!["n1 hears no leader"]),
+            (status(Leader, true), three(Voter), vec!["n3 is now a voter"]),
+            (status(Leader, true), two(), vec!["n3 is no longer a member"]),
+            (status(Candidate, true), two(), vec!["n1 has no leader"]),
         ] {
             at_ms += 1000;
             let process = (&Metrics::default(), ProcessLoad::default());

@@ -1,15 +1,15 @@
-//! Slow requests: a line with the time of each stage. The cause is the longest stage.
+//! The slow-request log. Each line shows the time per stage, and names the longest as the cause.
 //!
-//! | cause | stage |
+//! | cause | time spent |
 //! |---|---|
-//! | `queue` | earlier requests, until a turn takes these |
-//! | `disk` | the sync of the member `at`, whose confirmation completed the majority |
-//! | `network` | the way to that member and back; its processor counts as the way |
-//! | `cpu` | the turns' work for these requests |
-//! | `client` | the client, see `slow/clients.rs` |
+//! | `queue` | waiting behind earlier requests, until a turn picks the request up |
+//! | `disk` | in the fsync of the member `at`, whose acknowledgement completed the quorum |
+//! | `network` | in the round trip to that member, including its CPU time |
+//! | `cpu` | processing the request in the event loop |
+//! | `client` | waiting for the client; see `slow/clients.rs` |
 //!
-//! **Always:** at most [`LINES_MAX`] lines a second. The next line has the number of the others.
-//! Keys are cut, and values are never logged.
+//! At most [`LINES_MAX`] lines are logged per second, and the next line reports how many requests
+//! were suppressed. Keys are truncated, and values are never logged.
 
 mod clients;
 pub(crate) mod lasting;
@@ -25,22 +25,22 @@ use crate::server::Accounts;
 
 pub use clients::{Awaited, SlowClients};
 
-/// Finds and logs slow requests; see the file.
+/// Detects and logs slow requests.
 pub(super) struct Slow {
-    /// Requests that take longer are slow; 0 for none.
+    /// The slow-request threshold; 0 disables the log.
     limit_ns: u64,
     metrics: Arc<Metrics>,
     lines: Lines,
 }
 
 impl Slow {
-    /// For requests that take longer than this; 0 for none.
+    /// Takes the slow-request threshold; 0 disables the log.
     pub(super) fn new(limit_ns: u64, metrics: &Arc<Metrics>) -> Slow {
         Slow { limit_ns, metrics: Arc::clone(metrics), lines: Lines::default() }
     }
 
-    /// Requests were answered. If they were slow, they are counted, and logged. Writes have a last
-    /// entry.
+    /// Counts and logs a completed batch of requests if it was slow. For writes, `entry` is the
+    /// index of the batch's last entry.
     pub(super) fn tell(
         &mut self,
         stages: &Stages,
@@ -90,11 +90,11 @@ struct Times {
 }
 
 impl Times {
-    /// For requests to the node `own`.
+    /// Computes the stage durations of requests served by the local node.
     fn of(stages: &Stages, own: NodeId) -> Times {
         let queue_ns = stages.proposed_ns.saturating_sub(stages.arrived_ns);
         let majority_ns = stages.committed_ns.saturating_sub(stages.appended_ns);
-        // Entries of several turns may have become durable together.
+        // Cap the fsync time, because one fsync may cover the entries of several turns.
         let disk_ns = stages.decisive.map_or(0, |it| it.disk_ns.min(majority_ns));
         let is_here = stages.decisive.is_some_and(|it| it.by == own);
         let network_ns = if is_here { 0 } else { majority_ns - disk_ns };
@@ -102,7 +102,7 @@ impl Times {
         Times { queue_ns, disk_ns, network_ns, cpu_ns }
     }
 
-    /// The longest stage.
+    /// The longest stage, which is reported as the cause.
     fn cause(&self) -> Cause {
         let mut stages = [
             (self.queue_ns, Cause::Queue),
@@ -116,17 +116,17 @@ impl Times {
     }
 }
 
-/// The limit of lines.
+/// The rate limiter for slow-request log lines.
 #[derive(Default)]
 struct Lines {
     second: u64,
     lines: u32,
-    /// Slow requests since the last line.
+    /// Slow requests suppressed since the last logged line.
     left_out: u64,
 }
 
 impl Lines {
-    /// Whether these requests get a line, and how many others got none since the last one.
+    /// If a line may be logged now, returns the number of requests suppressed since the last one.
     fn take(&mut self, now_ns: u64, requests: u64) -> Option<u64> {
         let second = now_ns / 1_000_000_000;
         if second != self.second {
@@ -141,7 +141,7 @@ impl Lines {
     }
 }
 
-/// What a command does.
+/// The operation name to log for a command.
 fn name(command: &Command<'_>) -> &'static str {
     match command {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
@@ -151,13 +151,13 @@ fn name(command: &Command<'_>) -> &'static str {
             Op::Transact(_) => "txn",
             Op::GrantLease { .. } | Op::RevokeLease { .. } | Op::RevokeUnused { .. } => "lease",
             Op::Compact { .. } => "compact",
-            Op::Users(_) => "change of users",
+            Op::Users(_) => "auth change",
         },
         _ => "write",
     }
 }
 
-/// The beginning of the key that a command writes.
+/// The key that a command writes, truncated for logging.
 fn key(command: &Command<'_>) -> Option<String> {
     let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = command else { return None };
     let key = op.key()?;
@@ -165,12 +165,12 @@ fn key(command: &Command<'_>) -> Option<String> {
     Some(if key.len() > KEY_BYTES_SHOWN { begin + "…" } else { begin })
 }
 
-/// Milliseconds with one digit after the point.
+/// Converts to milliseconds with one decimal place.
 fn ms(ns: u64) -> f64 {
     (ns / 100_000) as f64 / 10.0
 }
 
-/// Lines a second.
+/// Maximum log lines per second.
 const LINES_MAX: u32 = 10;
 const KEY_BYTES_SHOWN: usize = 64;
 

@@ -1,59 +1,56 @@
-//! The way of requests through the node, with the time at which they reached each stage.
+//! Tracks the time at which in-flight requests reach each processing stage.
 //!
-//! **In and out:** the driver of the turns reports how far the log is. Requests that are answered
-//! come out with their times.
-//!
-//! **Always:** the requests of one turn go together, so a time is taken for all of them at once.
+//! The driver reports the log's progress, and completed requests are returned with their
+//! timestamps. The requests of one turn are tracked as a batch, with one timestamp per stage.
 
 use std::collections::VecDeque;
 
 use crate::raft::NodeId;
 
-/// When the requests of one turn reached each stage, in nanoseconds of one clock. A stage that they
-/// have not reached is 0.
+/// When one turn's requests reached each stage, in monotonic nanoseconds; 0 if not yet reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stages {
-    /// Their last index in the log; for reads the number of the round after theirs.
+    /// For writes, the batch's last log index. For reads, the number of the following read round.
     pub(super) last: u64,
-    /// The number of requests.
+    /// Number of requests in the batch.
     pub(super) requests: u64,
-    /// The first of them reached the node.
+    /// When the first request arrived at the node.
     pub(super) arrived_ns: u64,
-    /// The turn began that took them: writes are proposed, reads begin their round.
+    /// Start of the turn that proposed the writes, or that started the read round.
     pub(super) proposed_ns: u64,
-    /// They were handed to the thread of the log and to the other nodes.
+    /// When the entries were passed to the WAL thread and to the peers.
     pub(super) appended_ns: u64,
-    /// A majority has them on its disks, or has answered the round.
+    /// When a quorum had persisted the writes, or confirmed the read round.
     pub(super) committed_ns: u64,
-    /// The member whose confirmation completed the majority.
+    /// The member whose acknowledgement completed the quorum.
     pub(super) decisive: Option<Confirmation>,
-    /// The store has applied them, or the reads may begin.
+    /// When the writes were applied, or the reads were allowed to proceed.
     pub(super) applied_ns: u64,
-    /// The doors have written the answers.
+    /// When the frontends had written the responses.
     pub(super) written_ns: u64,
 }
 
-/// A member has confirmed writes.
+/// A member's acknowledgement of writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Confirmation {
     pub(super) by: NodeId,
-    /// How long its disk took, or 0 if it was fast.
+    /// The member's fsync time, or 0 if it was fast.
     pub(super) disk_ns: u64,
 }
 
 impl Stages {
-    /// The whole time that they took.
+    /// The total latency, from arrival to response.
     pub(super) fn took_ns(&self) -> u64 {
         self.written_ns.saturating_sub(self.arrived_ns)
     }
 }
 
-/// Requests on their way, oldest first.
+/// The request batches in flight, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Flight(VecDeque<Stages>);
 
 impl Flight {
-    /// The requests of a turn set out. Beyond `TURNS_MAX` they go together with those before.
+    /// Adds a turn's batch. Beyond `TURNS_MAX` batches, it is merged into the previous one.
     pub(super) fn begin(&mut self, stages: Stages) {
         let is_full = self.0.len() >= TURNS_MAX;
         match self.0.back_mut() {
@@ -65,34 +62,33 @@ impl Flight {
         }
     }
 
-    /// Whether no requests are on their way.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The requests of the turns up to `last`.
+    /// The batches that end at or before `last`.
     pub(super) fn up_to(&mut self, last: u64) -> impl Iterator<Item = &mut Stages> {
         self.0.iter_mut().take_while(move |stages| stages.last <= last)
     }
 
-    /// Whether requests are applied whose answers are not written yet.
+    /// Whether any applied batch is still waiting for its responses to be written.
     pub(super) fn has_answers(&self) -> bool {
         self.0.front().is_some_and(|first| first.applied_ns != 0)
     }
 
-    /// The answers to all applied requests are written. Returns these requests one by one.
+    /// Removes and returns all applied batches, marking their responses as written.
     pub(super) fn written(&mut self, now_ns: u64) -> impl Iterator<Item = Stages> {
         let done = std::iter::from_fn(move || self.0.pop_front_if(|first| first.applied_ns != 0));
         done.map(move |stages| Stages { written_ns: now_ns, ..stages })
     }
 
-    /// The requests will not be answered by this way: leadership is lost.
+    /// Discards all batches, after leadership is lost.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }
 }
 
-/// Turns whose requests are on their way. A cluster without a majority collects more.
+/// Maximum number of tracked batches. They accumulate while the cluster has no quorum.
 const TURNS_MAX: usize = 1024;
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! How long the disks of followers take. A follower tells its leader, so that a slow request is not
-//! blamed on the network.
+//! Tracks slow fsyncs. Followers report theirs to the leader, so that a slow disk is not mistaken
+//! for a slow network.
 //!
-//! **In and out:** the driver shows how far the own log is after each turn's input, and when the
-//! last sync ended. For a slow sync a [`SyncTime`] comes out of [`LogSyncs`]. It goes into the
-//! [`SlowSyncs`] of this node and of the leader, where the time for an entry comes out.
+//! On each turn, the driver passes [`LogSyncs`] the log's progress and the end time of the last
+//! fsync. A slow fsync yields a [`SyncTime`], which is stored in the [`SlowSyncs`] of this node and
+//! of the leader, where it can be looked up by log index.
 //!
-//! **Always:** a turn costs a few comparisons, however many entries it has. Fast syncs are not
-//! told. The time after a sync, in which a busy processor has not seen its end yet, is not the
-//! disk's.
+//! The cost per turn is constant, regardless of the number of entries. Fast fsyncs are not
+//! reported. Time between the end of an fsync and a busy event loop noticing it is not attributed
+//! to the disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,34 +15,34 @@ use crate::lock::Mutex;
 use crate::proto::peer::SyncTime;
 use crate::raft::{Index, NodeId};
 
-/// The syncs of the own log.
+/// Measures the fsync latency of the local WAL.
 #[derive(Default)]
 pub(crate) struct LogSyncs {
-    /// The last entries of turns whose entries are not durable yet, and the begin of each turn.
+    /// The last index and start time of each turn whose entries are not yet durable.
     open: VecDeque<(Index, u64)>,
     durable: Index,
-    /// When the last sync ended.
+    /// When the last fsync completed.
     pub(crate) ended_ns: u64,
 }
 
-/// The slow syncs of this node and of its followers.
+/// Recent slow fsyncs of this node and its followers.
 #[derive(Default)]
 pub(crate) struct SlowSyncs(Mutex<BTreeMap<NodeId, Told>>);
 
-/// What a member has told.
+/// The slow fsyncs reported by one member.
 #[derive(Default)]
 struct Told {
-    /// Oldest first.
+    /// The reported fsyncs, oldest first.
     times: VecDeque<SyncTime>,
-    /// The longest since the last look.
+    /// The longest fsync since the last call to `take_worst`.
     worst_ns: u64,
 }
 
 impl LogSyncs {
-    /// The log ends with `last` since the turn that began at `now_ns`, and is durable up to
-    /// `durable`. Returns the time of a slow sync.
+    /// Records the last and durable indexes for the turn that started at `now_ns`. Returns the
+    /// duration of the completed fsync if it was slow.
     pub(crate) fn turn(&mut self, last: Index, durable: Index, now_ns: u64) -> Option<SyncTime> {
-        // A new leader may have removed entries.
+        // A new leader may have truncated the log.
         while self.open.pop_back_if(|(end, _)| *end > last).is_some() {}
         let newest = self.open.back().map_or(self.durable, |&(end, _)| end);
         if newest < last {
@@ -64,7 +64,7 @@ impl LogSyncs {
 }
 
 impl SlowSyncs {
-    /// A member tells how long its disk took.
+    /// Records a slow fsync reported by a member.
     pub(crate) fn hear(&self, from: NodeId, time: SyncTime) {
         let mut told = self.0.lock();
         let Told { times, worst_ns } = told.entry(from).or_default();
@@ -75,7 +75,7 @@ impl SlowSyncs {
         }
     }
 
-    /// How long a member's disk took for this entry; 0 if the disk was fast.
+    /// A member's fsync time for this entry, or 0 if it was fast.
     pub(crate) fn of(&self, member: NodeId, entry: Index) -> u64 {
         let told = self.0.lock();
         let times = told.get(&member).map(|told| &told.times);
@@ -84,8 +84,7 @@ impl SlowSyncs {
         newest.find(|time| time.first <= entry).map_or(0, nanos)
     }
 
-    /// The longest time of each member since the last call. Those that are not watched any more are
-    /// forgotten.
+    /// Returns each member's longest fsync since the last call, and forgets unmonitored members.
     pub(crate) fn take_worst(&self, is_watched: impl Fn(NodeId) -> bool) -> Vec<(NodeId, u64)> {
         let mut told = self.0.lock();
         told.retain(|&id, _| is_watched(id));
@@ -97,11 +96,11 @@ fn nanos(time: &SyncTime) -> u64 {
     time.took_us.saturating_mul(1000)
 }
 
-/// Shorter syncs make no request slow.
+/// Shorter fsyncs cannot make a request slow, and are not reported.
 const TOLD_US_MIN: u64 = 1000;
-/// Turns whose entries wait for the disk. Beyond, they go together with those before.
+/// Maximum number of tracked turns that await an fsync. Later turns are merged into the last.
 const OPEN_MAX: usize = 1024;
-/// Syncs of a follower that are remembered: a second of slow ones, and more if they are slower.
+/// Maximum fsyncs remembered per member, which covers at least one second.
 const TOLD_MAX: usize = 1024;
 
 #[cfg(test)]
@@ -110,7 +109,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// What the leader hears of turns with `(last, durable, ms)`.
+    /// The fsyncs reported for a sequence of turns, each given as `(last, durable, ms)`.
     fn told(turns: &[(u64, u64, u64)]) -> Vec<(u64, u64, u64)> {
         let mut syncs = LogSyncs::default();
         let told = turns.iter().filter_map(|&(last, durable, at)| {

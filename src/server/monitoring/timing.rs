@@ -1,6 +1,6 @@
-//! Counts the turns, and follows requests from their arrival to their answers.
+//! Measures event-loop iterations, and request latency from arrival to response.
 //!
-//! **Always:** a turn reads the clock a few times, however many requests it has.
+//! A turn reads the clock only a few times, regardless of how many requests it handles.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,36 +17,36 @@ use crate::raft::{Body, Index, Message, NodeId, RoleKind};
 use crate::server::Accounts;
 use crate::wal::Batch;
 
-/// The requests on their way through the turns; see the file.
+/// Tracks the latency of requests as they pass through the event loop.
 pub(crate) struct Timing {
     metrics: Arc<Metrics>,
     writes: Flight,
     reads: Flight,
-    /// How much of this leader's log each voter has confirmed.
+    /// The highest log index that each voter has acknowledged to this leader.
     confirmed: BTreeMap<NodeId, Index>,
-    /// When the present turn began to apply; 0 if it has nothing to apply.
+    /// When the current turn started applying entries; 0 if it has none to apply.
     applying_ns: u64,
-    /// When the tick was due that the next turn takes.
+    /// The scheduled time of the tick that the next turn handles.
     tick: Option<Instant>,
-    /// The last entry of the log.
+    /// The last log index as of the previous turn.
     last: u64,
     slow: Slow,
 }
 
 impl Timing {
-    /// For requests that are slow after this time; 0 for none.
+    /// Takes the slow-request threshold; 0 disables the slow-request log.
     pub(crate) fn new(metrics: &Arc<Metrics>, slow_ns: u64) -> Timing {
         let (writes, reads, confirmed) = Default::default();
         let (metrics, slow) = (Arc::clone(metrics), Slow::new(slow_ns, metrics));
         Timing { metrics, writes, reads, confirmed, applying_ns: 0, tick: None, last: 0, slow }
     }
 
-    /// The next turn takes a tick that was due at this time.
+    /// Records the scheduled time of the tick that the next turn handles.
     pub(crate) fn ticked(&mut self, due: Instant) {
         self.tick = Some(due);
     }
 
-    /// A turn is about to send these messages. Heartbeats are due with a tick.
+    /// Measures how late the heartbeats among these messages are, relative to their tick.
     pub(crate) fn sending(&mut self, messages: &[(Message, Vec<Batch>)]) {
         let Some(due) = self.tick.take() else { return };
         if messages.iter().any(|(message, _)| matches!(message.body, Body::Heartbeat { .. })) {
@@ -55,8 +55,8 @@ impl Timing {
         }
     }
 
-    /// A turn has taken its input. The first of its requests arrived at `arrived_ns`; 0 if none
-    /// did.
+    /// Records that a turn has processed its input. `arrived_ns` is the arrival time of its first
+    /// request, or 0 if there was none.
     pub(crate) fn taken(
         &mut self,
         node: &Node,
@@ -66,7 +66,7 @@ impl Timing {
     ) {
         let (writes, reads) =
             (std::mem::take(&mut output.writes), std::mem::take(&mut output.reads));
-        // Requests that the node itself has put off have no time of arrival.
+        // Requests that the node itself deferred have no arrival time.
         let arrived_ns = if arrived_ns == 0 { begun_ns } else { arrived_ns };
         let begun = Stages { arrived_ns, proposed_ns: begun_ns, ..Stages::default() };
         if node.role() != RoleKind::Leader {
@@ -84,7 +84,7 @@ impl Timing {
             self.writes.begin(Stages { last, requests: writes, appended_ns, ..begun });
         }
         let rounds = node.open_rounds();
-        // Without a leader they are refused at once.
+        // Without a leader, reads are rejected immediately and start no round.
         if reads > 0 && !rounds.is_empty() {
             let last = rounds.end;
             self.reads.begin(Stages { last, requests: reads, appended_ns: begun_ns, ..begun });
@@ -104,13 +104,13 @@ impl Timing {
         }
     }
 
-    /// The turn begins to apply committed entries, if there are any.
+    /// Records that the turn starts applying committed entries, if there are any.
     pub(crate) fn applying(&mut self, node: &Node) {
         let has_entries = node.core().hard_state().commit_index > node.applied().0;
         self.applying_ns = if has_entries { clock_ns() } else { 0 };
     }
 
-    /// It has applied what it may, and has answered the requests that this completes.
+    /// Records that the turn has applied entries and responded to the completed requests.
     pub(crate) fn applied(&mut self, node: &Node, begun_ns: u64) {
         let now_ns = clock_ns();
         let turns = &self.metrics.turns;
@@ -124,12 +124,12 @@ impl Timing {
         }
     }
 
-    /// Whether requests were answered since the last call of [`Timing::written`].
+    /// Whether any request has completed since the last call to [`Timing::written`].
     pub(crate) fn has_answers(&self) -> bool {
         self.writes.has_answers() || self.reads.has_answers()
     }
 
-    /// The doors have written these answers.
+    /// Records latencies once the frontends have written the responses.
     pub(crate) fn written(&mut self, node: &Node, accounts: &Accounts) {
         let now_ns = clock_ns();
         let turns = &self.metrics.turns;
@@ -146,7 +146,7 @@ impl Timing {
     }
 }
 
-/// How much of the log each voter has on its disk, as far as this node knows.
+/// The highest durable log index of each voter, as known to this node.
 fn confirmed(node: &Node) -> BTreeMap<NodeId, Index> {
     let core = node.core();
     let followers = core.followers().into_iter().map(|(id, index, _)| (id, index));
@@ -154,9 +154,9 @@ fn confirmed(node: &Node) -> BTreeMap<NodeId, Index> {
     all.filter(|&(id, _)| core.membership().is_voter(id)).collect()
 }
 
-/// The confirmation that completed the majority for an entry: it came in the turn that commits the
-/// entry. If several came in that turn, this node's own one counts first, because the others may
-/// have waited here for the turn before. Among the others, the slowest disk counts.
+/// The acknowledgement that completed the quorum for an entry, among those received in the turn
+/// that committed it. The local one takes precedence, because the others may have been queued here
+/// during the previous turn. Otherwise, the one with the slowest fsync is chosen.
 fn decisive(
     entry: Index,
     own: NodeId,
@@ -189,7 +189,7 @@ mod tests {
         };
         assert_eq!(of([7, 5, 5], [9, 7, 6]), Some((2, 0)));
         assert_eq!(of([7, 5, 5], [7, 7, 8]), Some((3, 9_000_000)), "both, one with a slow disk");
-        assert_eq!(of([5, 5, 5], [7, 7, 8]), Some((1, 0)), "after a long turn of this node");
+        assert_eq!(of([5, 5, 5], [7, 7, 8]), Some((1, 0)), "after a long local turn");
         assert_eq!(of([7, 7, 5], [9, 9, 5]), None);
     }
 }

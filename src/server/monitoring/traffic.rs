@@ -1,10 +1,10 @@
-//! The connections with other nodes, as metrics show them.
+//! Tracks peer connections for metrics and health reports.
 //!
-//! **In and out:** links and the port for nodes tell of each connection, and why there is none.
-//! QUIC counts what passes on it, and a scrape adds that up.
+//! The diallers and the peer listener register each connection, or the reason there is none. QUIC
+//! counts the traffic per connection, and a scrape adds it up.
 //!
-//! **Always:** the sums go on when a connection ends and the next one begins. A member has a few
-//! connections; when there are more, the oldest ends.
+//! Totals are cumulative across reconnects. If a member opens too many connections, its oldest one
+//! is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,67 +17,67 @@ use crate::metrics::{BUCKETS, Counter, Histogram};
 use crate::proto::closing::Closing;
 use crate::raft::NodeId;
 
-/// The connections with all other nodes; see the file.
+/// The connections and traffic statistics of all peers.
 #[derive(Default)]
 pub struct Traffic(Mutex<BTreeMap<NodeId, Line>>);
 
-/// The connections with one node.
+/// The connections and traffic statistics of one peer.
 #[derive(Default)]
 struct Line {
-    /// Those that are open, or ended a moment ago; oldest first.
+    /// Open and recently closed connections, oldest first.
     open: Vec<Connection>,
-    /// The one on which this node sends.
+    /// The outgoing connection, on which this node sends.
     link: Option<Connection>,
-    /// Why the node does not answer, since it last did.
+    /// Why the peer has been unreachable since it last responded.
     silence: Option<Silence>,
     snapshot: Transfer,
-    /// The sums of those that have ended.
+    /// Traffic totals of the closed connections.
     ended: Passed,
     rtt: Histogram,
     failures: Counter,
 }
 
-/// The last snapshot from this node to another one.
+/// The state of the latest snapshot transfer to a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Transfer {
-    /// It has arrived, or there was none.
+    /// The transfer succeeded, or there has been none.
     #[default]
     Done,
-    /// It is on its way.
+    /// The transfer is in progress.
     Runs,
-    /// It has not arrived.
+    /// The transfer failed for this reason.
     Failed(String),
 }
 
-/// What has passed between this node and another one.
+/// Cumulative traffic between this node and one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Passed {
-    /// Bytes that were sent, with everything that UDP carries.
+    /// UDP payload bytes sent, including QUIC overhead.
     pub sent_bytes: u64,
-    /// Bytes that were received.
+    /// UDP payload bytes received.
     pub received_bytes: u64,
-    /// Packets that QUIC had to send again.
+    /// Packets that QUIC declared lost.
     pub lost_packets: u64,
 }
 
-/// The traffic with one node; see [`Traffic::read`].
+/// Traffic statistics for one peer; see [`Traffic::read`].
 #[derive(Clone, Copy, Debug)]
 pub struct Peer {
     pub id: NodeId,
-    /// Whether this node can send to it.
+    /// Whether the outgoing connection to the peer is up.
     pub is_connected: bool,
     pub passed: Passed,
-    /// Messages that were dropped, because there was no connection or its queue was full.
+    /// Messages dropped because there was no connection or the send queue was full.
     pub failures: u64,
-    /// The bytes that QUIC may have on the way now.
+    /// The current QUIC congestion window.
     pub window_bytes: u64,
-    /// How many measured round trips fell into each bucket of a [`Histogram`].
+    /// Round-trip time samples per [`Histogram`] bucket.
     pub rtt: [u64; BUCKETS + 1],
     pub rtt_sum: Duration,
 }
 
 impl Traffic {
-    /// A connection with a node stands. This node sends on it if it has dialled it.
+    /// Registers a new peer connection. If this node dialed it, it becomes the outgoing link.
     pub(crate) fn opened(&self, peer: NodeId, connection: &Connection) {
         let mut lines = self.0.lock();
         let line = lines.entry(peer).or_default();
@@ -95,7 +95,7 @@ impl Traffic {
         }
     }
 
-    /// A node does not answer, with the reason; or it answers again.
+    /// Records why a peer is unreachable, or `None` if it is reachable again.
     pub(crate) fn heard(&self, peer: NodeId, silence: Option<Silence>) {
         if let Some(line) = self.0.lock().get_mut(&peer) {
             let earlier = std::mem::replace(&mut line.silence, silence);
@@ -105,42 +105,42 @@ impl Traffic {
         }
     }
 
-    /// A snapshot for a node begins its way, or ends it.
+    /// Records the state of the snapshot transfer to a peer.
     pub(crate) fn transfers(&self, peer: NodeId, snapshot: Transfer) {
         if let Some(line) = self.0.lock().get_mut(&peer) {
             line.snapshot = snapshot;
         }
     }
 
-    /// The last snapshot for a node.
+    /// The state of the latest snapshot transfer to a peer.
     pub(crate) fn snapshot(&self, peer: NodeId) -> Transfer {
         self.0.lock().get(&peer).map(|line| line.snapshot.clone()).unwrap_or_default()
     }
 
-    /// Why a node does not answer; none if it does.
+    /// Why a peer is unreachable, or `None` if it is reachable.
     pub(crate) fn silence(&self, peer: NodeId) -> Option<Silence> {
         self.silences().into_iter().find(|(id, _)| *id == peer)?.1
     }
 
-    /// The other nodes, each with the reason if it does not answer.
+    /// All peers, each with the reason if it is unreachable.
     pub(crate) fn silences(&self) -> Vec<(NodeId, Option<Silence>)> {
         let mut lines = self.0.lock();
         let each = lines.iter_mut().map(|(&id, line)| {
             line.settle();
-            let fresh = || Silence { is_closed: false, why: "there is no connection".to_owned() };
+            let fresh = || Silence { is_closed: false, why: "not connected".to_owned() };
             (id, line.silence.clone().or_else(|| line.link.is_none().then(fresh)))
         });
         each.collect()
     }
 
-    /// A message to a node was dropped. A last one to a removed node counts for nobody.
+    /// Counts a dropped message. Messages to removed peers are not counted.
     pub(crate) fn failed(&self, peer: NodeId) {
         if let Some(line) = self.0.lock().get(&peer) {
             line.failures.add(1);
         }
     }
 
-    /// From now on there are exactly these other nodes, also if none of them was ever reached.
+    /// Sets the tracked peers, including any that have never been reached.
     pub(crate) fn follow(&self, peers: &BTreeSet<NodeId>) {
         let mut lines = self.0.lock();
         lines.retain(|id, _| peers.contains(id));
@@ -149,7 +149,7 @@ impl Traffic {
         }
     }
 
-    /// Notes the present round trip times. Called once a second.
+    /// Samples the current round-trip times. Called once per second.
     pub(crate) fn sample(&self) {
         for line in self.0.lock().values_mut() {
             line.settle();
@@ -160,7 +160,7 @@ impl Traffic {
         }
     }
 
-    /// The connection on which this node sends to another one, if it is up.
+    /// The outgoing connection to a peer, if it is up.
     pub(crate) fn link(&self, to: NodeId) -> Option<Connection> {
         let mut lines = self.0.lock();
         let line = lines.get_mut(&to)?;
@@ -168,7 +168,7 @@ impl Traffic {
         line.link.clone()
     }
 
-    /// The traffic with each node.
+    /// The traffic statistics of each peer.
     pub fn read(&self) -> Vec<Peer> {
         let mut lines = self.0.lock();
         let read = lines.iter_mut().map(|(&id, line)| {
@@ -190,7 +190,7 @@ impl Traffic {
 }
 
 impl Line {
-    /// Adds up the connections that have ended, and forgets them.
+    /// Adds closed connections to the totals, and drops them.
     fn settle(&mut self) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         open.retain(|connection| {
@@ -213,6 +213,5 @@ impl Passed {
     }
 }
 
-/// Connections that one member has dialled: its link, the successor of that, and attempts that were
-/// given up.
+/// Maximum incoming connections per member: its link, a replacement, and abandoned attempts.
 const ACCEPTED_MAX: usize = 8;

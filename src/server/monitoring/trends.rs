@@ -1,11 +1,10 @@
-//! What lasts: a time without a leader, entries that wait for a majority, followers that fall
-//! behind.
+//! Tracks how long problems persist: no leader, uncommitted entries, and lagging followers.
 //!
-//! **In and out:** [`Trends::note`] takes the node's status once a second. The times since then and
-//! the pace of each follower come out, as facts for [`crate::health`].
+//! [`Trends::record`] takes the node's status once per second. The resulting durations and each
+//! follower's catch-up rate are inputs for [`crate::health`].
 //!
-//! **Always:** a follower that has everything that was in the log [`PATIENCE_S`] seconds ago keeps
-//! up, however busy the cluster is. A position that is not known yet is no position.
+//! A follower is not lagging if it has all entries that were in the log [`LAG_THRESHOLD_S`] seconds
+//! ago, however busy the cluster is. An unknown match index is not reported as a lag.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,31 +12,30 @@ use crate::lock::Mutex;
 use crate::proto::client::{PeerStatus, RoleName, Status};
 use crate::proto::report::Behind;
 
-/// See the module.
+/// The durations of ongoing problems.
 #[derive(Default)]
 pub(crate) struct Trends(Mutex<Seconds>);
 
 #[derive(Default)]
 struct Seconds {
     leaderless_since: Option<u64>,
-    /// The last index of this leader's log at the end of the last seconds.
+    /// The leader's last log index at each recent sample.
     ends: VecDeque<u64>,
-    /// Seconds at whose end the log had entries that still wait for a majority: time and last
-    /// index.
+    /// The time and last log index of each sample whose entries are still uncommitted.
     waiting: VecDeque<(u64, u64)>,
     behind: BTreeMap<u64, Late>,
 }
 
-/// A follower that does not keep up.
+/// A lagging follower.
 #[derive(Default)]
 struct Late {
     since_ms: u64,
-    /// The entries that it lacked in the last seconds, with the times.
+    /// Recent samples of the follower's lag, as time and number of entries.
     lags: VecDeque<(u64, u64)>,
 }
 
 impl Trends {
-    /// A second is over.
+    /// Records the status at the end of a second.
     pub(crate) fn note(&self, status: &Status, now_ms: u64) {
         let mut seconds = self.0.lock();
         match status.leader {
@@ -56,7 +54,7 @@ impl Trends {
             seconds.waiting.push_back((now_ms, status.last_log_index));
         }
         seconds.waiting.retain(|&(_, end)| end > status.commit_index);
-        // What was in the log so long ago. Until that is known, everybody keeps up.
+        // The last index at the start of the window. Until the window is full, no follower lags.
         let due = match seconds.ends.len() {
             PATIENCE_S => seconds.ends.pop_front(),
             _ => None,
@@ -79,18 +77,18 @@ impl Trends {
         }
     }
 
-    /// How long the node has known no leader.
+    /// How long the node has been without a leader.
     pub(crate) fn leaderless_ms(&self, now_ms: u64) -> u64 {
         self.0.lock().leaderless_since.map_or(0, |since| now_ms.saturating_sub(since))
     }
 
-    /// How long the oldest entry of this leader has waited for a majority.
+    /// How long this leader's oldest uncommitted entry has been waiting for a quorum.
     pub(crate) fn uncommitted_ms(&self, now_ms: u64) -> u64 {
         let oldest = self.0.lock().waiting.front().copied();
         oldest.map_or(0, |(since, _)| now_ms.saturating_sub(since))
     }
 
-    /// How far a follower is behind this leader, if it does not keep up.
+    /// How far a follower is behind this leader, if it is lagging.
     pub(crate) fn behind(&self, id: u64, now_ms: u64) -> Option<Behind> {
         let seconds = self.0.lock();
         let late = seconds.behind.get(&id)?;
@@ -101,7 +99,7 @@ impl Trends {
 }
 
 impl Late {
-    /// The time until the follower has all entries, if it gets closer.
+    /// Estimated time for the follower to catch up, if its lag is shrinking.
     fn left_ms(&self) -> Option<u64> {
         let ((from_ms, first), (to_ms, last)) = (*self.lags.front()?, *self.lags.back()?);
         let gained = first.checked_sub(last).filter(|&gained| gained > 0)?;
@@ -111,18 +109,18 @@ impl Late {
     }
 }
 
-/// Longer than a heartbeat takes over any distance, and as long as clients wait for an answer.
+/// Longer than any heartbeat round trip, and equal to the clients' request timeout.
 const PATIENCE_S: usize = 5;
-/// Seconds with waiting entries; the oldest stay.
+/// Maximum number of samples with uncommitted entries. The oldest are kept.
 const SECONDS_MAX: usize = 64;
-/// Seconds over which the pace of a follower is measured.
+/// Number of seconds over which a follower's catch-up rate is measured.
 const LAGS_MAX: usize = 10;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A leader whose log ends here, of which a follower has a part.
+    /// A leader's status with these last and commit indexes, and one follower's match index.
     fn status(last: u64, commit: u64, matched: u64) -> Status {
         let peers = vec![PeerStatus { id: 2, match_index: matched, alive: true }];
         let (role, leader) = (RoleName::Leader, Some(1));
@@ -130,7 +128,7 @@ mod tests {
         Status { role, leader, last_log_index, commit_index, peers, ..Status::default() }
     }
 
-    /// Notes a status each second.
+    /// Records one status per second.
     fn after(seconds: impl IntoIterator<Item = Status>) -> (Trends, u64) {
         let (trends, mut now_ms) = (Trends::default(), 0);
         for status in seconds {

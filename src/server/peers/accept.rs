@@ -1,7 +1,7 @@
-//! Accepts connections of other nodes and reads their messages.
+//! Accepts connections from other nodes and reads their messages.
 //!
-//! **Always:** the table of seats ([`crate::raft::PeerMessage`]) decides which messages count. The
-//! core applies it to its own messages, this module to all others.
+//! The table in [`crate::raft::PeerMessage`] defines which messages are accepted from which sender.
+//! The Raft core applies it to Raft messages, and this module applies it to all others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,15 +27,15 @@ use crate::server::membership::{Speaker, check_contact};
 use crate::task;
 use crate::wal::Batch;
 
-/// The port of nodes.
+/// The listener on the peer port.
 pub(crate) struct Door {
-    /// Receives snapshots. A node in repair has none.
+    /// Receives snapshots; `None` during a repair.
     pub(crate) receiver: Option<Receiver>,
     pub(crate) service: Arc<Service>,
 }
 
 impl Door {
-    /// Accepts connections of other members, for as long as the endpoint lives.
+    /// Accepts peer connections until the endpoint is closed.
     pub(crate) async fn accept(self: Arc<Self>, endpoint: Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
             let Some(admitted) = self.service.gates.peer.admit(incoming) else { continue };
@@ -53,18 +53,18 @@ impl Door {
         }
     }
 
-    /// Waits for the introduction, then reads everything else, as long as the peer is a member.
+    /// Waits for the peer's hello, then serves the connection while the peer remains a member.
     async fn greet(self: &Arc<Self>, connection: Connection, name: String) {
         let heard = timeout(HELLO_PATIENCE, hear_hello(&connection)).await;
         let (hello, mut reader, frames) = match heard {
             Ok(Ok(heard)) => heard,
-            // The connection ended again, and the next try is another one.
+            // The connection was lost or timed out. The peer retries with a new one.
             Ok(Err(quic::Error::Lost(_))) | Err(_) => {
                 connection.close(Closing::Malformed.into(), b"no hello");
                 return;
             }
             Ok(Err(quic::Error::OtherVersions(theirs))) => {
-                let text = format!("refused: {}", theirs.disagreement(&name, "this node"));
+                let text = format!("rejected: {}", theirs.disagreement(&name, "this node"));
                 self.service.gates.peer.refusals.warn(&text.clone(), text);
                 connection.close(Closing::OtherVersions.into(), &VERSIONS.to_bytes());
                 return;
@@ -100,7 +100,7 @@ impl Door {
             () = self.serve(&connection, &speaker) => {}
             stranger = changed => {
                 if stranger == Stranger::Removed {
-                    // Its clients may have asked for this, and wait for the answer.
+                    // The removal may have been forwarded by this peer. Let the response through.
                     sleep(FAREWELL).await;
                 }
                 self.refuse(&connection, &speaker, &stranger);
@@ -108,8 +108,7 @@ impl Door {
         }
     }
 
-    /// A member has introduced itself. This is its connection from now on, and its announced
-    /// addresses are noted.
+    /// Registers a member's connection, feature level and advertised addresses.
     fn welcome(&self, connection: &Connection, speaker: &Speaker) {
         let PeerHello { from, peer_address, client_address, level, .. } = speaker.hello.clone();
         quic::widen(connection);
@@ -117,33 +116,33 @@ impl Door {
         self.service.inbox.tell(|input| input.levels.push((from, level)));
         let name = speaker.name.clone();
         if let Err(why) = check_contact([&peer_address, &client_address]) {
-            let text = format!("not believed where {name} says that it is reached: {why}");
+            let text = format!("ignoring the address advertised by {name}: {why}");
             return self.service.gates.peer.refusals.warn(&format!("{name}: address"), text);
         }
         let contact = Contact { name, peer_address, client_address };
         self.service.inbox.tell(|input| input.announced.push((from, contact)));
     }
 
-    /// A node of this cluster that sends invalid frames has another version, or is faulty.
+    /// Logs an invalid frame. The sender either runs an incompatible version or is faulty.
     fn on_malformed(&self, name: &str, error: &quic::Error) {
-        let text = format!("{name} is cut off: {error}");
+        let text = format!("disconnecting {name}: {error}");
         self.service.gates.peer.refusals.warn(&text.clone(), text);
     }
 
     fn refuse(&self, connection: &Connection, speaker: &Speaker, stranger: &Stranger) {
         let Speaker { hello: PeerHello { from, .. }, name } = speaker;
-        let text = format!("refused node {name}, which says that its id is {}: {stranger}", from.0);
+        let text = format!("rejected node {name}, which claims ID {}: {stranger}", from.0);
         if *stranger == Stranger::Misdirected {
-            // It uses an old list, and tries again until it has a newer one.
+            // The peer has an outdated member list, and retries until it gets a newer one.
             tracing::debug!("{text}");
         } else {
-            // Not by the id, because each node may claim any number of ids.
+            // Rate-limit by name rather than by ID, because a node can claim any number of IDs.
             self.service.gates.peer.refusals.warn(&format!("{name}: {stranger}"), text);
         }
         connection.close(code(stranger).into(), stranger.to_string().as_bytes());
     }
 
-    /// A node that is no known member may ask once for the members.
+    /// Serves an unknown peer, which is allowed a single membership query.
     async fn answer_stranger(&self, connection: &Connection) {
         let answered = timeout(HELLO_PATIENCE, async {
             let Ok((send, recv)) = connection.accept_bi().await else { return };
@@ -153,12 +152,12 @@ impl Door {
                 discovery::receive(send, &admission).await;
             }
         });
-        // A node that is too slow asks again.
+        // On timeout, the peer sends its query again.
         let _ = answered.await;
         connection.close(code(&Stranger::Unknown).into(), b"answered");
     }
 
-    /// Reads the messages of one peer until its connection ends.
+    /// Accepts a peer's streams until its connection is closed.
     async fn serve(self: &Arc<Self>, connection: &Connection, speaker: &Arc<Speaker>) {
         loop {
             tokio::select! {
@@ -176,13 +175,13 @@ impl Door {
         }
     }
 
-    /// One question or transfer, on a stream of its own.
+    /// Serves one request or transfer on a bidirectional stream.
     async fn serve_question(&self, send: SendStream, recv: RecvStream, speaker: &Speaker) {
         let from = &speaker.name;
         let mut frames = Frames::of(recv, PEER_FRAME_BYTES_MAX);
         let first = match frames.next().await {
             Ok(first) => first,
-            Err(error) => return tracing::debug!("a stream of {from} broke: {error}"),
+            Err(error) => return tracing::debug!("stream from {from} failed: {error}"),
         };
         let kind = match first.kind {
             FrameKind::Forward | FrameKind::ForwardLease | FrameKind::ForwardManage => {
@@ -194,8 +193,8 @@ impl Door {
             _ => PeerMessage::Snapshot,
         };
         if !self.is_allowed(kind, speaker) {
-            // Its stream ends without an answer.
-            return tracing::debug!("{from} may not send this kind of message: {kind:?}");
+            // Drop the stream without a response.
+            return tracing::debug!("{from} is not allowed to send {kind:?} messages");
         }
         match (kind, &self.receiver) {
             (PeerMessage::Forward, _) => {
@@ -214,18 +213,18 @@ impl Door {
             (_, Some(receiver)) => {
                 receiver.receive(first, frames, send, speaker, &self.service).await;
             }
-            (_, None) => tracing::debug!("{from} sends a snapshot to a node in repair"),
+            (_, None) => tracing::debug!("ignoring a snapshot from {from} during repair"),
         }
     }
 
-    /// Whether a message outside of the core counts.
+    /// Whether to accept a non-Raft message of this kind from this peer.
     fn is_allowed(&self, kind: PeerMessage, speaker: &Speaker) -> bool {
         let leader = self.service.membership.leader.lock().map(|(leader, _)| leader);
         let leads = leader == Some(speaker.hello.from);
         self.service.membership.admission.borrow().is_allowed(kind, &speaker.hello, leads)
     }
 
-    /// Reads a stream to its end, beginning with the frames that are here already.
+    /// Spawns a task that processes the frames already received, and then the rest of the stream.
     fn spawn_read(
         self: &Arc<Self>,
         connection: &Connection,
@@ -235,7 +234,7 @@ impl Door {
         let (connection, door) = (connection.clone(), Arc::clone(self));
         let speaker = Arc::clone(speaker);
         task::spawn(async move {
-            // A broken stream ended with its connection, which the link reports.
+            // Other stream errors mean that the connection was lost, which the dialler reports.
             let read = door.read(reader, frames, &speaker).await;
             if let Err(error @ quic::Error::Malformed(_)) = read {
                 door.on_malformed(&speaker.name, &error);
@@ -262,8 +261,8 @@ impl Door {
                     continue;
                 }
                 if frame.kind == FrameKind::SyncTime {
-                    let told = proto::decode(&frame.body, "time of a sync")?;
-                    // It belongs to the answer that follows.
+                    let told = proto::decode(&frame.body, "fsync duration")?;
+                    // The duration refers to the `Appended` message that follows.
                     if self.is_allowed(PeerMessage::Appended, speaker) {
                         self.service.slow_syncs.hear(from, told);
                     }
@@ -272,7 +271,7 @@ impl Door {
                 let (message, batch) = decode_message(&frame.body)?;
                 let is_its_own = message.from == from && message.data == data;
                 if frame.kind != FrameKind::Raft || !is_its_own {
-                    return Err(Malformed("message of another node").into());
+                    return Err(Malformed("message: wrong kind or sender").into());
                 }
                 messages.push((message.promised(speaker.hello.promise_ms()), batch));
             }
@@ -286,7 +285,7 @@ impl Door {
     }
 }
 
-/// The first frame of the first stream, the stream, and the frames that came with it.
+/// Reads the hello from the first stream. Also returns the stream and any further frames.
 async fn hear_hello(
     connection: &Connection,
 ) -> Result<(PeerHello, FrameReader, Vec<Frame>), quic::Error> {
@@ -303,20 +302,20 @@ async fn hear_hello(
     }
     let first = frames.remove(0);
     if first.kind != FrameKind::PeerHello {
-        return Err(Malformed("hello of a node").into());
+        return Err(Malformed("peer hello").into());
     }
     let theirs = Versions::at_start_of(&first.body)?;
     VERSIONS.common(theirs).ok_or(quic::Error::OtherVersions(theirs))?;
-    // Only now: what another version says after its greeting may be no frame in this one.
+    // Check the read result only now: another version may use different framing after its hello.
     read?;
-    let hello: PeerHello = proto::decode(&first.body, "hello of a node")?;
+    let hello: PeerHello = proto::decode(&first.body, "peer hello")?;
     if hello.peer_address.len().max(hello.client_address.len()) > CONTACT_BYTES_MAX {
-        return Err(Malformed("address of a node").into());
+        return Err(Malformed("peer address").into());
     }
     Ok((hello, reader, frames))
 }
 
-/// The code that closes a stranger's connection.
+/// The close code for a rejected peer's connection.
 fn code(stranger: &Stranger) -> Closing {
     match stranger {
         Stranger::Unknown | Stranger::Fenced => Closing::Unknown,
@@ -328,14 +327,13 @@ fn code(stranger: &Stranger) -> Closing {
     }
 }
 
-/// How long the introduction on a new connection may take.
+/// Timeout for the hello on a new connection.
 const HELLO_PATIENCE: Duration = Duration::from_secs(5);
-/// How long the connection of a member lasts after the member was removed. Its messages do not
-/// count any more.
+/// How long a removed member's connection stays open. Its messages are already ignored.
 const FAREWELL: Duration = Duration::from_millis(200);
-/// The greatest entry, after a message of small ones.
+/// Fits the largest entry, preceded by a full message of small entries.
 const PEER_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
-/// A hello lists all founders. Its sender may be a stranger.
+/// A hello lists all initial members, but must be bounded because the sender may be unknown.
 const HELLO_BYTES_MAX: usize = 64 << 10;
-/// A question for the members has no body.
+/// Frame size limit for unknown peers. A membership query has no body.
 const STRANGER_BYTES_MAX: usize = 64;

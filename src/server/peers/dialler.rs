@@ -1,7 +1,7 @@
-//! Keeps one link to another node up.
+//! Maintains the outgoing connection to one peer.
 //!
-//! **Always:** after a failed dial the wait before the next one grows. A silent connection, or one
-//! whose certificates have expired, is closed only once a new one stands.
+//! Failed dials are retried with exponential backoff. A connection that is unresponsive, or whose
+//! certificates have expired, is closed only after a replacement has been dialed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,20 +24,20 @@ use crate::server::{Member, Phase, Service};
 use crate::task;
 use crate::{proto, server, text};
 
-/// The parts that all links share.
+/// State shared by all peer links.
 pub(crate) struct Common {
     pub(crate) endpoint: Endpoint,
     pub(crate) own: NodeId,
     pub(crate) data: DataId,
-    /// Where the others are told to reach this node.
+    /// The addresses that this node advertises to its peers.
     pub(crate) advertised: Member,
-    /// How long this node keeps its promises to leaders.
+    /// Duration of this node's lease promises to leaders.
     pub(crate) promise_ms: u64,
     pub(crate) service: Arc<Service>,
 }
 
 impl Common {
-    /// The first message of this node to another one.
+    /// Builds the hello, which is the first message on a peer connection.
     pub(crate) fn hello(&self, to: NodeId, to_data: Option<DataId>) -> PeerHello {
         PeerHello {
             versions: VERSIONS,
@@ -54,7 +54,7 @@ impl Common {
     }
 }
 
-/// A link that is up.
+/// An established peer connection and its two outgoing streams.
 #[derive(Clone)]
 pub(crate) struct Up {
     pub(crate) connection: Connection,
@@ -62,12 +62,12 @@ pub(crate) struct Up {
     pub(crate) append: FrameWriter,
 }
 
-/// Why a peer cannot be reached.
+/// The reason a peer is unreachable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
     Transport(#[from] quic::Error),
-    #[error("no address is known")]
+    #[error("no known address")]
     NoAddress,
 }
 
@@ -83,7 +83,7 @@ impl Error {
     }
 }
 
-/// Keeps one link up.
+/// The task that keeps one peer link connected.
 pub(crate) struct Dialler {
     pub(crate) common: Arc<Common>,
     pub(crate) to: NodeId,
@@ -94,7 +94,7 @@ pub(crate) struct Dialler {
 }
 
 impl Dialler {
-    /// Dials until the link is no longer wanted.
+    /// Connects and reconnects until the task is aborted.
     pub(crate) async fn run(self) {
         let name = &self.name;
         let mut wait = BACKOFF_MIN;
@@ -115,7 +115,7 @@ impl Dialler {
                     let reason = tokio::select! {
                         reason = connection.closed() => reason,
                         (up, why) = self.successor(&connection) => {
-                            self.report(&mut reported, format!("connects anew to {name}: {why}"));
+                            self.report(&mut reported, format!("reconnecting to {name}: {why}"));
                             connection.close(Closing::Done.into(), b"replaced by another one");
                             self.common.service.inbox.tell(|input| input.unreachable.push(self.to));
                             next = Some(up);
@@ -135,19 +135,19 @@ impl Dialler {
                             self.common.service.membership.ends(server::Error::TooOld { by, why });
                         }
                     }
-                    // A peer that ends connections at once is reported only once, and must not
-                    // cause a busy loop.
+                    // Reset the backoff only after a stable connection, so that a peer that
+                    // disconnects immediately is logged once and does not cause a busy loop.
                     if since.elapsed() >= LASTING {
                         (wait, reported) = (BACKOFF_MIN, Vec::new());
                     }
                     let lost = match has_stopped {
-                        true => format!("{name} was stopped"),
-                        false => format!("lost {name}: {}", quic::explain(&reason)),
+                        true => format!("{name} has shut down"),
+                        false => format!("lost connection to {name}: {}", quic::explain(&reason)),
                     };
                     self.report(&mut reported, lost);
                     self.common.service.inbox.tell(|input| input.unreachable.push(self.to));
                 }
-                // This is expected after a stop.
+                // Failures are expected after the peer has shut down.
                 Err(error) => {
                     self.hear(Some(error.silence()));
                     if has_stopped {
@@ -162,16 +162,16 @@ impl Dialler {
         }
     }
 
-    /// Dials another connection beside one that is silent, or whose certificates have expired on
-    /// either side. Returns it with the reason.
+    /// Dials a replacement once the connection is unresponsive, or a certificate on either side has
+    /// changed or expired. Returns the new connection and the reason.
     async fn successor(&self, connection: &Connection) -> (Up, &'static str) {
         let (keyring, mut silence) = (&self.common.service.keyring, liveness::Silence::default());
         let with = keyring.current();
         loop {
             let (why, pause) = tokio::select! {
                 () = silence.begins(connection) => (SILENT, BACKOFF_MAX),
-                () = keyring.changed(&with) => ("new certificates are in use", LASTING),
-                _ = quic::outlives(connection, keyring) => ("its certificate is over", LASTING),
+                () = keyring.changed(&with) => ("certificates were reloaded", LASTING),
+                _ = quic::outlives(connection, keyring) => ("its certificate is no longer valid", LASTING),
             };
             if why == SILENT {
                 self.hear(Some(Silence::late(connection.remote_address())));
@@ -198,9 +198,8 @@ impl Dialler {
         self.common.service.traffic.heard(self.to, silence);
     }
 
-    /// Logs each reason once, until a connection lasts. So a peer that is down for a night does not
-    /// fill the log, and neither does one that ends each connection at once. Connections that end
-    /// with this node are not reported.
+    /// Logs each distinct message once until a connection is stable, so that a peer that stays down
+    /// or keeps disconnecting does not flood the logs. Logs nothing while this node shuts down.
     fn report(&self, reported: &mut Vec<String>, text: String) {
         let is_stopping = self.common.service.activity.phase() == Phase::Stopping;
         if !is_stopping && !reported.contains(&text) {
@@ -216,7 +215,7 @@ impl Dialler {
         *self.up.lock() = up;
     }
 
-    /// Dials all known addresses.
+    /// Dials all known addresses, then opens the streams and sends the hello.
     async fn connect(&self) -> Result<Up, Error> {
         let addresses = self.addresses.lock().clone();
         if addresses.is_empty() {
@@ -251,12 +250,12 @@ async fn open(
     // Fails only for a closed stream, which the first write reports.
     let _ = stream.set_priority(priority);
     let (writer, driver) = FrameWriter::new(bytes_max);
-    // Its error is the end of the connection, which the dialler sees as well.
+    // The driver fails only when the connection closes, which the dialler also observes.
     task::spawn(driver.drive(stream));
     Ok(writer)
 }
 
-/// Half to all of a wait, so that nodes which lost each other at the same time do not dial in step.
+/// Returns 50% to 100% of `wait`, so that nodes disconnected together do not redial in lockstep.
 fn jittered(wait: Duration) -> Duration {
     let nanos = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
@@ -264,21 +263,21 @@ fn jittered(wait: Duration) -> Duration {
     wait / 2 + wait.mul_f64(f64::from(nanos % 1000) / 2000.0)
 }
 
-const SILENT: &str = "it does not answer there";
-/// Reasons that are remembered.
+const SILENT: &str = "the connection is unresponsive";
+/// Number of recent log messages remembered for deduplication.
 const REPORTED_MAX: usize = 8;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-/// A restarted node hears the others within an election timeout.
+/// Short enough that a restarted node hears from its peers within an election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// A connection that lasted this long counts as good.
+/// A connection that stays open this long is considered stable.
 const LASTING: Duration = Duration::from_secs(1);
-/// Attempts to connect that begin while the first is under way.
+/// Number of extra connection attempts started while the first is in progress.
 const HEDGES: usize = 3;
 const OPEN_PATIENCE: Duration = Duration::from_secs(1);
-/// Heartbeats and votes go before entries.
+/// Heartbeats and votes take priority over log entries.
 const CONTROL_PRIORITY: i32 = 20;
 const APPEND_PRIORITY: i32 = 10;
-/// Small messages only. If more wait, the peer is gone.
+/// Queue limit of the control stream. Its messages are small, so a full queue means a dead peer.
 const CONTROL_BYTES_MAX: usize = 1 << 20;
-/// The core's window, and one entry of the greatest length beyond it.
+/// Queue limit of the append stream: the Raft replication window plus one maximum-size entry.
 const APPEND_BYTES_MAX: usize = FRAME_BYTES_MAX + (16 << 20);

@@ -1,8 +1,8 @@
-//! Asks other nodes for the members, and answers them.
+//! Membership queries between nodes, both client and server side.
 //!
-//! A node that hears no leader may have missed new members, which its log does not know. It asks
-//! the nodes that its operator named, each at the given address and by the name in its certificate.
-//! It trusts their committed membership until its own log has reached the same point.
+//! A node without a leader may have missed members that were added after its log ends. It queries
+//! the nodes that the operator specified, verifying each by the name in its certificate. It uses
+//! their committed membership until its own log has caught up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,12 +21,12 @@ use crate::quic::{self, PortKind};
 use crate::raft::{MembershipAt, NodeId};
 use crate::server::{Error, Service};
 
-/// Asks a node of this name for the members and hands in its answer. Ends silently if the node
-/// cannot be asked.
+/// Queries a node for the membership, and passes the result to the event loop. Failures are logged
+/// only at debug level.
 pub(crate) async fn ask(common: Arc<Common>, name: String, addresses: Vec<String>) {
     match timeout(PATIENCE, ask_at(&common, &name, &addresses)).await {
         Ok(Some(members)) => take(&common.service, &name, members),
-        Ok(None) | Err(_) => tracing::debug!("{name} was not asked for the members"),
+        Ok(None) | Err(_) => tracing::debug!("membership query to {name} failed"),
     }
 }
 
@@ -53,7 +53,7 @@ async fn ask_on(connection: &Connection, common: &Common) -> Option<MembershipAt
     members.membership.is_sane().then_some(members)
 }
 
-/// Judges this node itself by the answer, and hands the answer in.
+/// Stops this node if the membership shows it as removed or superseded, else queues the result.
 fn take(service: &Service, name: &str, members: MembershipAt) {
     let admission = service.membership.admission.borrow().clone();
     let (own, data) = (admission.own(), admission.data());
@@ -67,10 +67,10 @@ fn take(service: &Service, name: &str, members: MembershipAt) {
     }
 }
 
-/// Answers with the committed members.
+/// Responds with the committed membership.
 pub(crate) async fn receive(send: SendStream, admission: &Admission) {
     streams::answer(send, &framed(FrameKind::Members, admission.committed())).await;
 }
 
-/// How long one node may take to answer.
+/// Timeout for a membership query to one node.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
-//! Entries for nodes that repair their logs, and keys for those that repair a snapshot, both ends.
-//! Each question has a stream of its own.
+//! Fetches log entries for a WAL repair and keys for a snapshot repair, and serves such requests.
+//! Each request uses a separate stream.
 
 use std::time::Duration;
 
@@ -19,19 +19,19 @@ use crate::server::Service;
 use crate::task;
 use crate::wal::Batch;
 
-/// Asks a node; `None` if it does not answer.
+/// Requests log entries from a peer. Returns `None` if there is no valid response.
 pub(crate) async fn ask(connection: &Connection, want: Want) -> Option<Option<Batch>> {
     let question = framed(FrameKind::Fetch, &want);
     let answer = timeout(PATIENCE, streams::ask(connection, &question, FRAME_BYTES_MAX));
     let decoded = decode(&answer.await.ok()?.ok()?, want);
-    decoded.inspect_err(|error| tracing::warn!("a node answers with a {error}")).ok()
+    decoded.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}")).ok()
 }
 
 fn decode(answer: &Frame, want: Want) -> Result<Option<Batch>, Malformed> {
     if answer.kind != FrameKind::Fetched {
-        return Err(Malformed("answer to a fetch"));
+        return Err(Malformed("fetch response"));
     }
-    match proto::decode(&answer.body, "answer to a fetch")? {
+    match proto::decode(&answer.body, "fetch response")? {
         Fetched::Lack => Ok(None),
         Fetched::Have { entries } => {
             let entries: Bytes = answer.body.slice_ref(entries);
@@ -41,7 +41,7 @@ fn decode(answer: &Frame, want: Want) -> Result<Option<Batch>, Malformed> {
     }
 }
 
-/// Answers a node with the entries that the next turn finds in the log.
+/// Serves a request for log entries, which the next turn reads from the log.
 pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(want) = question(frame, from, service) else { return };
     let Some(answer) = service.fetch(want).await else { return };
@@ -53,10 +53,10 @@ pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service
     streams::answer(send, &framed(FrameKind::Fetched, &answer)).await;
 }
 
-/// The messages of an answer about keys.
+/// The stream of messages in response to a request for keys.
 pub(crate) struct KeysAnswer(Frames);
 
-/// Asks a node for keys; `None` if it cannot be asked.
+/// Requests keys from a peer. Returns `None` if the request cannot be sent.
 pub(crate) async fn ask_keys(connection: &Connection, want: &WantKeys) -> Option<KeysAnswer> {
     let question = framed(FrameKind::FetchKeys, want);
     let frames = timeout(PATIENCE, streams::begin(connection, &question, FRAME_BYTES_MAX));
@@ -64,14 +64,14 @@ pub(crate) async fn ask_keys(connection: &Connection, want: &WantKeys) -> Option
 }
 
 impl KeysAnswer {
-    /// The body of the next one; `None` if it does not come.
+    /// The body of the next message, or `None` if none arrives in time.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
         let frame = timeout(KEYS_PATIENCE, self.0.next()).await.ok()?.ok()?;
         (frame.kind == FrameKind::FetchedKeys).then_some(frame.body)
     }
 }
 
-/// Answers a node with keys. They are read beside the node's turns, at the rate of snapshots.
+/// Serves a request for keys. They are read off the event loop, at the snapshot transfer rate.
 pub(crate) async fn receive_keys(
     frame: &Frame,
     mut send: SendStream,
@@ -90,7 +90,7 @@ pub(crate) async fn receive_keys(
     streams::give_way(&send);
     let mut throttle = service.snapshots.throttle();
     while let Some(page) = next.recv().await {
-        // The reader keeps memory that compactions have freed.
+        // Time out a stalled peer, because the reader pins memory that compactions have released.
         if !matches!(timeout(KEYS_PATIENCE, send.write_all(&page)).await, Ok(Ok(()))) {
             return;
         }
@@ -101,13 +101,13 @@ pub(crate) async fn receive_keys(
 
 fn question<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -> Option<T> {
     let refuse = |error: &Malformed| {
-        let text = format!("{from} sends a {error}");
+        let text = format!("invalid request from {from}: {error}");
         service.gates.peer.refusals.warn(&text.clone(), text);
     };
-    proto::decode(&frame.body, "fetch").inspect_err(refuse).ok()
+    proto::decode(&frame.body, "fetch request").inspect_err(refuse).ok()
 }
 
-/// How long a message with keys may take: at the least rate of a snapshot, a full one does.
+/// Timeout for one message of keys: the time a full one takes at the minimum snapshot rate.
 const KEYS_PATIENCE: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
-/// How long an answer with entries may take.
+/// Timeout for a response with log entries.
 const PATIENCE: Duration = Duration::from_secs(5);

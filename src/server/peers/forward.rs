@@ -1,15 +1,15 @@
-//! The follower's end of forwarding: it sends the writes of its clients to the leader, and their
-//! requests about leases and members.
+//! Follower side of forwarding: sends client writes, lease requests and membership changes to the
+//! leader, which authorizes them (`forwarded`).
 //!
-//! **In and out:** all requests of a turn leave as one buffer, on the one stream to the leader.
-//! Each answer comes back on the same stream with the number of its write, and goes to its client.
+//! The requests of a turn are sent as one buffer on a single stream. Responses return on the same
+//! stream, and are matched to their clients by request ID.
 //!
-//! **Always:** each write is answered once. If the stream breaks, or another node becomes leader,
-//! the open writes are answered `Unknown`: only the client's session can tell whether they were
-//! applied. A write that was not sent is refused. The number of open writes and the bytes in the
-//! queue are bounded, and clients get `Busy` above these limits.
+//! # Invariants
 //!
-//! **Left out:** the rights of clients, which the leader checks (`forwarded`).
+//! - Each write gets exactly one response. A write that could not be sent is rejected.
+//! - If the stream breaks or the leader changes, pending writes get `Unknown`. Only the client's
+//!   session can determine whether they were applied.
+//! - Pending writes and queued bytes are bounded. Above the limits, clients get `Busy`.
 
 use std::sync::Arc;
 
@@ -28,19 +28,19 @@ use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError, WriterDriver
 use crate::raft::NodeId;
 use crate::task;
 
-/// See the module.
+/// Forwards client requests to the current leader.
 #[derive(Default)]
 pub(crate) struct Road {
     lane: Option<Lane>,
 }
 
 impl Road {
-    /// Gives up the stream to a node that does not lead any more.
+    /// Drops the stream if its target is no longer the leader.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
         self.lane.take_if(|lane| Some(lane.to) != leader);
     }
 
-    /// Sends the writes of a turn.
+    /// Sends the requests that a turn has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
         self.lane.take_if(|lane| lane.writer.is_closed());
         for forward in forwards.drain(..) {
@@ -56,18 +56,18 @@ impl Road {
     }
 }
 
-/// The stream to one leader.
+/// The forwarding stream to one leader.
 struct Lane {
     to: NodeId,
     writer: FrameWriter,
-    /// The number of the next write.
+    /// The most recently assigned request ID.
     next: u64,
-    /// What stands before a command; kept for its memory.
+    /// Reusable buffer for the frame header and client identity that precede a command.
     head: Vec<u8>,
     open: Arc<Open>,
 }
 
-/// Who waits for an answer, by the number of the write.
+/// Responders of the pending requests, keyed by request ID.
 #[derive(Default)]
 struct Open(Mutex<IdMap<Asker>>);
 
@@ -86,7 +86,7 @@ impl Lane {
             Forwarded::Lease(request) => (FrameKind::ForwardLease, encoded(&request)),
             Forwarded::Manage(manage) => (FrameKind::ForwardManage, encoded(&manage)),
         };
-        // Held over the push: an answer finds who asked, and so does the end of the stream.
+        // Hold the lock across the push, so that a response or stream failure finds the responder.
         let mut open = self.open.0.lock();
         if open.len() >= OPEN_MAX {
             return asker.refuse(Refusal::BUSY);
@@ -114,31 +114,31 @@ impl Drop for Lane {
 }
 
 impl Open {
-    /// Nobody knows what becomes of these writes: an asker that is dropped says so.
+    /// The outcome of the pending writes is unknown. A dropped responder replies `Unknown`.
     fn abandon(&self) {
         let abandoned = std::mem::take(&mut *self.0.lock());
         drop(abandoned);
     }
 
-    /// Hands out the answers that came together.
+    /// Delivers a batch of responses to their responders.
     fn answer(&self, frames: &mut Vec<Frame>) -> Result<(), Malformed> {
         let mut open = self.0.lock();
         for frame in frames.drain(..) {
             let answer = decode(&frame)?;
             let asker = open.remove(&frame.request_id);
-            asker.ok_or(Malformed("number of a forwarded write"))?.answer(answer);
+            asker.ok_or(Malformed("ID of a forwarded write"))?.answer(answer);
         }
         Ok(())
     }
 }
 
-/// Carries writes there and answers back, for as long as the stream lasts.
+/// Sends requests and reads responses until the stream ends.
 async fn run(connection: Connection, driver: WriterDriver, open: Arc<Open>) {
     let carried = carry(connection, driver, &open).await;
-    // The driver is gone, so nothing more is queued.
+    // The writer's driver has been dropped, so no further requests can be queued.
     open.abandon();
     if let Err(error) = carried {
-        tracing::debug!("the stream for writes to the leader broke: {error}");
+        tracing::debug!("forwarding stream to the leader failed: {error}");
     }
 }
 
@@ -171,7 +171,7 @@ fn encoded(request: &impl Serialize) -> Bytes {
 }
 
 fn decode(frame: &Frame) -> Result<Answer, Malformed> {
-    let what = "answer to a forwarded write";
+    let what = "response to a forwarded write";
     match proto::decode(&frame.body, what)? {
         Reply::Outcome(outcome) if frame.kind == FrameKind::Reply => Ok(Answer::Applied(outcome)),
         Reply::Refused(refusal) if frame.kind == FrameKind::Reply => Ok(Answer::Refused(refusal)),
@@ -181,9 +181,9 @@ fn decode(frame: &Frame) -> Result<Answer, Malformed> {
     }
 }
 
-/// Writes without an answer; more are refused as `Busy`. As many as may wait for a turn.
+/// Maximum pending writes, equal to the inbox's request limit. Further ones get `Busy`.
 const OPEN_MAX: usize = 65_536;
-/// Bytes that wait to leave, but for one longer write; more are refused as `Busy`.
+/// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
 const QUEUE_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 #[cfg(test)]

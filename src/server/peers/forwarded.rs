@@ -1,12 +1,12 @@
-//! The leader's end of forwarding: it takes the writes that a follower forwards (`forward`).
+//! Leader side of forwarding: handles the requests that a follower forwards (`forward`).
 //!
-//! **In and out:** the writes that arrive together go to the node as one batch. The answers of a
-//! turn go back as one buffer.
+//! Requests that arrive together are submitted as one batch, and the responses of a turn are sent
+//! as one buffer.
 //!
-//! **Always:** the client's identity decides on the rights of a write, and owns its session. The
-//! identity of the follower may not write. Open writes and unread answers count for the follower.
-//! At its limits it gets `Busy`, or its stream is not read. A stream ends if the follower reads no
-//! answers for [`PATIENCE`].
+//! The client's identity determines a write's permissions and owns its session; the follower's own
+//! identity cannot write. Pending writes and unread responses are charged to the follower. At its
+//! limits, it gets `Busy` or its stream is not read. The stream is closed if the follower reads no
+//! responses for [`TIMEOUT`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
 use crate::server::{Account, Caller, Requests, Service};
 
-/// Takes writes, beginning with `first`, until the stream ends or its sender `may` not forward.
+/// Handles forwarded requests, starting with `first`, until the stream ends or `may` is false.
 pub(crate) async fn receive(
     (first, mut frames): (Frame, Frames),
     send: SendStream,
@@ -51,7 +51,7 @@ pub(crate) async fn receive(
     let (mut batch, mut mail) = (vec![first], Vec::new());
     taken.ask(&mut batch);
     let (mut is_read, mut is_written) = (true, true);
-    // Writes count until they are answered, also when their stream is gone.
+    // Writes stay charged to the account until they complete, even if their stream has closed.
     while is_read || taken.open > 0 {
         let has_room = writer.room_bytes(ANSWER_BYTES_MAX) > 0 && !account.replies.is_full();
         let room = async {
@@ -76,37 +76,37 @@ pub(crate) async fn receive(
     }
     writer.close();
     if is_written {
-        // The node that asked may be gone.
+        // Ignore errors: the follower may have disconnected.
         let _ = writing.await;
     }
 }
 
-/// A request of a client.
+/// A forwarded client request.
 enum Handed<'a> {
     /// An encoded command.
     Write(&'a [u8]),
-    /// About leases.
+    /// A lease query or keep-alive.
     Lease(LeaseRequest),
-    /// A change of the cluster itself.
+    /// A membership change or leadership transfer.
     Manage(Manage),
 }
 
-/// What one stream has brought.
+/// The state of one incoming forwarding stream.
 struct Taken<'a> {
     service: &'a Service,
     from: &'a str,
-    /// Of the node that sends.
+    /// The account of the forwarding node.
     account: &'a Account,
     mailbox: Arc<Mailbox>,
-    /// The clients of the last writes, by their identities.
+    /// Cache of recent callers, keyed by identity URI.
     callers: HashMap<String, Caller>,
     requests: Requests,
-    /// Writes without an answer.
+    /// Number of requests awaiting a response.
     open: usize,
 }
 
 impl Taken<'_> {
-    /// Hands the writes in these frames to the node.
+    /// Submits the requests in these frames to the node.
     fn ask(&mut self, frames: &mut Vec<Frame>) {
         let room = self.account.request_room();
         self.open += frames.len();
@@ -133,7 +133,7 @@ impl Taken<'_> {
                 }
                 Err(reason) => {
                     let from = self.from;
-                    let text = format!("{from} hands on what nobody may ask: {reason}");
+                    let text = format!("{from} forwarded an invalid request: {reason}");
                     let refusals = &self.service.gates.peer.refusals;
                     refusals.warn(&format!("{from}: forward"), text);
                     asker.refuse(Refusal::Invalid { reason });
@@ -143,25 +143,25 @@ impl Taken<'_> {
         self.service.ask(&mut self.requests);
     }
 
-    /// The client, which is among the callers then, and its request.
+    /// Decodes a frame into the client's identity and request, and adds the client to `callers`.
     fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a str, Handed<'a>), String> {
         let (client, rest) = forward_parts(&frame.body).map_err(|error| error.to_string())?;
         let handed = match frame.kind {
             FrameKind::Forward => Handed::Write(rest),
             FrameKind::ForwardLease => {
-                let request = proto::decode(rest, "request about leases");
+                let request = proto::decode(rest, "lease request");
                 Handed::Lease(request.map_err(|error| error.to_string())?)
             }
             FrameKind::ForwardManage => {
-                let manage = proto::decode(rest, "change of the cluster");
+                let manage = proto::decode(rest, "membership change");
                 Handed::Manage(manage.map_err(|error| error.to_string())?)
             }
-            other => return Err(format!("a frame of the kind {other:?}")),
+            other => return Err(format!("unexpected frame kind {other:?}")),
         };
         if !self.callers.contains_key(client) {
-            let identity: Identity = client.parse().map_err(|_| "no identity".to_owned())?;
+            let identity: Identity = client.parse().map_err(|_| "invalid identity".to_owned())?;
             if identity.is_node() {
-                return Err("a node hands on what clients ask, and asks nothing itself".to_owned());
+                return Err("a node may forward client requests only, not its own".to_owned());
             }
             if self.callers.len() >= CALLERS_MAX {
                 self.callers.clear();
@@ -171,7 +171,7 @@ impl Taken<'_> {
         Ok((client, handed))
     }
 
-    /// Sends back what the node has answered.
+    /// Sends the node's responses back to the follower.
     fn answer(&mut self, mail: &mut Vec<(u64, Answer)>, writer: &FrameWriter) {
         self.mailbox.take(mail);
         let told = writer.push(|buffer| {
@@ -181,7 +181,7 @@ impl Taken<'_> {
                     Answer::Refused(refusal) => Reply::Refused(refusal.clone()),
                     Answer::Lease(reply) => Reply::Lease(reply.clone()),
                     Answer::Managed(NodeId(id)) => Reply::Managed { id: *id },
-                    other => unreachable!("a forwarded request is answered with {other:?}"),
+                    other => unreachable!("unexpected response to a forwarded request: {other:?}"),
                 };
                 encode_frame(buffer, FrameKind::Reply, *number, |body| {
                     proto::encode(&reply, body);
@@ -197,11 +197,11 @@ impl Taken<'_> {
     }
 }
 
-/// Answers that wait to be taken; the stream is not read above it.
+/// Unsent response bytes above which the stream is no longer read.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// All answers that may wait, also to what was read before: with more, the stream ends.
+/// Hard limit on unsent response bytes, including for requests already read. Closes the stream.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
-/// How long a node may take nothing of answers that wait.
+/// How long a follower may go without reading pending responses.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Clients that are remembered with their rights.
+/// Maximum number of cached callers per stream.
 const CALLERS_MAX: usize = 1024;

@@ -1,10 +1,9 @@
-//! Receives snapshots from the leader: checks the sender, writes piece by piece, and verifies the
-//! whole.
+//! Receives snapshots from the leader: checks the sender, writes the chunks, and verifies the file.
 //!
-//! **Always:** a snapshot comes from the leader of the present term, fits into memory and on the
-//! disk, and arrives at a minimum rate. If there is no memory for it beside the present store, the
-//! node starts again with it. What an interrupted transfer leaves behind is kept for a minute,
-//! for the next try. Its complete shared files also outlast a restart.
+//! A snapshot must come from the current term's leader, fit in memory and on disk, and arrive at a
+//! minimum rate. If it does not fit in memory alongside the current store, the node restarts to
+//! load it. An interrupted transfer is kept for one minute so that it can be resumed, and its
+//! complete shared files also survive a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,17 +34,17 @@ pub(crate) struct Receiver {
     dir: snapshot::Dir,
     cluster_id: [u8; 16],
     store: store::Options,
-    /// Longer files are refused.
+    /// Maximum accepted snapshot size.
     bytes_max: u64,
-    /// The rest of an interrupted transfer. Locked while a transfer is under way.
+    /// The state of an interrupted transfer. Locked while a transfer is in progress.
     unfinished: Arc<tokio::sync::Mutex<Option<Unfinished>>>,
 }
 
-/// What became of a snapshot.
+/// The result of a completed snapshot transfer.
 enum Arrived {
-    /// The node can move to its store.
+    /// The snapshot is loaded, and the node can switch to its store.
     Loaded(Box<ReceivedSnapshot>),
-    /// The next start loads the one at this index.
+    /// The snapshot at this index is saved on disk, to be loaded after a restart.
     Kept(Index),
 }
 
@@ -63,8 +62,7 @@ impl Receiver {
         receiver
     }
 
-    /// Receives the snapshot that `first` announces, and answers whether it arrived complete and
-    /// undamaged.
+    /// Receives the snapshot that `first` announces, and responds with whether it arrived intact.
     pub(crate) async fn receive(
         &self,
         first: Frame,
@@ -134,7 +132,7 @@ impl Receiver {
         let mut transfer = begun.map_err(|error| of_disk(error, bytes))?;
         let offset = transfer.offset();
         if offset > 0 {
-            tracing::info!("goes on with the snapshot of {} at byte {offset}", speaker.name);
+            tracing::info!("resuming the snapshot transfer from {} at byte {offset}", speaker.name);
         }
         send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset })).await?;
         let (begin, mut came, mut is_told) = (Instant::now(), 0, false);
@@ -142,7 +140,7 @@ impl Receiver {
             is_told = is_told || tell_needless(&transfer, send, &speaker.name).await;
             let at_least = begin + STALL_PATIENCE + Duration::from_millis(came * 1000 / RATE_MIN);
             let next = next_pieces(frames, at_least).await;
-            // Another node may lead by now.
+            // Check the sender again, because the leader may have changed.
             let added;
             (added, transfer) = match self.check(transfer.header(), speaker, service).and(next) {
                 Ok(pieces) => {
@@ -170,7 +168,7 @@ impl Receiver {
         Ok(Arrived::Loaded(Box::new(blocking(install).await??)))
     }
 
-    /// Checks that it comes from this term's leader and fits into the free room.
+    /// Checks that the snapshot comes from the current term's leader and is within the size limit.
     fn check(&self, header: &SnapshotHeader, by: &Speaker, service: &Service) -> Result<(), Error> {
         if *service.membership.leader.lock() != Some((by.hello.from, header.term)) {
             return Err(Error::NotLeaders);
@@ -179,12 +177,12 @@ impl Receiver {
         if bytes > max { Err(Error::TooLarge { bytes, max }) } else { Ok(()) }
     }
 
-    /// Drops the rest of an interrupted transfer if nobody continues it.
+    /// Schedules the cleanup of an interrupted transfer, unless it is resumed in time.
     fn forget_later(&self) {
         let (unfinished, dir) = (Arc::downgrade(&self.unfinished), self.dir.clone());
         task::spawn(async move {
             tokio::time::sleep(UNFINISHED_KEPT).await;
-            // After a restart within the process the directory belongs to another receiver.
+            // After an in-process restart, the directory belongs to a new receiver.
             let Some(unfinished) = unfinished.upgrade() else { return };
             let Ok(mut unfinished) = unfinished.try_lock() else { return };
             if unfinished.as_ref().is_none_or(|(_, since)| since.elapsed() >= UNFINISHED_KEPT) {
@@ -195,7 +193,7 @@ impl Receiver {
     }
 }
 
-/// Tells the sender which bytes are here already. False if that is not known yet.
+/// Sends the sender the byte ranges that already exist locally. Returns false if not yet known.
 async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
     let Some(needless) = transfer.needless() else { return false };
     let needless = needless.iter().take(NEEDLESS_RANGES_MAX);
@@ -203,8 +201,10 @@ async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -
     if !ranges.is_empty() {
         let here: u64 = ranges.iter().map(|(from, end)| end - from).sum();
         let all = transfer.header().bytes;
-        tracing::info!("goes on with the snapshot of {from}: {here} of {all} bytes are here");
-        // The missing next piece shows a broken stream as well.
+        tracing::info!(
+            "resuming the snapshot transfer from {from}: already have {here} of {all} bytes"
+        );
+        // Ignore errors: a broken stream is detected when the next chunk does not arrive.
         let _ = send
             .write_all(&framed(FrameKind::SnapshotNeedless, &SnapshotNeedless { ranges }))
             .await;
@@ -215,19 +215,19 @@ async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -
 /// Removes the files of interrupted transfers.
 async fn remove_unused(dir: snapshot::Dir) {
     if let Ok(Err(error)) = blocking(move || dir.remove_unused()).await {
-        tracing::debug!(%error, "an old file of a snapshot could not be removed");
+        tracing::debug!(%error, "cannot remove an old snapshot file");
     }
 }
 
-/// Whether the store of a snapshot of so many bytes fits beside the present one. If not, the node
-/// starts again. It loses little by that: it is behind, and has no present data to serve.
+/// Whether a snapshot of this size fits in memory alongside the current store. If not, the node
+/// restarts, which costs little because it is behind and has no current data to serve.
 fn has_memory(bytes: u64, service: &Service) -> bool {
     let (own, max) = (service.published().status.store_bytes, service.store_bytes_max);
-    // To give up a small store would not help.
+    // Restarting to release a small store would not help.
     own <= max / 8 || own.saturating_add(bytes) <= max
 }
 
-/// The error of a disk to which a snapshot of so many bytes is written.
+/// Converts a store error that occurred while writing a snapshot of this size.
 fn of_disk(error: store::Error, bytes: u64) -> Error {
     match error {
         store::Error::Disk(disk::Error::NoSpace { .. }) => Error::NoRoom { bytes },
@@ -235,13 +235,13 @@ fn of_disk(error: store::Error, bytes: u64) -> Error {
     }
 }
 
-/// The longest snapshot file that fits into a store with this limit. The sender's limit may differ
-/// somewhat, and the file holds sessions, history and patches beside the image.
+/// The largest snapshot file accepted for a store limit. The sender's limit may differ slightly,
+/// and the file contains sessions, history and patches in addition to the store image.
 pub(crate) fn file_bytes_max(store_bytes_max: u64) -> u64 {
     store_bytes_max.saturating_add(store_bytes_max / 4).saturating_add(256 << 20)
 }
 
-/// The pieces that have arrived, if one comes in time. Many share one trip to another thread.
+/// Waits for chunks until the deadline. They are batched to share one blocking-thread handoff.
 async fn next_pieces(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame>, Error> {
     let mut pieces = Vec::new();
     while pieces.is_empty() {
@@ -253,11 +253,11 @@ async fn next_pieces(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame
     Ok(pieces)
 }
 
-/// Writes pieces, as far as each is the next one.
+/// Writes chunks to the transfer, and fails at the first one that is out of order.
 fn add(transfer: &mut Transfer, pieces: &[Frame]) -> Result<(), Error> {
     for frame in pieces {
         if frame.kind != FrameKind::SnapshotChunk {
-            return Err(Malformed("piece of a snapshot").into());
+            return Err(Malformed("snapshot chunk").into());
         }
         let (got, piece) = chunk_parts(&frame.body)?;
         if !transfer.is_next(got, piece.len()) {
@@ -269,7 +269,7 @@ fn add(transfer: &mut Transfer, pieces: &[Frame]) -> Result<(), Error> {
     Ok(())
 }
 
-/// A sender that is silent for this long gives way to others.
+/// A transfer that stalls for this long is aborted, so that another sender can proceed.
 const STALL_PATIENCE: Duration = Duration::from_secs(10);
-/// The rest of an interrupted transfer is kept for this long, for the next try.
+/// How long an interrupted transfer is kept for resuming.
 const UNFINISHED_KEPT: Duration = Duration::from_secs(60);

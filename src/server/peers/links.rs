@@ -1,12 +1,11 @@
-//! Links to other nodes.
+//! Outgoing connections (links) to other nodes.
 //!
-//! Each node dials every other and sends only on its own connection, so there is no tie to break.
-//! From connections that it accepts (`peers`) it only reads. Each connection has two streams.
-//! `control` goes first and carries the introduction, votes, heartbeats and read rounds. `append`
-//! carries entries and their answers.
+//! Each node dials every peer and sends only on the connection that it dialed, so simultaneous
+//! dials need no tie-break. Accepted connections (`accept`) are used only for receiving. A link has
+//! two streams: `control` has priority and carries the hello, votes, heartbeats and read
+//! confirmations, while `append` carries entries and their acknowledgements.
 //!
-//! **Always:** a message to a peer without a connection is dropped, as a network would drop it. The
-//! core sends again.
+//! A message to a disconnected peer is dropped, as a network would drop it. Raft retransmits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +27,7 @@ use crate::raft::{Body, DataId, Message, NodeId};
 use crate::task;
 use crate::wal::Batch;
 
-/// The sending side of all links.
+/// The outgoing links to all peers.
 pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
     common: Arc<Common>,
@@ -37,19 +36,18 @@ pub(crate) struct Links {
 struct Link {
     name: String,
     data: Option<DataId>,
-    /// Its addresses, the best guess first.
+    /// The peer's addresses, most likely first.
     addresses: Arc<Mutex<Vec<String>>>,
     up: Arc<Mutex<Option<Up>>>,
     task: JoinHandle<()>,
 }
 
 impl Links {
-    /// No links yet.
     pub(crate) fn new(common: Common) -> Links {
         Links { links: BTreeMap::new(), common: Arc::new(common) }
     }
 
-    /// From now on dials exactly these peers, at their present addresses.
+    /// Updates the links to exactly these peers and their current addresses.
     pub(crate) fn follow(&mut self, peers: BTreeMap<NodeId, Peer>) {
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
         self.common.service.traffic.follow(&ids);
@@ -58,7 +56,7 @@ impl Links {
         });
         for (id, Peer { name, data, addresses }) in peers {
             if let Some(link) = self.links.get_mut(&id) {
-                // An open connection stays. The new addresses are tried once it has ended.
+                // Keep an open connection. The new addresses are used for the next reconnect.
                 *link.addresses.lock() = addresses;
                 link.data = data;
                 continue;
@@ -77,18 +75,18 @@ impl Links {
         }
     }
 
-    /// The parts that all links share.
+    /// State shared by all links.
     pub(crate) fn common(&self) -> &Arc<Common> {
         &self.common
     }
 
-    /// Names of the nodes to which no link is up.
+    /// Names of the peers that are not connected.
     pub(crate) fn missing(&self) -> Vec<&str> {
         let missing = self.links.values().filter(|link| link.up().is_none());
         missing.map(|link| link.name.as_str()).collect()
     }
 
-    /// Queues messages. Each is sent together with everything that is queued by then.
+    /// Queues messages for sending. Everything queued on a stream is written in one batch.
     pub(crate) fn send(&self, messages: impl Iterator<Item = (Message, Vec<Batch>)>) {
         for (message, batches) in messages {
             let traffic = &self.common.service.traffic;
@@ -103,8 +101,8 @@ impl Links {
                 _ => &up.control,
             };
             if queue(stream, &message, &batches).is_err() {
-                // The core sends again to a peer that reads this slowly.
-                tracing::debug!("the queue to {} is full", message.to);
+                // The peer is reading too slowly. Drop the message; Raft retransmits.
+                tracing::debug!("the send queue to {} is full", message.to);
                 traffic.failed(message.to);
             }
         }
@@ -113,17 +111,17 @@ impl Links {
     /// Sends this node's state hash to all peers.
     pub(crate) fn tell_state_hash(&self, hash: StateHash) {
         for up in self.links.values().filter_map(Link::up) {
-            // A peer that misses it hears the next.
+            // Ignore a full queue: the peer gets the next hash.
             let _ = up.control.push(|buffer| {
                 encode_frame(buffer, FrameKind::StateHash, 0, |body| proto::encode(&hash, body));
             });
         }
     }
 
-    /// Tells the leader how long the disk took for entries that are confirmed next.
+    /// Sends the leader the fsync duration for the entries that are acknowledged next.
     pub(crate) fn tell_sync_time(&self, leader: NodeId, time: SyncTime) {
         if let Some(up) = self.links.get(&leader).and_then(Link::up) {
-            // A leader that misses it takes the disk for fast.
+            // Ignore a full queue: the leader then assumes that the fsync was fast.
             let _ = up.append.push(|buffer| {
                 encode_frame(buffer, FrameKind::SyncTime, 0, |body| proto::encode(&time, body));
             });
@@ -135,7 +133,7 @@ impl Links {
         self.links.get(&peer).and_then(Link::up).map(|up| up.connection)
     }
 
-    /// Gives queued messages a moment to leave before the end.
+    /// Waits briefly for queued messages to be sent before shutdown.
     pub(crate) async fn flush(&self) {
         for _ in 0..FLUSH_ROUNDS {
             let waits = |link: &Link| {
@@ -159,7 +157,7 @@ impl Drop for Link {
 }
 
 impl Link {
-    /// Whether it leads to this data directory, as far as that was known when it was made.
+    /// Whether the link targets this data directory. A link with an unknown target matches any.
     fn means(&self, data: Option<DataId>) -> bool {
         self.data.is_none() || self.data == data
     }
@@ -169,8 +167,8 @@ impl Link {
     }
 }
 
-/// Queues one message with its entries. If these are one long batch, they are shared and not
-/// copied. That is so when a leader sends entries that it has just taken.
+/// Queues a message with its entries. A single large batch, typical for newly proposed entries, is
+/// shared instead of copied.
 fn queue(stream: &FrameWriter, message: &Message, batches: &[Batch]) -> Result<(), PushError> {
     if let [batch] = batches
         && batch.byte_len() >= SHARE_BYTES_MIN
@@ -192,5 +190,5 @@ fn queue(stream: &FrameWriter, message: &Message, batches: &[Batch]) -> Result<(
 }
 
 const FLUSH_ROUNDS: usize = 50;
-/// Shorter entries are copied behind their message, which costs less than two chunks.
+/// Smaller batches are copied after their message, which is cheaper than queuing two chunks.
 const SHARE_BYTES_MIN: usize = 4 << 10;

@@ -1,8 +1,8 @@
-//! Detects a dead link before its connection does: no more packets arrive.
+//! Detects a dead peer link before QUIC does, by noticing that no packets arrive.
 //!
-//! A connection whose window is full sends probes only, at doubled intervals. After a cut it stays
-//! silent for about as long again as the cut has lasted, and its idle timeout is longer still. So
-//! the dialler tries a new connection beside a silent one, and keeps the one that answers first.
+//! A connection with a full congestion window sends only probes, with exponential backoff. After a
+//! partition heals, it can stay silent for as long as the partition lasted, and its idle timeout is
+//! longer still. The dialler therefore races a new connection against the silent one.
 
 use std::pin::Pin;
 use std::time::{Duration, Instant};
@@ -10,37 +10,36 @@ use std::time::{Duration, Instant};
 use quinn::Connection;
 use tokio::time::sleep;
 
-/// The last seen counters of a connection.
+/// Detects an unresponsive connection from its packet counters.
 #[derive(Default)]
 pub(crate) struct Silence {
-    /// Sent frames that must be acknowledged.
+    /// Number of ack-eliciting frames sent.
     asked: u64,
-    /// Received datagrams.
+    /// Number of datagrams received.
     received: u64,
-    /// When the first frame without a later datagram was seen to leave.
+    /// When a frame was first seen to be sent since the last received datagram.
     unanswered: Option<Instant>,
 }
 
 impl Silence {
-    /// Returns once nothing was answered for [`SILENCE`].
+    /// Completes once sent frames have gone unacknowledged for [`SILENCE`].
     pub(crate) async fn begins(&mut self, connection: &Connection) {
         while self.look(connection).is_none_or(|for_how_long| for_how_long < SILENCE) {
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Returns once a datagram has arrived.
+    /// Completes once a datagram has arrived.
     pub(crate) async fn ends(&mut self, connection: &Connection) {
         while self.look(connection).is_some() {
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// How long nothing was answered, if an answer is due.
+    /// How long the connection has been silent, if an acknowledgement is outstanding.
     fn look(&mut self, connection: &Connection) -> Option<Duration> {
         let stats = connection.stats();
-        // Acknowledgements get no answer. Neither do probes for a larger datagram size, if the size
-        // is too large.
+        // ACK frames are not acknowledged, and neither are MTU probes that exceed the path MTU.
         let asked = stats.frame_tx.stream + stats.frame_tx.ping;
         let asked = asked.saturating_sub(stats.path.sent_plpmtud_probes);
         self.on_counts(asked, stats.udp_rx.datagrams, Instant::now())
@@ -57,9 +56,8 @@ impl Silence {
     }
 }
 
-/// Runs `attempt` several times with overlap. The first that ends gives the result, and the others
-/// are dropped. Retransmissions of one handshake soon come at longer intervals than the starts of
-/// several.
+/// Runs staggered, overlapping attempts, returns the first result, and cancels the rest. New
+/// handshakes start at shorter intervals than one handshake's backed-off retransmissions.
 pub(crate) fn hedged<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
     attempt: impl Fn() -> F + Copy + Send + 'a,
     hedges: usize,
@@ -79,12 +77,11 @@ pub(crate) fn hedged<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
     })
 }
 
-/// Longer than a follower takes to acknowledge a heartbeat over any distance, and longer than most
-/// pauses of a busy machine.
+/// Longer than a heartbeat round trip on any network, and than most pauses on a busy machine.
 const SILENCE: Duration = Duration::from_millis(400);
-/// A look takes a lock and costs nothing else.
+/// Polling is cheap: it only takes a lock.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The time between the starts of attempts.
+/// Delay between the starts of hedged attempts.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
@@ -98,10 +95,10 @@ mod tests {
         let ms = Duration::from_millis;
         let mut silence = Silence::default();
         assert_eq!(silence.on_counts(5, 5, at(0)), None);
-        assert_eq!(silence.on_counts(5, 5, at(5000)), None, "nothing was said");
+        assert_eq!(silence.on_counts(5, 5, at(5000)), None, "nothing was sent");
         assert_eq!(silence.on_counts(6, 5, at(5100)), Some(ms(0)));
         assert_eq!(silence.on_counts(7, 5, at(5300)), Some(ms(200)));
-        assert_eq!(silence.on_counts(8, 6, at(5400)), None, "that was an answer");
+        assert_eq!(silence.on_counts(8, 6, at(5400)), None, "a datagram arrived");
         assert_eq!(silence.on_counts(8, 6, at(9000)), None);
     }
 

@@ -1,10 +1,10 @@
-//! The connections between nodes.
+//! Connections between nodes.
 //!
-//! `links` and its `dialler` keep one to each member, and `liveness` finds those that are dead.
-//! `accept` takes the connections of others. On them travel the messages of Raft, `snapshots`
-//! (received by `intake`), writes of clients that reach only a follower (`forward`, and `forwarded`
-//! at the leader), what a repair needs (`fetch`), the members (`discovery`) and `reports`.
-//! `streams` has what the questions and transfers share.
+//! `links` and `dialler` maintain an outgoing connection to each member, and `liveness` detects
+//! dead ones. `accept` handles incoming connections. Besides Raft messages, connections carry
+//! snapshots (`snapshots`, `snapshot_receiver`), client writes forwarded to the leader (`forward`,
+//! `forwarded`), repair data (`fetch`), membership queries (`discovery`) and health reports
+//! (`reports`). `streams` has the shared stream helpers.
 
 pub(super) mod accept;
 pub(super) mod dialler;

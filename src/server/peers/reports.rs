@@ -1,11 +1,10 @@
-//! What nodes tell each other of themselves, for the judgement of health and the status pages: both
-//! ends of the question.
+//! Health reports that nodes exchange for health evaluation and the status page.
 //!
-//! **In and out:** [`Service::look`] asks all members over the links between nodes, at the same
-//! time. [`receive`] answers another node.
+//! [`Service::collect_reports`] queries all members concurrently over the peer links, and
+//! [`receive`] responds to such a query.
 //!
-//! **Always:** each member has [`PATIENCE`] to answer. The node's turns have no part in a question,
-//! so a node that is busy answers too.
+//! Each member has [`TIMEOUT`] to respond. Queries bypass the event loop, so a busy node still
+//! responds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +24,7 @@ use crate::task;
 use crate::{diagnostics, disk, quic, text};
 
 impl Service {
-    /// What the members tell, with what they have seen `last`.
+    /// Collects a report from every member, with samples and events from the `last` period.
     pub async fn look(self: &Arc<Service>, last: Duration) -> Facts {
         let question = Question { last_ms: last.as_millis() as u64 };
         let own = self.node_id();
@@ -34,10 +33,10 @@ impl Service {
         for member in members {
             if member.id == own {
                 let service = Arc::clone(self);
-                // A disk that hangs holds up this answer, and must not hold up those to probes.
+                // A hung disk may block this report, but must not block responses to probes.
                 let report = task::spawn_blocking(move || service.report(question));
                 asked.spawn(async move {
-                    let why = "it stops".to_owned();
+                    let why = "it is shutting down".to_owned();
                     let report = report.await.map_err(|_| Silence { is_closed: false, why });
                     Seen { member, report, round_trip: None }
                 });
@@ -65,7 +64,7 @@ impl Service {
         Facts { own: Some(own), members }
     }
 
-    /// Notes the figures of the second that is over.
+    /// Records the statistics of the past second.
     pub(crate) fn record(&self) {
         let published = self.published();
         let (status, members) = (published.status.clone(), published.members.clone());
@@ -76,12 +75,12 @@ impl Service {
         self.recorder.record((&status, &members), (&self.metrics, load), now_ms);
     }
 
-    /// What this node tells of itself and of the others, with what it has seen lately.
+    /// Builds this node's report on itself and its peers, with recent samples and events.
     pub fn report(&self, question: Question) -> Report {
         let (now_ms, steady_ms) = (wall_clock_ms(), clock_ms());
         let (mut samples, mut events) =
             self.recorder.since(steady_ms.saturating_sub(question.last_ms));
-        // The wall clock may have been set since then.
+        // Convert monotonic times only now, because the wall clock may have been adjusted.
         let on_wall = |at_ms: u64| now_ms.saturating_sub(steady_ms.saturating_sub(at_ms));
         samples.iter_mut().for_each(|sample| sample.at_ms = on_wall(sample.at_ms));
         events.iter_mut().for_each(|event| event.at_ms = on_wall(event.at_ms));
@@ -92,7 +91,7 @@ impl Service {
             is_warning: true,
             text: format!("{}: {}", text::part(&status.name), warning.text),
         }));
-        // Once there is room again, the next snapshot succeeds.
+        // Do not report an out-of-space failure if there is now enough space for the next snapshot.
         let has_room = |needed_bytes| self.snapshots.dir.room_bytes() >= needed_bytes;
         let failing = self.metrics.checkpoints.failing();
         let failing = failing.filter(|it| it.needed_bytes == 0 || !has_room(it.needed_bytes));
@@ -122,7 +121,7 @@ impl Service {
         }
     }
 
-    /// The other members, as this node hears them.
+    /// This node's view of the other members.
     fn peers(&self, now_ms: u64) -> Vec<Peer> {
         let each = self.traffic.silences().into_iter().map(|(id, silence)| {
             let behind = self.trends.behind(id.0, now_ms).map(|behind| {
@@ -144,25 +143,25 @@ impl Service {
     }
 }
 
-/// Asks another node.
+/// Requests a report from a peer.
 async fn ask(connection: &Connection, question: Question, id: NodeId) -> Result<Report, String> {
     let question = encode(FrameKind::AskReport, &question);
     let answer = streams::ask(connection, &question, REPORT_BYTES_MAX).await;
     let answer = answer.map_err(|error| match error {
         quic::Error::Lost(_) => text::part(&error.to_string()),
-        _ => "it answers no such question: is its version older?".to_owned(),
+        _ => "it does not support health reports: is it running an older version?".to_owned(),
     })?;
     let report: Option<Report> = serde_json::from_slice(&answer.body).ok();
     let is_its_own =
         |report: &Report| answer.kind == FrameKind::Report && report.status.node_id == id.0;
-    report.filter(is_its_own).ok_or_else(|| "its answer has another form".to_owned())
+    report.filter(is_its_own).ok_or_else(|| "it sent an invalid report".to_owned())
 }
 
-/// Answers another node.
+/// Responds to a peer's request for a report.
 pub(crate) async fn receive(question: &Frame, send: SendStream, service: &Arc<Service>) {
     let Ok(question) = serde_json::from_slice::<Question>(&question.body) else { return };
     let service = Arc::clone(service);
-    // Ten minutes of samples take a while to write, and the node's turns run on this thread.
+    // Encoding 10 minutes of samples is slow, so keep it off the event-loop thread.
     let encoded =
         task::spawn_blocking(move || encode(FrameKind::Report, &service.report(question)));
     let Ok(bytes) = encoded.await else { return };
@@ -173,10 +172,10 @@ fn encode(kind: FrameKind, body: &impl serde::Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, kind, 0, |buffer| {
         serde_json::to_writer(buffer, body)
-            .expect("a Vec takes any length, and reports have only texts for keys");
+            .expect("writing to a Vec cannot fail, and reports have only string keys");
     });
     bytes
 }
 
-/// How long a member may take to answer.
+/// Timeout for a member's report.
 const PATIENCE: Duration = Duration::from_secs(1);

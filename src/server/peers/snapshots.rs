@@ -1,12 +1,12 @@
-//! Snapshots between nodes, both ends.
+//! Sends snapshots to peers, and defines the transfer errors of both sides.
 //!
-//! The file's bytes travel on a stream of their own, at the lowest priority and a limited rate, so
-//! nothing waits behind them. The sender names the file by its digest. The receiver has kept the
-//! part that arrived before a connection broke, and asks for the rest. It also names the shared
-//! files that it has, and the sender leaves them out.
+//! A snapshot uses a dedicated, rate-limited stream with the lowest priority, so it does not delay
+//! other traffic. The sender identifies the file by its digest. The receiver keeps what arrived
+//! before a connection broke, and requests only the remainder. It also lists the shared files that
+//! it already has, and the sender skips them.
 //!
-//! **Always:** the receiver looks at its room before any bytes flow, and verifies the whole file
-//! before it confirms it.
+//! The receiver checks for space before any data is sent, and verifies the whole file before it
+//! acknowledges the transfer.
 
 use std::io;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::server::{Sending, Service, Source, Throttle, Transfer, Way};
 use crate::store;
 use crate::task;
 
-/// Why a snapshot did not arrive.
+/// The reason a snapshot transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("there is no connection")]
+    #[error("not connected")]
     NotConnected,
     #[error(transparent)]
     File(#[from] snapshot_source::Error),
@@ -46,28 +46,28 @@ pub(crate) enum Error {
     NotInstalled(#[from] node::NotInstalled),
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("the stream broke: {0}")]
+    #[error("stream failed: {0}")]
     Write(#[from] quinn::WriteError),
-    #[error("a transfer is under way already")]
+    #[error("another transfer is in progress")]
     Busy,
-    #[error("bytes from {got} on came instead of those from {expected} on, of {bytes}")]
+    #[error("received offset {got}, expected {expected} (of {bytes} bytes)")]
     Place { got: u64, expected: u64, bytes: u64 },
-    #[error("the receiver did not take it")]
+    #[error("the receiver rejected it")]
     Refused,
-    #[error("what arrived is damaged: it is made anew")]
+    #[error("the received snapshot is corrupt; taking a new one")]
     Damaged,
-    #[error("it came too slowly: at least {RATE_MIN} bytes a second are asked for")]
+    #[error("transfer too slow: the minimum is {RATE_MIN} bytes per second")]
     Stalled,
-    #[error("it is not the leader's of this term")]
+    #[error("the sender is not the leader of the current term")]
     NotLeaders,
-    #[error("{bytes} bytes are more than this node has room for: at most {max}")]
+    #[error("{bytes} bytes exceed this node's limit of {max}")]
     TooLarge { bytes: u64, max: u64 },
-    #[error("its {bytes} bytes do not fit on the disk: free some space there")]
+    #[error("its {bytes} bytes do not fit on the receiver's disk: free some space there")]
     NoRoom { bytes: u64 },
 }
 
 impl Error {
-    /// Whether the snapshot must be made anew.
+    /// Whether the snapshot is corrupt and must be retaken.
     fn is_damage(&self) -> bool {
         match self {
             Error::Damaged => true,
@@ -77,19 +77,19 @@ impl Error {
     }
 }
 
-/// A snapshot to send, and its receiver.
+/// A request to send a snapshot to a peer.
 pub(crate) struct Order {
     pub(crate) to: NodeId,
     /// The receiver's name.
     pub(crate) name: String,
     /// The sender's term.
     pub(crate) term: Term,
-    /// The index of the snapshot. The node names it, because a newer file may exist that was found
-    /// damaged.
+    /// Index of the snapshot to send. The node chooses it, because a newer file may exist that is
+    /// known to be corrupt.
     pub(crate) newest: Option<Index>,
 }
 
-/// Sends the node's newest snapshot to a peer, in a task of its own, and reports the end.
+/// Spawns a task that sends the latest snapshot to a peer and reports the result to the node.
 pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, order: Order) {
     task::spawn(async move {
         let (to, name) = (order.to, order.name.clone());
@@ -145,7 +145,7 @@ async fn send_to(
     }
 }
 
-/// Whether the receiver gives this reason for its refusal. Older versions give none.
+/// Whether the receiver stopped the stream for lack of disk space. Older versions give no reason.
 async fn lacks_room(stream: &SendStream) -> bool {
     let stopped = timeout(REASON_PATIENCE, stream.stopped()).await;
     matches!(stopped, Ok(Ok(Some(code))) if code == NO_ROOM.into())
@@ -164,16 +164,16 @@ async fn send_file(
     if first.kind == FrameKind::SnapshotDone {
         return done(&first, index);
     }
-    let SnapshotWanted { offset } = proto::decode(&first.body, "snapshot answer")?;
+    let SnapshotWanted { offset } = proto::decode(&first.body, "snapshot response")?;
     if offset > file.bytes() {
-        return Err(Malformed("snapshot answer").into());
+        return Err(Malformed("snapshot response").into());
     }
     file.offset = offset;
     let needless = Mutex::new(Vec::new());
     let answer = async {
         let mut frame = answers.next().await?;
         if frame.kind == FrameKind::SnapshotNeedless {
-            let SnapshotNeedless { ranges } = proto::decode(&frame.body, "snapshot answer")?;
+            let SnapshotNeedless { ranges } = proto::decode(&frame.body, "snapshot response")?;
             *needless.lock() = ranges;
             frame = answers.next().await?;
         }
@@ -184,14 +184,14 @@ async fn send_file(
         answer = &mut answer => answer,
         sent = send_chunks(file, stream, &needless, throttle) => match sent {
             Ok(()) => answer.await,
-            // The receiver has stopped the stream, and its answer says why.
+            // The receiver has stopped the stream, and its response gives the reason.
             Err(Error::Write(quinn::WriteError::Stopped(_))) => answer.await,
             Err(error) => Err(error),
         },
     }
 }
 
-/// Sends the file from its offset on, without the ranges that are `needless` by then.
+/// Sends the file from its current offset, skipping ranges that the receiver already has.
 async fn send_chunks(
     file: &mut Sending,
     stream: &mut SendStream,
@@ -216,14 +216,14 @@ async fn send_chunks(
         });
         stream.write_all(&buffer).await?;
     }
-    // Fails only if the receiver gave up, which the missing answer shows as well.
+    // Fails only if the receiver aborted, which the missing response also reveals.
     let _ = stream.finish();
     Ok(())
 }
 
-/// The receiver's last answer.
+/// Decodes the receiver's final response.
 fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
-    let done: SnapshotDone = proto::decode(&frame.body, "snapshot answer")?;
+    let done: SnapshotDone = proto::decode(&frame.body, "snapshot response")?;
     match done {
         SnapshotDone { installed: true, .. } => Ok(index),
         SnapshotDone { damaged: true, .. } => Err(Error::Damaged),
@@ -231,7 +231,7 @@ fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
     }
 }
 
-/// A sender below this average rate, in bytes a second, gives way to others.
+/// Minimum average transfer rate in bytes per second. Slower transfers are aborted.
 pub(crate) const RATE_MIN: u64 = 16 << 10;
-/// The reason comes with the refusal.
+/// How long to wait for the receiver's stop code, which is sent together with its rejection.
 const REASON_PATIENCE: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Streams between nodes that carry a question with its answer, or a transfer.
+//! Helpers for peer streams that carry one request and its response, or a bulk transfer.
 
 use std::collections::VecDeque;
 
@@ -9,17 +9,17 @@ use crate::proto;
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::quic::{self, FrameReader};
 
-/// A message as a frame.
+/// Encodes a message as a frame.
 pub(super) fn framed(kind: FrameKind, message: &impl Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, kind, 0, |body| proto::encode(message, body));
     bytes
 }
 
-/// Asks another node on a stream of its own. The frame of the answer has at most so many bytes.
+/// Sends a request on a new stream, and reads a single response frame of limited size.
 ///
 /// # Errors
-/// If no answer comes.
+/// If no response arrives.
 pub(super) async fn ask(
     connection: &Connection,
     question: &[u8],
@@ -28,7 +28,7 @@ pub(super) async fn ask(
     begin(connection, question, answer_bytes_max).await?.next().await
 }
 
-/// Asks as [`ask`] does, for an answer of many frames.
+/// Like [`request`], but returns the stream for a response of many frames.
 ///
 /// # Errors
 /// If the connection is lost.
@@ -39,27 +39,27 @@ pub(super) async fn begin(
 ) -> Result<Frames, quic::Error> {
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
-    // A broken stream has no answer either.
+    // Ignore write errors: reading the response from a broken stream also fails.
     if send.write_all(question).await.is_ok() {
         let _ = send.finish();
     }
     Ok(Frames::of(receive, answer_bytes_max))
 }
 
-/// Gives the stream of a transfer the lowest priority, so that nothing waits behind it.
+/// Gives a bulk transfer's stream the lowest priority, so that it does not delay other traffic.
 pub(super) fn give_way(stream: &SendStream) {
     // Fails only for a closed stream, which the first write reports.
     let _ = stream.set_priority(-10);
 }
 
-/// Answers on the stream of a question. If the answer is lost, the other node asks again.
+/// Sends a response and finishes the stream. If the response is lost, the peer retries.
 pub(super) async fn answer(mut send: SendStream, answer: &[u8]) {
     if send.write_all(answer).await.is_ok() && send.finish().is_ok() {
         let _ = send.stopped().await;
     }
 }
 
-/// The frames of a stream, one by one.
+/// Reads a stream frame by frame.
 pub(crate) struct Frames {
     reader: FrameReader,
     batch: VecDeque<Frame>,
@@ -71,10 +71,10 @@ impl Frames {
         Frames { reader, batch: VecDeque::new() }
     }
 
-    /// The next frame.
+    /// Reads the next frame.
     ///
     /// # Errors
-    /// Those of the stream, and [`quic::Error::Truncated`] at its end.
+    /// A stream error, or [`quic::Error::Truncated`] at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Frame, quic::Error> {
         let mut frames = Vec::new();
         loop {
@@ -88,17 +88,17 @@ impl Frames {
         }
     }
 
-    /// Wants no more of the stream, for a reason that the sender gets.
+    /// Stops reading the stream, and sends this error code to the sender.
     pub(crate) fn stop(self, code: u32) {
         self.reader.stop(code);
     }
 
-    /// Appends all that have come to `frames`, once there is one; `false` at the end of the stream.
+    /// Waits for frames and appends all available ones. Returns `false` at the end of the stream.
     ///
     /// Cancel safe.
     ///
     /// # Errors
-    /// Those of the stream.
+    /// If the stream fails.
     pub(crate) async fn next_batch(
         &mut self,
         frames: &mut Vec<Frame>,

@@ -1,4 +1,4 @@
-//! The places of a port, without connections.
+//! Tests of the gate's limits, without real connections.
 
 use super::*;
 
@@ -67,7 +67,7 @@ fn handshakes_that_end_at_once_are_limited_in_number_as_well() {
     assert_eq!(begin(2, now), Verdict::Admit);
     let later = now + Duration::from_secs(1);
     assert_eq!(begin(1, later), Verdict::Admit);
-    assert_eq!(gate.state.lock().by_address.len(), 1, "who has no place is forgotten");
+    assert_eq!(gate.state.lock().by_address.len(), 1, "idle addresses are forgotten");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_principal_has_its_places_and_gives_them_back() {
     let _second = enter("a");
     assert!(first.is_some() && enter("a").is_none());
     let _third = enter("b");
-    assert!(_third.is_some() && enter("c").is_none(), "all together have their number");
+    assert!(_third.is_some() && enter("c").is_none(), "the total limit is reached");
     drop(first);
     assert!(enter("c").is_some() && gate.door().connections == 2);
     assert_eq!(gate.door().refused, 2);

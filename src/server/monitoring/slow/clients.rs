@@ -1,10 +1,8 @@
-//! Requests that were slow because of their clients: a client has sent one slowly, or did not take
-//! the answer. The way to the client counts as the client.
+//! Logs requests that were slow because the client sent the request or read the response slowly.
+//! Network delay to the client is attributed to the client.
 //!
-//! **In and out:** the doors tell how long they have waited for a client. Lines of the log come
-//! out.
-//!
-//! **Always:** a wait in which this node itself stood still for almost as long is not the client's.
+//! Frontends report how long they waited for a client. Time during which this node itself was
+//! stalled is not attributed to the client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,18 +14,18 @@ use crate::node::run::clock_ns;
 use crate::pki::Identity;
 use crate::server::Activity;
 
-/// What a node waits for.
+/// What the node was waiting for from a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
-    /// The rest of a request.
+    /// The remainder of a partially received request.
     Request,
-    /// Room for the rest of an answer. The client has taken nothing meanwhile.
+    /// Send capacity for the remainder of a response, because the client is not reading.
     Answer,
 }
 
-/// Finds and logs slow clients; see the file.
+/// Detects and logs slow clients.
 pub struct SlowClients {
-    /// Longer waits are slow; 0 for none.
+    /// The slow-request threshold; 0 disables the log.
     limit: Duration,
     metrics: Arc<Metrics>,
     activity: Arc<Activity>,
@@ -35,7 +33,7 @@ pub struct SlowClients {
 }
 
 impl SlowClients {
-    /// For waits that are longer than this; 0 for none.
+    /// Takes the slow-request threshold; 0 disables the log.
     pub(in crate::server) fn new(
         limit: Duration,
         metrics: &Arc<Metrics>,
@@ -45,12 +43,12 @@ impl SlowClients {
         SlowClients { limit, metrics, activity, lines: Mutex::default() }
     }
 
-    /// The node has waited so long for this client.
+    /// Counts and logs a wait for this client if it exceeded the threshold.
     pub fn waited(&self, client: &Identity, awaited: Awaited, took: Duration) {
         if self.limit.is_zero() || took < self.limit {
             return;
         }
-        // What came meanwhile was not read.
+        // Subtract the node's own stalls, during which it was not reading from the client.
         let late = Duration::from_nanos(self.metrics.turns.late_ns.get());
         if took.saturating_sub(late.max(self.activity.silence())) < self.limit {
             return;
@@ -60,8 +58,8 @@ impl SlowClients {
         let took_ms = ms(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
         let (cause, client) = (Cause::Client, client.name());
         let what = match awaited {
-            Awaited::Request => "sending of a request",
-            Awaited::Answer => "taking of an answer",
+            Awaited::Request => "request upload",
+            Awaited::Answer => "response download",
         };
         tracing::warn!(took_ms, %cause, %client, also, "slow {what}");
     }

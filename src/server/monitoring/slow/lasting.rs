@@ -1,18 +1,17 @@
-//! Lasting causes of slow requests: a line when one begins, and one when it ends.
+//! Detects sustained causes of slow requests, and logs when each one starts and ends.
 //!
-//! | cause | measure |
+//! | cause | measurement |
 //! |---|---|
-//! | disk | the syncs of this node's log; on the leader also those of its followers |
-//! | network | the round trips to each other node, and the packets that are lost on the way |
-//! | cpu | the delay of this node's turns |
+//! | disk | WAL fsync latency of this node and, on the leader, of its followers |
+//! | network | round-trip time and packet loss to each peer |
+//! | cpu | delay of this node's event loop |
 //!
-//! **In and out:** the driver shows the node after each turn. A cause begins after [`SLOW_SECONDS`]
-//! slow ones among the last [`SECONDS`]. It ends after as many without one. A second is slow if
-//! something took longer than `slow_request` in it, or if it has lost [`LOST_PERCENT`] of the
-//! packets.
+//! The driver calls this module after each turn. A second is slow if a latency in it exceeded
+//! `slow_request`, or if [`LOST_PERCENT`] of the packets were lost. A cause starts when
+//! [`SLOW_SECONDS`] of the last [`SECONDS`] were slow, and ends when none of them was.
 //!
-//! **Always:** a line about a begin is followed by one about the end, or by one that says why this
-//! node no longer watches the cause.
+//! Every start message is followed by an end message, or by one that explains why this node no
+//! longer monitors the cause.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -24,23 +23,23 @@ use crate::raft::{NodeId, RoleKind};
 use crate::server::setup::TICK;
 use crate::server::{SlowSyncs, Traffic};
 
-/// Finds and logs lasting causes; see the file.
+/// Detects and logs sustained causes of slow requests.
 pub(crate) struct LastingCauses {
-    /// The limit; 0 for no lines.
+    /// The slow-request threshold; 0 disables the log.
     limit_ns: u64,
     second: u64,
-    /// The begin of the last turn.
+    /// Start time of the last turn.
     turned_ns: u64,
-    /// The longest delay of a turn in this second, and in the one before.
+    /// The longest event-loop delay in the current second, and in the previous one.
     late_ns: (u64, u64),
-    /// The syncs of the own log before this second.
+    /// The local fsync histogram at the start of the current second.
     synced: Counts,
-    /// The packets to each other node that were sent and lost before this second.
+    /// Packets sent to and lost for each peer, at the start of the current second.
     packets: BTreeMap<NodeId, (u64, u64)>,
     lasting: BTreeMap<Measure, Lasting>,
 }
 
-/// What is measured, with the name of a node.
+/// A monitored quantity, with the name of the node that it refers to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Measure {
     Disk(String),
@@ -50,14 +49,14 @@ enum Measure {
 }
 
 impl LastingCauses {
-    /// For requests that are slow after this time; 0 for no lines.
+    /// Takes the slow-request threshold; 0 disables the log.
     pub(crate) fn new(limit_ns: u64, now_ns: u64) -> LastingCauses {
         let (late_ns, synced, packets, lasting) = Default::default();
         let second = now_ns / SECOND_NS;
         LastingCauses { limit_ns, second, turned_ns: now_ns, late_ns, synced, packets, lasting }
     }
 
-    /// A turn that began at this time is over.
+    /// Updates the measurements after a turn that started at `now_ns`.
     pub(crate) fn look(
         &mut self,
         now_ns: u64,
@@ -66,7 +65,7 @@ impl LastingCauses {
         traffic: &Traffic,
         syncs: &SlowSyncs,
     ) {
-        // A node without work begins a turn at each tick.
+        // Even an idle node runs a turn on every tick, so any longer gap is a delay.
         let late_ns = now_ns.saturating_sub(self.turned_ns + TICK_NS);
         self.late_ns.0 = self.late_ns.0.max(late_ns);
         self.turned_ns = now_ns;
@@ -87,9 +86,9 @@ impl LastingCauses {
         let leads = node.role() == RoleKind::Leader;
         self.lasting.retain(|measure, lasting| {
             let is_watched = measured.contains_key(measure);
-            // If a line said that it began, another one closes the matter.
+            // If the start was logged, also log that monitoring has stopped.
             if !is_watched && lasting.since.is_some() {
-                tracing::info!("{measure} is no longer watched from here: {}", measure.end(leads));
+                tracing::info!("no longer monitoring {measure}: {}", measure.end(leads));
             }
             is_watched
         });
@@ -104,13 +103,13 @@ impl LastingCauses {
                     tracing::warn!("{measure} is slow: {}", measure.describe(worst));
                 }
                 Some(News::Ends { after_s }) => {
-                    tracing::info!("{measure} is fine again after {after_s} s");
+                    tracing::info!("{measure} is back to normal after {after_s} s");
                 }
             }
         }
     }
 
-    /// The worst measures of the second that is over.
+    /// The worst value of each measurement in the past second.
     fn measure(
         &mut self,
         sync_ns: u64,
@@ -123,7 +122,7 @@ impl LastingCauses {
             (Measure::Processor(node.name_of(own)), self.late_ns.1),
             (Measure::Disk(node.name_of(own)), sync_ns),
         ]);
-        // Only a leader hears of the disks of others.
+        // Only the leader receives the fsync times of other nodes.
         let leads = node.role() == RoleKind::Leader;
         for (id, worst_ns) in syncs.take_worst(|id| id == own || leads && members.is_member(id)) {
             measured.entry(Measure::Disk(node.name_of(id))).or_insert(worst_ns);
@@ -145,25 +144,25 @@ impl LastingCauses {
 }
 
 impl Measure {
-    /// What was measured.
+    /// Describes the worst measured value, for the log message.
     fn describe(&self, worst: u64) -> String {
         let time = Duration::from_millis(worst / 1_000_000);
         match self {
-            Measure::Disk(_) => format!("syncs take up to {time:?}"),
-            Measure::Processor(_) => format!("its turns are late by up to {time:?}"),
+            Measure::Disk(_) => format!("fsyncs take up to {time:?}"),
+            Measure::Processor(_) => format!("the event loop is delayed by up to {time:?}"),
             Measure::RoundTrips(_) => format!("round trips take up to {time:?}"),
-            Measure::LostPackets(_) => format!("up to {worst} % of the packets are lost"),
+            Measure::LostPackets(_) => format!("packet loss is up to {worst}%"),
         }
     }
 
-    /// Why this node hears no more of it.
+    /// The reason this node no longer receives this measurement.
     fn end(&self, leads: bool) -> String {
         match self {
-            Measure::Disk(node) if leads => format!("{node} is no member any more"),
+            Measure::Disk(node) if leads => format!("{node} is no longer a member"),
             Measure::Disk(node) => {
-                format!("this node does not lead any more, see the log of {node}")
+                format!("this node is no longer the leader; see the logs of {node}")
             }
-            _ => "there is no connection".to_owned(),
+            _ => "not connected".to_owned(),
         }
     }
 }
@@ -172,7 +171,7 @@ impl fmt::Display for Measure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Measure::Disk(node) => write!(f, "the disk of {node}"),
-            Measure::Processor(node) => write!(f, "the processor of {node}"),
+            Measure::Processor(node) => write!(f, "the CPU of {node}"),
             Measure::RoundTrips(node) | Measure::LostPackets(node) => {
                 write!(f, "the network to {node}")
             }
@@ -180,14 +179,14 @@ impl fmt::Display for Measure {
     }
 }
 
-/// The lost part of the packets since an earlier count. A few tell nothing.
+/// The packet loss between two readings, in percent. A few lost packets are ignored as noise.
 fn lost_percent(before: (u64, u64), now: (u64, u64)) -> u64 {
-    // They begin at 0 again with each connection.
+    // The counters restart at 0 with each connection.
     let (sent, lost) = (now.0.saturating_sub(before.0), now.1.saturating_sub(before.1));
     if lost < LOST_MIN { 0 } else { lost * 100 / sent.max(lost) }
 }
 
-/// The numbers of syncs by their time, and the sum of all times.
+/// A reading of the fsync histogram: bucket counts and total time.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     counts: [u64; BUCKETS + 1],
@@ -199,8 +198,8 @@ impl Counts {
         Counts { counts: log.sync.counts(), sum: log.sync.sum() }
     }
 
-    /// The longest sync since `before`, as far as that is known: at least its bucket's lower bound,
-    /// and at least the mean.
+    /// A lower bound on the longest fsync since `before`: the greater of its bucket's lower bound
+    /// and the mean.
     fn worst_since(&self, before: &Counts) -> u64 {
         let new = |place: usize| self.counts[place].saturating_sub(before.counts[place]);
         let Some(longest) = (0..=BUCKETS).rev().find(|&place| new(place) > 0) else { return 0 };
@@ -211,30 +210,30 @@ impl Counts {
     }
 }
 
-/// One measure over the last seconds.
+/// A sliding window over one measurement.
 #[derive(Debug, Default)]
 struct Lasting {
-    /// The number of the last second.
+    /// Number of seconds observed so far.
     second: u64,
-    /// The worst measure of each of the last seconds.
+    /// The worst value in each recent second, newest first.
     worst: VecDeque<u64>,
-    /// The first slow second, if the line about it was logged.
+    /// The first slow second of the current episode, if its start was logged.
     since: Option<u64>,
-    /// The last slow second.
+    /// The most recent slow second.
     last_slow: u64,
 }
 
-/// What a line says.
+/// A state change to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum News {
-    /// It is slow: the measures of the last seconds are up to this one.
+    /// A slow episode started. `worst` is the highest value in the window.
     Begins { worst: u64 },
-    /// It is fine again, after so many seconds.
+    /// The slow episode ended, having lasted `after_s` seconds.
     Ends { after_s: u64 },
 }
 
 impl Lasting {
-    /// A second is over. Its worst measure was `worst`, or 0 if nothing was measured.
+    /// Adds the worst value of the past second (0 if none), and returns any state change.
     fn judge(&mut self, worst: u64, limit: u64) -> Option<News> {
         self.second += 1;
         self.worst.push_front(worst);
@@ -258,14 +257,14 @@ impl Lasting {
     }
 }
 
-/// The seconds that are judged together.
+/// Length of the sliding window, in seconds.
 const SECONDS: usize = 10;
-/// Fewer slow ones are a hiccup.
+/// Number of slow seconds in the window that starts an episode.
 const SLOW_SECONDS: usize = 5;
 const SECOND_NS: u64 = 1_000_000_000;
-/// A good network loses less than one.
+/// The packet loss threshold. A healthy network loses less than 1%.
 const LOST_PERCENT: u64 = 5;
-/// Fewer lost packets in a second say nothing.
+/// Fewer lost packets per second than this are ignored as noise.
 const LOST_MIN: u64 = 3;
 const TICK_NS: u64 = TICK.as_nanos() as u64;
 
@@ -273,8 +272,8 @@ const TICK_NS: u64 = TICK.as_nanos() as u64;
 mod tests {
     use super::*;
 
-    /// The news of a row of seconds, each with the number of its second. A digit is a time, and 5
-    /// is the limit.
+    /// Returns the state changes, with their seconds, for one latency digit per second. The
+    /// threshold is 5.
     fn news(seconds: &str) -> Vec<(usize, News)> {
         let mut lasting = Lasting::default();
         let times = seconds.bytes().map(|digit| u64::from(digit - b'0'));
@@ -289,7 +288,7 @@ mod tests {
         assert_eq!(Counts::of(&log).worst_since(&before), 0);
         log.sync.observe(100_000, 50);
         log.sync.observe(300_000_000, 1);
-        assert_eq!(Counts::of(&log).worst_since(&before), 256_000_000, "the bound below it");
+        assert_eq!(Counts::of(&log).worst_since(&before), 256_000_000, "the bucket's lower bound");
         let before = Counts::of(&log);
         log.sync.observe(120_000_000, 3);
         assert_eq!(Counts::of(&log).worst_since(&before), 120_000_000, "the mean");
@@ -320,6 +319,6 @@ mod tests {
         let mut before = (0, 0);
         let percents = [(100, 2), (200, 2), (300, 32), (310, 34), (50, 1), (150, 11)]
             .map(|packets| lost_percent(std::mem::replace(&mut before, packets), packets));
-        assert_eq!(percents, [0, 0, 30, 0, 0, 10], "a few say nothing; a connection is new");
+        assert_eq!(percents, [0, 0, 30, 0, 0, 10], "small losses and counter resets are ignored");
     }
 }

@@ -1,12 +1,12 @@
-//! The judgement of slow requests, without a node.
+//! Tests of slow-request classification, without a node.
 
 use super::super::stages::Confirmation;
 use super::*;
 
 const MS: u64 = 1_000_000;
 
-/// The cause for writes whose stages end at these milliseconds, with the member that confirmed last
-/// and the time of its disk. This node is 1.
+/// The cause for a write whose stages end at these times in milliseconds, given the member that
+/// completed the quorum and its fsync time. The local node is 1.
 fn cause([proposed, appended, committed, written]: [u64; 4], by: u64, disk_ms: u64) -> Cause {
     let stages = Stages {
         arrived_ns: 1000 * MS,
@@ -30,7 +30,7 @@ fn the_longest_stage_is_the_cause() {
         ([1, 2, 400, 402], 2, 500, Cause::Disk),
         ([1, 2, 400, 402], 2, 3, Cause::Network),
         ([1, 2, 400, 402], 1, 398, Cause::Disk),
-        // The own disk was done, and the next turn began late.
+        // The local fsync finished quickly, but the next turn started late.
         ([1, 2, 400, 402], 1, 3, Cause::Cpu),
     ] {
         assert_eq!(cause(stages, by, disk_ms), expected, "{stages:?}, {by}: {disk_ms} ms");

@@ -1,5 +1,4 @@
-//! Both ends of the road on loopback: what arrives, what is answered, and what a sender that is
-//! hostile or broken gets.
+//! Tests both sides of forwarding over loopback, including hostile and faulty senders.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +17,10 @@ use crate::server::Service;
 use crate::server::peers::forwarded;
 use crate::server::peers::streams::Frames;
 
-/// A leader without turns: what it is asked stays in its inbox until the test answers.
+/// A leader without an event loop. Requests stay in its inbox until the test responds to them.
 struct Leader {
     service: Arc<Service>,
-    /// Of another node.
+    /// A follower's connection to this leader.
     connection: Connection,
     _endpoints: [Endpoint; 2],
     _certs: TempDir,
@@ -45,23 +44,23 @@ impl Leader {
         Leader { service, connection, _endpoints: [endpoint, port], _certs: certs }
     }
 
-    /// What the next turn takes in.
+    /// Waits for the requests that the next turn would receive.
     async fn turn(&self) -> Vec<Request> {
         let rung = self.service.inbox.bell.notified();
-        timeout(PATIENCE, rung).await.expect("something comes");
+        timeout(PATIENCE, rung).await.expect("a request arrives");
         let mut input = Input::default();
         self.service.take_input(&mut input);
         input.requests
     }
 
-    /// A stream of its own for frames of any kind.
+    /// Opens a raw stream for sending arbitrary frames.
     async fn stream(&self) -> (SendStream, FrameReader) {
         let (send, receive) = self.connection.open_bi().await.unwrap();
         (send, FrameReader::new(receive, FRAME_OVERHEAD_BYTES_MAX))
     }
 }
 
-/// Takes in streams as the port for nodes does.
+/// Accepts streams as the peer listener does.
 async fn serve(port: Endpoint, service: Arc<Service>) {
     let (connection, _) = accept(port.accept().await.unwrap()).await.unwrap();
     quic::widen(&connection);
@@ -99,11 +98,11 @@ fn written(revision: u64) -> Answer {
     Answer::Applied(Outcome::Written { revision, existed: false })
 }
 
-/// Waits for so many answers.
+/// Waits for `count` responses.
 async fn answers(mailbox: &Mailbox, count: usize) -> Vec<(u64, Answer)> {
     let (mut all, mut mail) = (Vec::new(), Vec::new());
     while all.len() < count {
-        timeout(PATIENCE, mailbox.bell().notified()).await.expect("everything is answered");
+        timeout(PATIENCE, mailbox.bell().notified()).await.expect("all responses arrive");
         mailbox.take(&mut mail);
         all.append(&mut mail);
     }
@@ -115,7 +114,7 @@ async fn replies(reader: &mut FrameReader, count: usize) -> Vec<Frame> {
     let mut frames = Vec::new();
     while frames.len() < count {
         let read = timeout(PATIENCE, reader.read_batch(&mut frames)).await;
-        assert!(read.expect("everything is answered").unwrap());
+        assert!(read.expect("all responses arrive").unwrap());
     }
     frames
 }
@@ -130,12 +129,12 @@ async fn writes_of_a_turn_arrive_together_and_each_answer_finds_who_asked() {
     assert_eq!(requests.len(), 100);
     let owner = client(Role::ReadWrite).principal();
     for (revision, request) in requests.into_iter().enumerate().rev() {
-        let RequestBody::Write { owner: named, .. } = request.body else { panic!("a write") };
-        assert_eq!(named, owner, "the session is the client's");
+        let RequestBody::Write { owner: named, .. } = request.body else { panic!("not a write") };
+        assert_eq!(named, owner, "the client owns the session");
         request.asker.answer(written(revision as u64));
     }
     for (number, answer) in answers(&mailbox, 100).await {
-        let Answer::Applied(Outcome::Written { revision, .. }) = answer else { panic!("done") };
+        let Answer::Applied(Outcome::Written { revision, .. }) = answer else { panic!("failed") };
         assert_eq!(revision, number);
     }
 }
@@ -161,7 +160,7 @@ async fn what_a_lost_leader_did_not_answer_is_unknown() {
         let open = answers(&mailbox, 2).await;
         let is_unknown = |answer: &Answer| matches!(answer, Answer::Refused(Refusal::Unknown));
         assert!(open.iter().all(|(_, answer)| is_unknown(answer)), "{open:?}");
-        // Later answers are nobody's.
+        // Late responses are discarded.
         requests.into_iter().for_each(|request| request.asker.answer(written(8)));
     }
 }
@@ -196,7 +195,7 @@ async fn a_node_hands_on_no_nonsense_no_write_of_its_own_and_none_without_rights
         frame(FrameKind::Forward, 3, "nobody", &open),
         frame(FrameKind::Forward, 4, &writer, &[0xFF; 20]),
         frame(FrameKind::Get, 5, &writer, &open),
-        // A number that is used twice is answered twice.
+        // A duplicate request ID gets two responses.
         frame(FrameKind::Forward, 6, &writer, &open),
         frame(FrameKind::Forward, 6, &writer, &open),
     ];
@@ -210,7 +209,7 @@ async fn a_node_hands_on_no_nonsense_no_write_of_its_own_and_none_without_rights
         }
     }
     let requests = leader.turn().await;
-    assert_eq!(requests.len(), 2, "only what its client may ask gets to the node");
+    assert_eq!(requests.len(), 2, "only authorized requests reach the node");
     requests.into_iter().for_each(|request| request.asker.answer(written(1)));
     assert!(replies(&mut reader, 2).await.iter().all(|frame| frame.request_id == 6));
 }
@@ -227,15 +226,15 @@ async fn answers_that_nobody_reads_are_bounded_and_stop_no_other_stream() {
         while account.replies.bytes() < 1 << 20 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        // It is read no further: what was read is answered, and then nothing grows.
+        // The leader stops reading, so usage stops growing once it has responded.
         tokio::time::sleep(Duration::from_millis(500)).await;
     };
     tokio::select! {
-        () = flood => panic!("the stream was ended early"),
+        () = flood => panic!("the stream was closed early"),
         filled = timeout(PATIENCE, fills) => filled.expect("the window fills"),
     }
     assert!(account.replies.bytes() < 4 << 20, "{}", account.replies.bytes());
-    assert!(account.request_room() > 100_000, "what is answered waits no more");
+    assert!(account.request_room() > 100_000, "completed requests are no longer pending");
 
     let mut lane = Lane::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
@@ -244,6 +243,6 @@ async fn answers_that_nobody_reads_are_bounded_and_stop_no_other_stream() {
     assert!(matches!(answers(&mailbox, 1).await[..], [(1, Answer::Applied(_))]));
 }
 
-/// Within this everything has happened, also on a busy machine.
+/// Generous enough for a heavily loaded machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 const CLUSTER: &str = "demo-0123abcd";
