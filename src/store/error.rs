@@ -1,4 +1,4 @@
-//! Errors of the store's memory and files.
+//! The store's error type.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,95 +7,85 @@ use super::meta::{FORMAT_VERSION, RESTORED_MIN};
 use crate::disk;
 use crate::proto::command::Level;
 
-/// Errors of the store's memory and files.
+/// A failure to allocate the store's memory, or to read or write a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The address space could not be reserved.
     #[error(
-        "cannot reserve {} MiB of address space for the store: {source}. Raise the limit of the \
-         address space (`ulimit -v`, \
-         `ulimit -d`, or vm.overcommit_memory), or lower store_max", bytes >> 20
+        "cannot reserve {} MiB of address space for the store: {source}. Raise the address space \
+         limit (`ulimit -v`, `ulimit -d` or vm.overcommit_memory), or lower store_max", bytes >> 20
     )]
     Reserve {
-        /// The requested size.
+        /// The size of the failed reservation.
         bytes: u64,
-        /// The system's reason.
+        /// The error returned by the operating system.
         source: io::Error,
     },
     /// The snapshot needs a larger [`Options::arena_bytes`](super::Options::arena_bytes).
     #[error("the store's arena of {bytes} bytes is too small: the snapshot needs {needed}")]
     ArenaTooSmall {
-        /// The configured size.
+        /// The configured arena size.
         bytes: u64,
-        /// The size of the snapshot's image.
+        /// The arena size that the snapshot needs.
         needed: u64,
     },
-    /// The disk refused an operation on a file.
+    /// A file operation failed.
     #[error(transparent)]
     Disk(#[from] disk::Error),
-    /// The file is damaged or no snapshot.
-    #[error("{} is damaged at offset {offset}: {reason}", path.display())]
+    /// The file is corrupt or is not a snapshot.
+    #[error("{} is corrupt at offset {offset}: {reason}", path.display())]
     Corrupt {
-        /// The file.
         path: PathBuf,
-        /// The place in the file.
+        /// The byte offset at which the corruption was detected.
         offset: u64,
-        /// The contradiction.
+        /// The check that failed.
         reason: &'static str,
     },
-    /// A transfer has left out a file, and that is damaged here. It was removed.
-    #[error("{} was damaged here, and comes with the next try: check the disk", path.display())]
-    Lacking {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The file is of another format version. This build reads only its own.
+    /// A snapshot transfer skipped a file whose local copy was corrupt. The copy has been removed.
+    #[error("{} was corrupt and will be fetched on the next attempt: check the disk", path.display())]
+    Lacking { path: PathBuf },
+    /// The snapshot has a format version that this build cannot load.
     #[error("{} {}", path.display(), version_text(*version))]
-    Version {
-        /// The file.
-        path: PathBuf,
-        version: u32,
-    },
-    /// The file is intact, but of a newer build, with a section that this build must understand.
+    Version { path: PathBuf, version: u32 },
+    /// The snapshot is intact, but has a required section that only a newer build understands.
     #[error(
-        "{} has a section {tag} that this quicraft does not know{}: start a newer quicraft",
+        "{} has a section {tag} that this quicraft version does not support{}: upgrade quicraft",
         path.display(),
         level_text(.level)
     )]
     Section {
-        /// The file.
         path: PathBuf,
-        /// The name of the section.
+        /// The tag of the unsupported section.
         tag: String,
-        /// The feature level of the cluster, if the file says so.
+        /// The cluster's feature level, if the snapshot records it.
         level: Option<Level>,
     },
-    /// The caller's flag stopped it; nothing is left behind.
-    #[error("it was cancelled")]
+    /// The operation was stopped through its cancel flag and left no files behind.
+    #[error("the operation was cancelled")]
     Cancelled,
 }
 
 fn version_text(version: u32) -> String {
     match version {
         ..RESTORED_MIN => format!(
-            "has format version {version}, which this quicraft does not read: export the keys with \
-             the version that wrote it"
+            "has format version {version}, which this quicraft version cannot read: export the \
+             keys with the version that wrote it"
         ),
         RESTORED_MIN..FORMAT_VERSION => format!(
-            "is of an older quicraft (format version {version}): `quicraft snapshot restore` takes \
-             it over into a new cluster"
+            "was written by an older quicraft (format version {version}): run `quicraft snapshot \
+             restore` to restore it into a new cluster"
         ),
-        _ => format!("has format version {version}: start a newer quicraft"),
+        _ => format!("has format version {version}: upgrade quicraft"),
     }
 }
 
 fn level_text(level: &Option<Level>) -> String {
-    level.map_or_else(String::new, |level| format!(" and needs feature level {level}"))
+    level.map_or_else(String::new, |level| format!(" and requires feature level {level}"))
 }
 
 impl Error {
-    /// Whether the file holds other bytes than were written. After any other error its content is
-    /// unknown.
+    /// Whether the file is known to be corrupt or missing. Other errors say nothing about whether
+    /// its contents are intact.
     pub fn is_lost(&self) -> bool {
         match self {
             Error::Corrupt { .. } => true,
@@ -109,12 +99,12 @@ impl Error {
         }
     }
 
-    /// Whether the file is of an older version of the program.
+    /// Whether the snapshot was written in an older format version.
     pub fn is_older(&self) -> bool {
         matches!(self, Error::Version { version, .. } if *version < FORMAT_VERSION)
     }
 
-    /// Whether the file is of a later version of the program.
+    /// Whether reading the snapshot requires a newer Quicraft version.
     pub fn needs_newer(&self) -> bool {
         match self {
             Error::Section { .. } => true,

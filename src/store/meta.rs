@@ -1,26 +1,26 @@
-//! The description of a snapshot in its own header.
+//! Snapshot format versions, and the metadata stored in a snapshot's header.
 
 use crate::raft::{Index, Term};
 
-/// The version of the format that is written and read.
+/// The format version of snapshots without shared files.
 pub(super) const FORMAT_VERSION: u32 = 5;
-/// The version of snapshots with shared files, from feature level 5 on. This build reads both.
+/// The format version of snapshots with shared files, used since feature level 5.
 pub(super) const FILES_VERSION: u32 = 6;
-/// The oldest version that a restore takes.
+/// The oldest format version that `snapshot restore` accepts.
 pub(super) const RESTORED_MIN: u32 = 3;
 
-/// The meta data of a snapshot.
+/// The cluster ID and Raft state recorded in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
-    /// The cluster of the state.
+    /// The ID of the cluster that the snapshot belongs to.
     pub cluster: [u8; 16],
-    /// The last entry that is included.
+    /// The index of the last log entry included in the snapshot.
     pub index: Index,
-    /// The term of that entry.
+    /// The term of the last log entry included in the snapshot.
     pub term: Term,
-    /// The membership at that entry, as the log encodes it; at most [`MEMBERSHIP_BYTES_MAX`].
+    /// The membership at `index`, encoded as in the Raft log; at most [`MEMBERSHIP_BYTES_MAX`].
     pub membership: Vec<u8>,
 }
 
-/// Longest membership in a snapshot, far longer than the largest cluster's.
+/// The size limit for a snapshot's encoded membership, far above what the largest cluster needs.
 pub const MEMBERSHIP_BYTES_MAX: usize = 64 << 10;

@@ -1,22 +1,22 @@
-//! The replicated state: ordered keys with versions, and the sessions of the clients that write
-//! them.
+//! The replicated state machine: an ordered, multi-version key-value store with leases, users and
+//! client sessions.
 //!
-//! **In and out:** [`Store::apply`] takes committed entries in log order, on one thread, and
-//! returns the replicated [`Outcome`]. A [`Reader`] reads any revision, on any thread. A
-//! [`Checkpoint`] freezes a revision for the thread that writes it as a snapshot file.
-//! [`Store::load`] starts from such a file. An [`Import`] makes a store from the data of another
-//! database.
+//! [`Store::apply`] applies committed entries in log order on one thread. A [`Reader`] reads any
+//! uncompacted revision from any thread. A [`Checkpoint`] freezes one revision so that another
+//! thread can write it as a snapshot, which [`Store::load`] reads. An [`Import`] builds a store
+//! from another database. `keys` holds the in-memory data structures, `state` applies commands, and
+//! `image` implements memory compaction and snapshot files.
 //!
-//! **Always:** the same commands at the same indexes give the same outcomes and the same
-//! [`Store::state_hash`] on every node, with or without a snapshot between. No clock, no randomness
-//! and no order of a hash table has an influence. Applying never fails. The revision counts the
-//! commands that changed a key; log indexes count all entries.
+//! Permissions and configured limits are checked before a command is proposed, and lease expiry is
+//! timed by the leader.
 //!
-//! **Left out:** rights and configured limits, which are checked before a command is proposed; the
-//! time of leases, which the leader counts.
+//! # Invariants
 //!
-//! **More:** `keys` has the keys in memory, `state` applies commands, and `image` compacts the
-//! store, and writes and loads snapshot files.
+//! - The same commands at the same indexes produce the same [`Outcome`]s and [`Store::state_hash`]
+//!   on every node, with or without an intervening snapshot. Nothing depends on a clock, randomness
+//!   or hash-table order.
+//! - Applying a command never fails.
+//! - Only commands that change a key increment the revision, whereas every entry has a log index.
 
 mod error;
 mod image;
@@ -59,33 +59,32 @@ use crate::proto::lease::LeaseId;
 use crate::proto::level;
 use crate::raft::Index;
 
-/// Options of a store. They do not affect outcomes, so they may differ between nodes.
+/// Store options. They do not affect command outcomes, so they may differ between nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The most memory of all versions. Keys and short values of a part take at most 32 GiB of it,
-    /// for which address space is reserved.
+    /// The memory limit for all key versions. Each shard reserves address space for its keys and
+    /// short values, which are limited to 32 GiB per shard.
     pub arena_bytes: u64,
-    /// Seed of the key hashes. It is secret, so that clients cannot choose colliding keys. A loaded
-    /// snapshot has its own.
+    /// The seed for key hashes, kept secret so that clients cannot choose colliding keys. A store
+    /// loaded from a snapshot uses the snapshot's seed instead.
     pub hash_seed: u64,
-    /// A part of the keys that has grown beyond this may be divided, so that less is compacted at
-    /// a time.
+    /// The size above which a shard may be split, so that each memory compaction copies less.
     pub part_bytes: u64,
-    /// A part is not divided if it and the store have more bytes together: all of it is copied.
+    /// A shard is not split if its size plus the store's exceeds this, since splitting copies it.
     pub division_bytes_max: u64,
-    /// Snapshots cut the keys into files of this length, which is a multiple of 64.
+    /// The size of the chunk files into which snapshots divide an arena; a multiple of 64.
     pub piece_bytes: u32,
 }
 
 impl Options {
-    /// With parts of the usual size.
+    /// Returns options with the default shard and chunk sizes.
     pub const fn new(arena_bytes: u64, hash_seed: u64) -> Options {
         let (part_bytes, division_bytes_max, piece_bytes) = (PART_BYTES, u64::MAX, PIECE_BYTES);
         Options { arena_bytes, hash_seed, part_bytes, division_bytes_max, piece_bytes }
     }
 }
 
-/// The state, and its one writer.
+/// The replicated state machine. Its owner is the only writer.
 pub struct Store {
     space: Keyspace,
     sessions: Sessions,
@@ -94,19 +93,19 @@ pub struct Store {
     users: Arc<Users>,
     history: History,
     level: Level,
-    /// The last entry that was applied or skipped.
+    /// The index of the last log entry that was applied or skipped.
     applied: Index,
     revision: Revision,
     state_hash: u64,
     options: Options,
-    /// The number of compactions that have ended.
+    /// The number of finished memory compactions, whether adopted or declined.
     compactions: u64,
-    /// Former arenas that still have readers.
+    /// Arenas that the store no longer uses, but that readers may still reference.
     retired: Vec<Arc<Arena>>,
 }
 
 impl Store {
-    /// An empty store at index 0 and revision 1.
+    /// Creates an empty store at index 0 and revision 1.
     pub fn new(options: Options) -> Result<Store, Error> {
         let (revision, history) = (Revision::default(), History::default());
         let mut space = Keyspace::new(options.arena_bytes, options.hash_seed, history.oldest())?;
@@ -128,7 +127,7 @@ impl Store {
         })
     }
 
-    /// Applies the command of `owner` in the entry at `index`.
+    /// Applies the log entry at `index`, whose command was submitted by `owner`.
     ///
     /// # Panics
     /// If `index` is not above [`Store::applied_index`], or the arena is exhausted (see
@@ -195,9 +194,8 @@ impl Store {
         outcome
     }
 
-    /// Loads the data that these commands need into the processor's caches, all of it at once.
-    /// Applied one after the other, each command would wait for its own misses. Changes nothing
-    /// visible.
+    /// Prefetches the data for a batch of commands into the CPU caches, so that their cache misses
+    /// overlap instead of occurring one by one. Has no visible effect.
     pub fn warm_up<'a>(&mut self, commands: impl Iterator<Item = &'a Command<'a>>) {
         let keys = commands.filter_map(|command| match command {
             Command::Write { op, .. } | Command::WriteOnce { op, .. } => op.key(),
@@ -213,7 +211,7 @@ impl Store {
         self.space.warm_up(keys);
     }
 
-    /// Skips the entry at `index`, which has no command.
+    /// Advances the applied index past an entry that carries no command.
     ///
     /// # Panics
     /// If `index` is not above [`Store::applied_index`].
@@ -223,29 +221,29 @@ impl Store {
         self.applied = index;
     }
 
-    /// Leaves out all revisions up to this one.
+    /// Raises the current revision to `to` without changing any key.
     pub fn skip_revisions(&mut self, to: Revision) {
         self.revision = self.revision.max(to);
         self.space.publish(self.revision);
     }
 
-    /// The index of the last entry that was applied or skipped.
+    /// The index of the last log entry that was applied or skipped.
     pub fn applied_index(&self) -> Index {
         self.applied
     }
 
-    /// The newest revision.
+    /// The current revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// A hash over all entries so far and their outcomes: equal on all nodes at the same index, or
-    /// their states have diverged.
+    /// A running hash of all applied entries and their outcomes. If it differs between two nodes at
+    /// the same index, their states have diverged.
     pub fn state_hash(&self) -> u64 {
         self.state_hash
     }
 
-    /// The store's time, in milliseconds since 1970; 0 before the first clock command.
+    /// The replicated time in Unix milliseconds; 0 before the first `Clock` command.
     pub fn time_ms(&self) -> u64 {
         self.sessions.time_ms()
     }
@@ -255,77 +253,76 @@ impl Store {
         self.level
     }
 
-    /// Keys that exist now.
+    /// The number of keys at the current revision.
     pub fn keys(&self) -> u64 {
         self.space.counts().keys
     }
 
-    /// Keys that a scan of everything visits: those that exist, and deleted ones that no compaction
-    /// has left behind yet.
+    /// The number of skiplist nodes that a full scan visits: live keys, plus deleted keys that
+    /// memory compaction has not yet removed.
     pub fn nodes(&self) -> u64 {
         self.space.counts().nodes
     }
 
-    /// The oldest revision that can be read.
+    /// The oldest revision that has not been compacted.
     pub fn oldest(&self) -> Revision {
         self.history.oldest()
     }
 
-    /// The newest revision that is known to be from `time_ms` (since 1970) or before; the first one
-    /// if there is none.
+    /// The newest revision known to have existed at `time_ms` (Unix milliseconds), or the first
+    /// revision if there is none.
     pub fn revision_at(&self, time_ms: u64) -> Revision {
         self.history.at_time(time_ms)
     }
 
-    /// The first moment (since 1970) whose newest revision can be read, as far as clock commands
-    /// have told it.
+    /// The earliest time (Unix milliseconds) recorded by a `Clock` command whose revision is still
+    /// readable.
     pub fn history_begins_ms(&self) -> Option<u64> {
         self.history.begins_ms()
     }
 
-    /// Whether the time of the newest revision is not known yet, and a clock command would tell it.
+    /// Whether a `Clock` command at `now_ms` would record a timestamp for the current revision.
     pub fn lacks_time(&self, now_ms: u64) -> bool {
         self.history.lacks_mark(self.revision, now_ms)
     }
 
-    /// About how many bytes are needed only for older revisions, or not at all, without those that
-    /// a compaction would leave.
+    /// Estimates the bytes that the current revision does not need, excluding those that a memory
+    /// compaction would not free.
     pub fn dead_bytes(&self) -> u64 {
         self.space.sum(Tree::dead_bytes)
     }
 
-    /// About how many bytes a compaction of all parts copies at most. In a full store it
-    /// `squeezes`.
+    /// Estimates the most bytes that compacting all shards would copy. An `aggressive` compaction,
+    /// used when the store is nearly full, copies more long values.
     pub fn copied_bytes(&self, squeezes: bool) -> u64 {
         self.space.sum(|tree| {
             tree.arena().used_bytes() + image::copied_bytes(tree.values().bytes(), squeezes)
         })
     }
 
-    /// About how many bytes compactions of a full store would free if the history ended now. A
-    /// better estimate than [`Store::dead_bytes`] for many small keys.
+    /// Estimates the bytes that aggressive memory compactions would free if all history were
+    /// discarded. More accurate than [`Store::dead_bytes`] for many small keys.
     pub fn reclaimable_bytes(&self) -> u64 {
         self.space.sum(|tree| {
             tree.reclaimable_bytes().max(tree.dead_bytes()) + tree.values().spread_bytes()
         })
     }
 
-    /// How many dead bytes the last compactions have left to the next ones.
+    /// The dead bytes in extents that the last memory compactions left for later ones.
     pub fn left_bytes(&self) -> u64 {
         self.space.sum(|tree| tree.values().left_bytes())
     }
 
-    /// Whether outcomes of writes without a session are kept, which time will end.
+    /// Whether outcomes of sessionless writes are cached and waiting to expire.
     pub fn remembers_writes(&self) -> bool {
         self.once.bytes() > 0
     }
 
-    /// Open sessions.
+    /// The number of open client sessions.
     pub fn sessions(&self) -> usize {
         self.sessions.len()
     }
 
-    /// The number of leases.
     pub fn leases(&self) -> usize {
         self.leases.len()
     }
@@ -334,63 +331,63 @@ impl Store {
         self.leases.get(id)
     }
 
-    /// The leases after this one, in the order of their ids.
+    /// Iterates over the leases with IDs greater than `id`, in ID order.
     pub fn leases_after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         self.leases.after(id)
     }
 
-    /// The users and roles.
     pub fn users(&self) -> &Arc<Users> {
         &self.users
     }
 
-    /// The leases that were granted, renewed or ended since the last call.
+    /// Returns the leases that were granted, renewed or removed since the last call.
     pub fn take_changed_leases(&mut self) -> Vec<LeaseId> {
         self.leases.take_changed()
     }
 
-    /// An upper estimate of the memory outside of the arena: sessions, remembered outcomes, leases.
+    /// An upper bound on the memory outside the arenas: sessions, cached outcomes and leases.
     pub fn side_bytes(&self) -> u64 {
         self.sessions.bytes() + self.once.bytes() + self.leases.bytes()
     }
 
-    /// Number and bytes of the sessions as a restart would count them.
+    /// The number and size of the sessions after a round trip through the snapshot encoding.
     #[cfg(test)]
     fn sessions_reloaded(&self) -> (usize, u64) {
         let bytes = self.sessions.encode();
-        let sessions = Sessions::decode(&bytes, self.applied.0).expect("it was just written");
+        let sessions =
+            Sessions::decode(&bytes, self.applied.0).expect("freshly encoded sessions decode");
         (sessions.len(), sessions.bytes())
     }
 
-    /// Bytes in use, dead versions included.
+    /// The memory used by all shards, including dead versions.
     pub fn bytes(&self) -> u64 {
         self.space.bytes()
     }
 
-    /// Bytes of the keys that exist now and their values.
+    /// The total size of the keys and values at the current revision.
     pub fn live_bytes(&self) -> u64 {
         self.space.counts().live_bytes
     }
 
-    /// The limit of [`Store::bytes`], even if all that is added comes into one arena. Growth must
-    /// be refused before commands are proposed: applying cannot fail, so it panics. A sixteenth is
-    /// kept free.
+    /// The limit for [`Store::bytes`], assuming that all new data goes into the fullest arena and
+    /// leaving 1/16 as headroom. Writes beyond it must be rejected before they are proposed,
+    /// because applying cannot fail and panics if an arena is exhausted.
     pub fn capacity(&self) -> u64 {
         (self.space.bytes() + self.space.room()).min(self.options.arena_bytes / 16 * 15)
     }
 
-    /// The length of the key's value now; 0 if it does not exist.
+    /// The length of the key's current value; 0 if the key does not exist.
     pub fn value_bytes(&self, key: &[u8]) -> usize {
         self.space.value_bytes(key)
     }
 
-    /// A handle for reading from any thread.
+    /// Returns a handle for reading the store from any thread.
     pub fn reader(&self) -> Reader {
         self.space.reader()
     }
 }
 
-/// Up to this size a part of the keys stays whole, unless the options say otherwise.
+/// The default size above which a shard may be split.
 const PART_BYTES: u64 = 128 << 20;
-/// The usual length of a file with keys: as long as an extent.
+/// The default size of a snapshot's chunk files, equal to the size of an extent.
 pub const PIECE_BYTES: u32 = 8 << 20;

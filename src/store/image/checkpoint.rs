@@ -1,12 +1,11 @@
-//! A checkpoint: the store frozen at one entry, to be written as a snapshot file.
+//! Checkpoints: the store frozen at one log index, to be written as a snapshot.
 //!
-//! **In and out:** [`Store::checkpoint`] runs on the writer's thread, [`Checkpoint::write`] on any.
+//! [`Store::checkpoint`] runs on the writer thread, and [`Checkpoint::write`] on any thread. A
+//! checkpoint does not copy the keys, but reads them from the store's live arenas during concurrent
+//! writes (see `frozen`).
 //!
-//! **Always:** it takes no memory. The keys are read from the store's own arenas, which go on to be
-//! written to (`frozen`).
-//!
-//! **Left out:** what nobody can read any more is in the file, too. A compaction before it leaves
-//! that behind.
+//! The snapshot therefore includes dead versions, unless a memory compaction has removed them
+//! first.
 
 use std::sync::Arc;
 
@@ -25,7 +24,7 @@ use crate::store::state::once::Once;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Store, Users};
 
-/// The store after one entry.
+/// A point-in-time view of the store after one log entry.
 pub struct Checkpoint {
     frozen: Frozen,
     sessions: Sessions,
@@ -38,18 +37,18 @@ pub struct Checkpoint {
     revision: Revision,
     state_hash: u64,
     counts: Counts,
-    /// The oldest revision of which all is in the store.
+    /// The oldest revision whose data is completely in the store.
     held_from: Revision,
     piece_bytes: u32,
-    /// A snapshot was found damaged, so all files that the new one uses again are read.
+    /// Set after corruption was found in a snapshot, so that all reused shared files are verified.
     pub reads_all: bool,
 }
 
 impl Store {
-    /// Freezes the store. Costs a copy of the sessions and of the table of leases; keys are shared.
+    /// Freezes the store. The sessions and the lease table are copied, but the keys are shared.
     ///
     /// # Panics
-    /// If an earlier checkpoint is not written yet.
+    /// If an earlier checkpoint has not been written or dropped yet.
     pub fn checkpoint(&mut self) -> Checkpoint {
         Checkpoint {
             frozen: self.space.freeze(),
@@ -71,21 +70,21 @@ impl Store {
 }
 
 impl Checkpoint {
-    /// The last entry that is included.
+    /// The index of the last log entry included in the checkpoint.
     pub fn index(&self) -> Index {
         self.applied
     }
 
-    /// The least size of its snapshot.
+    /// The size of the live keys and values, which is a lower bound on the snapshot's size.
     pub fn live_bytes(&self) -> u64 {
         self.counts.live_bytes
     }
 
-    /// Writes the snapshot file `{index:016x}.snap` in `dir` with this meta data, durably, and
-    /// reads it back. This takes long, so it calls `meanwhile` now and then.
+    /// Durably writes the snapshot `{index:016x}.snap` in `dir`, and verifies it by reading it
+    /// back. This is slow, so `on_progress` is called periodically.
     ///
     /// # Errors
-    /// [`Error::Disk`], or [`Error::Cancelled`] by `pace`; nothing is left behind.
+    /// [`Error::Disk`], or [`Error::Cancelled`] if `pace` is cancelled. No files are left behind.
     ///
     /// # Panics
     /// If `meta.index` is not [`Checkpoint::index`], or the membership is longer than
@@ -97,7 +96,7 @@ impl Checkpoint {
         pace: &Pace,
         meanwhile: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
-        assert_eq!(meta.index, self.applied, "a snapshot is named by what it holds");
+        assert_eq!(meta.index, self.applied, "the metadata matches the checkpoint's index");
         let Checkpoint { sessions, once, leases, users, history, level, .. } = &self;
         let mut small = content::state(*level, sessions, once, leases, users, history);
         if self.held_from > history.oldest() {

@@ -1,18 +1,17 @@
-//! A compaction: a part of the keys is copied without what nobody can read any more, and the store
-//! moves to the copy.
+//! Memory compaction: copies a shard without its unreadable versions, and switches the store to the
+//! copy. `node` decides when to compact.
 //!
-//! **In and out:** [`Store::next_compaction`] runs on the writer's thread and chooses the part that
-//! is worth it. [`Compaction::run`] copies it on any thread, and [`Store::adopt`] moves the store,
-//! if that frees enough. Later writes are copied first: most on the other thread
-//! ([`CatchUp::run`]), a few in `adopt`.
+//! [`Store::next_compaction`] selects a shard on the writer thread. [`Compaction::run`] copies it
+//! on any thread, and [`Store::adopt`] switches to the copy if that frees enough memory. Writes
+//! made in the meantime are replayed first: most in the background ([`CatchUp::run`]), and the last
+//! few in `adopt`.
 //!
-//! **Always:** a part that has grown too large is divided into several, and two small neighbours
-//! become one. So a compaction takes the memory of a small share of the store, whatever its size.
-//! Only the first division of a store from before feature level 6 copies all.
-//! Readers keep the arenas that they have. When the last reader is gone, [`Store::take_unread`]
-//! returns them, to be unmapped or lent to the next compaction ([`Compaction::reuse`]).
+//! Oversized shards are split and small adjacent shards are merged, so a compaction needs extra
+//! memory for only a fraction of the store. The exception is the first split of a store created
+//! before feature level 6, which copies everything.
 //!
-//! **Left out:** when it is time for one, which `node` knows.
+//! Existing readers keep the old arenas. Once an arena has no readers, [`Store::take_unused`]
+//! returns it, to be unmapped or reused by the next compaction ([`Compaction::reuse`]).
 
 mod choice;
 
@@ -34,81 +33,81 @@ use crate::store::keys::records;
 use crate::store::keys::tree::Tree;
 use crate::store::{Error, Store};
 
-/// Some neighbouring parts of the store, to be compacted.
+/// A planned memory compaction of one or more adjacent shards.
 pub struct Compaction {
-    /// All parts of the store, and the numbers of those that are compacted.
+    /// All shards of the store. `range` selects the ones to compact.
     parts: Arc<Parts>,
     run: Range<usize>,
-    /// The oldest and the newest revision that can be read.
+    /// The oldest revision to keep. `newest` is the newest revision to copy.
     oldest: Revision,
     newest: Revision,
-    /// The number of changes that were made in these parts until then.
+    /// The number of changes made in the selected shards up to `newest`.
     changes: u64,
     counts: Counts,
-    /// Their bytes in use.
+    /// The memory used by the selected shards.
     bytes: u64,
-    /// The size of the new parts, if there shall be several.
+    /// The target size of the new shards, if the compaction is a split.
     piece_bytes: Option<u64>,
-    /// The size of the part when it could not be divided.
+    /// The shard's size when an attempt to split it last failed.
     undivided_bytes: u64,
-    /// Address space for each.
+    /// The address space to reserve for each new arena.
     arena_bytes: u64,
     uses_extents: bool,
-    /// The store is nearly full, and a compaction frees much.
+    /// Whether to copy more long values to free more memory, because the store is nearly full.
     squeezes: bool,
     spare: Option<Unread>,
 }
 
-/// Compacted parts that can take the place of those that they were made from.
+/// The output of a memory compaction: new shards that can replace the ones they were copied from.
 pub struct Compacted {
     new: Vec<NewPart>,
     parts: Arc<Parts>,
     run: Range<usize>,
     oldest: Revision,
-    /// The newest revision in them, and the number of changes that were made in the old parts until
-    /// then.
+    /// The newest revision in the copy. `changes` is the number of changes made in the old shards
+    /// up to that revision.
     newest: Revision,
     changes: u64,
-    /// The old parts' bytes.
+    /// The memory used by the old shards.
     old_bytes: u64,
-    /// Bytes that the store frees by moving.
+    /// The memory that switching to the new shards would free.
     freed_bytes: u64,
     rounds: u32,
-    /// The store is full, and moves for any room that it gets.
+    /// Set if the store is full, so that the copy is adopted however little memory it frees.
     pub is_wanted: bool,
 }
 
-/// Changes that compacted parts lack.
+/// A background job that replays recent changes into compacted shards.
 pub struct CatchUp {
     compacted: Compacted,
-    /// The last revision to copy, and the number of changes until then.
+    /// The last revision to replay, and the old shards' change count at that revision.
     until: (Revision, u64),
 }
 
-/// The fate of compacted parts.
+/// The result of offering compacted shards to the store.
 pub enum Adoption {
-    /// The store has moved to them.
+    /// The store has switched to the compacted shards.
     Adopted,
-    /// They lack too many recent writes, and must be offered again after [`CatchUp::run`].
+    /// The shards are too far behind, and must be offered again after [`CatchUp::run`].
     Behind(Box<CatchUp>),
-    /// The store stays where it is. Too little of that is dead, it was replaced, or it is written
-    /// to too fast.
+    /// The store keeps its shards, because the copy frees too little, the shards have been replaced
+    /// in the meantime, or the copy cannot keep up with the writes.
     Declined,
 }
 
 impl Store {
-    /// The number of compactions that have ended.
+    /// The number of finished memory compactions, whether adopted or declined.
     pub fn compactions(&self) -> u64 {
         self.compactions
     }
 
-    /// The number of its parts.
+    /// The number of shards.
     pub fn parts(&self) -> usize {
         self.space.trees().len()
     }
 
-    /// A compaction of some neighbouring parts, as they are at the present revision. With
-    /// `piece_bytes` they are divided into parts of that size.
+    /// Plans a compaction of adjacent shards at the current revision. If `split_bytes` is given,
+    /// the output is split into shards of that size.
     pub(crate) fn compaction(&self, run: Range<usize>, piece_bytes: Option<u64>) -> Compaction {
         let trees = &self.space.trees()[run.clone()];
         let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
@@ -134,7 +133,7 @@ impl Store {
         }
     }
 
-    /// Compacts all parts, one after the other, on this thread.
+    /// Compacts every shard in turn on the calling thread.
     ///
     /// # Errors
     /// As [`Compaction::run`].
@@ -146,10 +145,10 @@ impl Store {
         Ok(())
     }
 
-    /// Moves the store to compacted parts, if that frees enough; see [`Adoption`].
+    /// Switches the store to the compacted shards if that frees enough memory; see [`Adoption`].
     ///
     /// # Panics
-    /// If they and the store differ, which is a bug.
+    /// If the compacted shards and the store disagree on their contents, which is a bug.
     pub fn adopt(&mut self, mut compacted: Compacted) -> Adoption {
         let is_ours = Arc::ptr_eq(&compacted.parts, self.space.parts());
         let run = compacted.run.clone();
@@ -167,7 +166,7 @@ impl Store {
                 assert_eq!(
                     (new.keys, new.live_bytes),
                     (old.keys, old.live_bytes),
-                    "compacted parts hold what the store holds"
+                    "compacted shards match the shards that they replace"
                 );
                 self.compactions += 1;
                 let mut new = compacted.new;
@@ -193,7 +192,7 @@ impl Store {
         }
     }
 
-    /// Replaces this store by `store`, which came from a snapshot.
+    /// Replaces this store with one loaded from a snapshot, and retires the old arenas.
     pub fn replace(&mut self, store: Store) {
         let old = std::mem::replace(self, store);
         self.retired.extend(old.retired.iter().cloned());
@@ -202,16 +201,16 @@ impl Store {
 }
 
 impl Compaction {
-    /// Offers memory for the copy. It is used if it was an arena of the same size, because fresh
-    /// memory is a large part of a compaction's cost.
+    /// Offers an unused arena for the copy, which is used if its capacity matches. Faulting in
+    /// fresh memory accounts for much of a compaction's cost.
     pub fn reuse(&mut self, spare: Unread) {
         self.spare = Some(spare);
     }
 
-    /// Copies all readable versions.
+    /// Copies all readable versions into new shards.
     ///
     /// # Errors
-    /// [`Error::Reserve`], or [`Error::Cancelled`] by `pace`.
+    /// [`Error::Reserve`], or [`Error::Cancelled`] if `pace` is cancelled.
     pub fn run(self, pace: &Pace) -> Result<Compacted, Error> {
         let Compaction { parts, run, oldest, newest, changes, bytes, piece_bytes, .. } = self;
         let old = &parts.all()[run.clone()];
@@ -252,17 +251,17 @@ impl Compaction {
 }
 
 impl Compacted {
-    /// The bytes that the store frees by moving.
+    /// The memory that switching to the new shards would free.
     pub fn freed_bytes(&self) -> u64 {
         self.freed_bytes
     }
 
-    /// The present size of the largest new arena.
+    /// The current size of the largest new arena.
     pub fn bytes(&self) -> u64 {
         self.new.iter().map(|(_, tree)| tree.arena().used_bytes()).max().unwrap_or(0)
     }
 
-    /// The bytes of the first new arena.
+    /// The contents of the first new arena.
     #[cfg(test)]
     pub(crate) fn image(&self) -> &[u8] {
         self.new[0].1.image()
@@ -274,7 +273,7 @@ impl Compacted {
         is_division || self.is_wanted && freed > 0 || freed >= least
     }
 
-    /// Adds the missing changes.
+    /// Replays the changes made to the old shards since the copy, up to the revision in `until`.
     fn add(&mut self, until: (Revision, u64)) {
         let old = &self.parts.all()[self.run.clone()];
         let mut changes = Changes::between(old, self.newest.next().0, until.0.0, 0);
@@ -303,7 +302,7 @@ impl Compacted {
 }
 
 impl CatchUp {
-    /// Copies the missing changes, on any thread.
+    /// Replays the missing changes. Can run on any thread.
     pub fn run(mut self) -> Compacted {
         self.compacted.add(self.until);
         self.compacted.rounds += 1;
@@ -311,7 +310,7 @@ impl CatchUp {
     }
 }
 
-/// Address space for the arena of a part of so many bytes. The only part may use all that there is.
+/// The address space to reserve for a shard of size `bytes`. A sole shard gets the whole limit.
 pub(crate) fn part_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
     if is_only { all } else { (all / PART_SHARE).max(bytes.saturating_mul(4)).min(all) }
 }
@@ -320,19 +319,19 @@ fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> Counts {
     trees.into_iter().map(Tree::counts).fold(Counts::default(), Counts::plus)
 }
 
-/// A part has at most this share of the store, if that is large.
+/// In a large store, a shard is split when it exceeds 1/8 of the store.
 const PART_SHARE: u64 = 8;
-/// Changes that are prefetched together.
+/// The number of changes that are prefetched together during catch-up.
 const CHANGES_PER_GROUP: usize = 64;
-/// Fewer dead bytes are not worth a compaction.
+/// The minimum number of dead bytes for which a memory compaction is worthwhile.
 pub(super) const DEAD_BYTES_MIN: u64 = 64 << 10;
-/// The store moves if that frees this share of the part. Less is enough here, because the copy is
-/// made, and a compaction may leave dead long values to the next one.
+/// A copy is adopted if it frees 1/64 of the shard. This is below the threshold for starting a
+/// compaction, because the work is already done and dead long values may be left for the next one.
 const FREED_SHARE: u64 = 64;
-/// Changes that are copied on the writer's thread: less than a millisecond's work ...
+/// The number of changes that may be replayed on the writer thread: less than a millisecond's work.
 const ADOPT_CHANGES_MIN: u64 = 1024;
-/// ... but twice as many after each round on the other thread. While the store is written to at its
-/// limit, each turn adds as many changes. A compaction that never ends would use up all memory.
+/// The writer thread's replay limit doubles with each catch-up round, up to this many times. Under
+/// peak load the backlog never shrinks, and a compaction that never finished would exhaust memory.
 const ADOPT_DOUBLINGS_MAX: u32 = 7;
-/// If more rounds are needed, the store is written to faster than they copy.
+/// The maximum number of catch-up rounds. Needing more means that writes outpace the replay.
 const ROUNDS_MAX: u32 = 16;

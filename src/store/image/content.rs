@@ -1,9 +1,8 @@
-//! The content of a snapshot: the replicated state in sections, then keys and long values.
+//! Assembles a snapshot: sections for the replicated state, followed by keys and long values.
 //!
-//! **In and out:** a `checkpoint` makes the [`Image`], and [`Image::write`] the files.
-//!
-//! **Always:** a small store without long values is one file. So is each store outside of a node's
-//! directory, and before feature level 5.
+//! `checkpoint` builds an [`Image`], and [`Image::write`] writes its files. A snapshot is a single
+//! file if the store is small and has no long values, if it is written outside a node's data
+//! directory, or if the feature level is below 5.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,9 +27,9 @@ use crate::store::state::once::Once;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Users};
 
-/// The content of a snapshot file.
+/// Everything that is written to a snapshot.
 pub(super) struct Image {
-    /// Its sections are named when the file is written.
+    /// The snapshot header. Its section table is filled in when the file is written.
     pub(super) header: Header,
     pub(super) small: Vec<Small>,
     pub(super) frozen: Frozen,
@@ -40,7 +39,7 @@ pub(super) struct Image {
 }
 
 impl Image {
-    /// Writes the file; see [`Checkpoint::write`](super::checkpoint::Checkpoint::write).
+    /// Writes the snapshot; see [`Checkpoint::write`](super::checkpoint::Checkpoint::write).
     pub(super) fn write(
         self,
         dir: &Dir,
@@ -49,7 +48,7 @@ impl Image {
     ) -> Result<SnapshotInfo, Error> {
         let written = self.write_files(dir, pace, meanwhile);
         if written.is_err() {
-            // At the latest they go with the next snapshot.
+            // Ignore errors: the next snapshot removes any leftover files.
             let _ = dir.remove_unused();
         }
         written
@@ -75,7 +74,7 @@ impl Image {
         }
         let mut writer = self.writer(&file)?;
         let mut files = Vec::new();
-        // The keys first: until they are read, writers of the store keep what they change.
+        // Write the keys first: until they are read, the store must save each word it overwrites.
         if is_cut {
             let mut pieces = Pieces { piece_bytes: self.piece_bytes, arenas: Vec::new() };
             for part in &self.frozen.parts {
@@ -89,8 +88,8 @@ impl Image {
         self.write_own(file, Some((writer, files)), meanwhile)
     }
 
-    /// The writer of the shared files. On a full disk room is made, and not by those that this
-    /// snapshot uses again.
+    /// Creates the writer for the shared files. It pins the files that this snapshot reuses, so
+    /// that they are not removed to free space on a full disk.
     fn writer(&self, own: &NewFile) -> Result<Writer, Error> {
         let extents = self.frozen.extents().filter_map(|(extent, len)| {
             Some(Stored { bytes: len as u32, hash: extent.known_hash(len)? })
@@ -103,8 +102,8 @@ impl Image {
         Writer::new(group, set, "checkpoint.values", reads, &known)
     }
 
-    /// Writes the snapshot's own file, and the long values. If it has shared files, they are these
-    /// and those of the long values.
+    /// Writes the main snapshot file and the long values. If the snapshot has shared files,
+    /// `shared` lists those written so far, and the extents are added to them.
     fn write_own(
         self,
         file: NewFile,
@@ -145,7 +144,7 @@ impl Image {
     }
 }
 
-/// Passes these bytes on in whole blocks, of which the last is shorter.
+/// Regroups the slices into full blocks and passes them to `add`. The last block may be shorter.
 fn in_blocks<'a>(
     all: impl Iterator<Item = &'a [u8]>,
     mut add: impl FnMut(&[u8]) -> Result<(), Error>,
@@ -165,12 +164,12 @@ fn in_blocks<'a>(
     if block.is_empty() { Ok(()) } else { add(&block) }
 }
 
-/// A section that is no image and has no values.
+/// The tag and contents of a section that contains neither arenas nor long values.
 pub(crate) type Small = (Tag, Vec<u8>);
 
-/// The replicated state beside the keys, in sections. The level is the first one,
-/// so that an older version can name it even if it does not know a later section. At the first
-/// level there is no such section.
+/// Encodes the replicated state other than the keys as sections. The feature level comes first, so
+/// that an older release can report it even if a later section is unknown. It is omitted at the
+/// first feature level.
 pub(crate) fn state(
     level: Level,
     sessions: &Sessions,
@@ -200,17 +199,17 @@ pub(crate) fn state(
 }
 
 pub(crate) fn encode<T: serde::Serialize>(part: &T) -> Vec<u8> {
-    postcard::to_allocvec(part).expect("writing to memory does not fail for such types")
+    postcard::to_allocvec(part).expect("serializing to memory cannot fail")
 }
 
-/// What a snapshot says of a part of the keys.
+/// The statistics of one shard, as stored in a snapshot.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StoredPart {
     pub(crate) nodes: u64,
     pub(crate) keys: u64,
     pub(crate) live_bytes: u64,
     pub(crate) dead_bytes: u64,
-    /// The number of its extents, and the dead bytes in them that are too spread for a compaction.
+    /// The number of extents that belong to the shard.
     pub(crate) extents: u32,
     pub(crate) spread_bytes: u64,
 }
@@ -221,17 +220,17 @@ impl StoredPart {
     }
 }
 
-/// The section that describes the images, if they need one.
+/// The section with the shard statistics, if the snapshot needs one.
 fn keys(image: &Frozen) -> Option<Small> {
     if let [only] = &image.parts[..] {
-        // Less is not worth a compaction.
+        // Omit the section if there are too few dead bytes for a compaction.
         let has_dead = only.dead_bytes >= DEAD_BYTES_MIN;
         return has_dead.then(|| (Tag::DEAD, encode(&only.dead_bytes)));
     }
     Some(parts(image))
 }
 
-/// The section that describes each part.
+/// The `PART` section, which holds the statistics of each shard.
 fn parts(image: &Frozen) -> Small {
     let stored = image.parts.iter().map(|part| StoredPart {
         nodes: part.counts.nodes,
@@ -244,15 +243,15 @@ fn parts(image: &Frozen) -> Small {
     (Tag::PARTS, encode(&stored.collect::<Vec<_>>()))
 }
 
-/// The section that describes the long values of an image, if it has any.
+/// The `EXTE` section, which holds the extent lengths; `None` if there are no extents.
 fn extents(image: &Frozen) -> Option<Small> {
     let lengths: Vec<usize> = image.values().map(<[u8]>::len).collect();
     let part = (!lengths.is_empty()).then(|| encode(&(lengths, image.spread_bytes())));
     part.map(|part| (Tag::EXTENTS, part))
 }
 
-/// The sections of a file with these small ones and these arenas. The list of shared files comes
-/// after them, because it takes long to hash the extents. It has its length before that.
+/// Builds the section table. The list of shared files comes after the arenas, because hashing the
+/// extents is slow; its length is known before the hashes are.
 fn sections(
     small: &[Small],
     arenas: &[FrozenPart],
@@ -267,7 +266,7 @@ fn sections(
     let all = small.chain(arenas.iter().map(|part| (Tag::IMAGE, part.bytes())));
     let all = all.chain(list.map(|list| (Tag::EXTENTS, encode(list).len() as u64)));
     let all = all.chain(values.map(|bytes| (Tag::VALUES, bytes)));
-    // Older versions do without that one.
+    // `DEAD` is the only section that older releases may skip.
     let section = |(tag, bytes)| Section { tag, is_required: tag != Tag::DEAD, version: 0, bytes };
     all.map(section).collect()
 }

@@ -1,14 +1,11 @@
-//! Copies the readable versions of some parts to new arenas and leaves the others behind.
+//! The copy phase of a memory compaction: copies the readable versions of shards into new arenas.
 //!
-//! **In and out:** [`copy`] reads arenas that may be written to meanwhile, and fills [`NewParts`].
+//! [`copy`] reads arenas that may be written concurrently and fills a [`ShardBuilder`]. Keys are
+//! copied in order, each followed by the versions that are visible at a readable revision, oldest
+//! first. Writes after the newest readable revision are not copied.
 //!
-//! **Always:** keys are in order. Each has the versions that a reader at one of the readable
-//! revisions sees, side by side, the oldest first.
-//!
-//! **Left out:** writes after the newest readable revision.
-//!
-//! The versions of a key are spread over the arena, so each step from one to the version before it
-//! misses every cache. Therefore several keys are walked in turn, and their misses overlap.
+//! A key's versions are scattered across the arena, so each step to an older version is a cache
+//! miss. Several keys are therefore walked in an interleaved way to overlap their misses.
 
 use std::ops::RangeInclusive;
 
@@ -25,23 +22,23 @@ use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::Version;
 
-/// The parts that a compaction makes.
+/// Builds the output shards of a memory compaction.
 pub(crate) struct NewParts {
     pub(crate) parts: Vec<NewPart>,
-    /// About so many keys and bytes will come into each.
+    /// The expected number of keys per new shard. `bytes` is the expected arena size.
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
-    /// A part that has reached this size is followed by another one.
+    /// The size at which a shard is closed and the next one is started.
     pub(crate) piece_bytes: u64,
     pub(crate) hash_seed: u64,
     pub(crate) uses_extents: bool,
-    /// Memory that is used before any other.
+    /// A recycled arena to use before reserving a new one.
     pub(crate) spare: Option<ArenaWriter>,
     pub(crate) arena_bytes: u64,
 }
 
 impl NewParts {
-    /// The number of the part for this key and those after it.
+    /// Returns the index of the shard to add `key` to, starting a new shard if the last is full.
     fn number(&mut self, key: &[u8]) -> Result<usize, Error> {
         if self.parts.last().is_none_or(|(_, tree)| tree.bytes() >= self.piece_bytes) {
             let room = self.spare.take();
@@ -54,20 +51,20 @@ impl NewParts {
     }
 }
 
-/// A version that was copied, and is a change that a reader may ask for.
+/// A copied version that must also appear in the new change log.
 #[derive(Clone, Copy)]
 struct Made {
     moment: Moment,
-    /// The number of its part.
+    /// The index of the new shard that holds the version.
     part: u32,
     place: Place,
 }
 
-/// Copies the readable versions at these revisions into `new`. `squeezes` is for
-/// [`Sharing::choose`].
+/// Copies the versions that are visible at the `readable` revisions into `new`. `aggressive` is
+/// passed to [`Sharing::choose`].
 ///
 /// # Errors
-/// [`Error::Cancelled`] by `pace`, or [`Error::Reserve`].
+/// [`Error::Cancelled`] if `pace` is cancelled, or [`Error::Reserve`].
 pub(crate) fn copy(
     old: &[Part],
     readable: &RangeInclusive<u64>,
@@ -78,7 +75,7 @@ pub(crate) fn copy(
     new.number(&old[0].from)?;
     let mut changes: Vec<Vec<(Moment, Place)>> = Vec::new();
     for Part { arena, .. } in old {
-        // Parts that are divided or joined share no extents, so that each has its own.
+        // Splits and merges copy all long values, so that each extent belongs to one shard.
         let sharing = match (old, new.piece_bytes) {
             ([_], u64::MAX) => {
                 let readable_bytes = readable_bytes(arena, readable, pace)?;
@@ -114,7 +111,7 @@ pub(crate) fn copy(
     Ok(())
 }
 
-/// For each extent the bytes that a reader at one of these revisions may see.
+/// For each extent, the number of bytes that are visible at one of the `readable` revisions.
 fn readable_bytes(
     arena: &Arena,
     readable: &RangeInclusive<u64>,
@@ -134,7 +131,7 @@ fn readable_bytes(
     Ok(bytes)
 }
 
-/// Passes the keys on in their order with their readable versions, several at a time.
+/// Passes the keys and their readable versions to `each` in batches, in key order.
 fn walk(
     arena: &Arena,
     readable: &RangeInclusive<u64>,
@@ -171,8 +168,8 @@ fn walk(
     }
 }
 
-/// Finds the moments of the changes, which arrive in the order of their keys, and brings them into
-/// the order in which they were made.
+/// Looks up the IDs of the copied changes, which are given in key order, and sorts the changes into
+/// their original order.
 fn find_moments(arena: &Arena, made: &mut [Made], new: &[NewPart]) {
     made.sort_by_key(|made| made.moment.revision);
     let marks = change_log::marks(arena);
@@ -190,27 +187,27 @@ fn find_moments(arena: &Arena, made: &mut [Made], new: &[NewPart]) {
         };
         for (made, change) in run.iter_mut().zip(Run::between(arena, revision, revision)) {
             let found = by_key.binary_search_by(|made| key(made).cmp(change.node.key()));
-            let found = by_key[found.expect("a change of a readable revision is copied")];
+            let found = by_key[found.expect("every change of a readable revision was copied")];
             *made = Made { moment: change.moment, ..found };
         }
     }
 }
 
-/// A key whose versions are being searched.
+/// The progress of collecting one key's readable versions.
 #[derive(Default)]
 struct Lane<'a> {
     key: &'a [u8],
     next: Next<'a>,
-    /// Its readable versions, newest first.
+    /// The key's readable versions found so far, newest first.
     kept: Vec<Version<'a>>,
 }
 
-/// The target of the next step, which is on its way into the caches.
+/// The record that a lane reads next, which is being prefetched.
 #[derive(Default)]
 enum Next<'a> {
-    /// The key's newest version.
+    /// The newest version of this node's key.
     Newest(Node<'a>),
-    /// A version that may be readable.
+    /// An older version that may be readable.
     Version(Version<'a>),
     #[default]
     Nothing,
@@ -224,7 +221,7 @@ impl<'a> Lane<'a> {
         self.kept.clear();
     }
 
-    /// Goes on by one version. `None` at the end.
+    /// Advances by one version. Returns `None` when the key is finished.
     fn step(&mut self, readable: &RangeInclusive<u64>) -> Option<()> {
         let version = match std::mem::take(&mut self.next) {
             Next::Newest(node) => node.version_at(*readable.end())?,
@@ -232,11 +229,11 @@ impl<'a> Lane<'a> {
             Next::Nothing => return None,
         };
         let is_last = version.revision() <= *readable.start();
-        // A tombstone before all readable revisions means the same as no version at all. One at the
-        // oldest readable revision is a change that a reader may ask for.
+        // A tombstone before the oldest readable revision is equivalent to no version at all. A
+        // tombstone at that revision must be kept, because a reader may request it as a change.
         let says_nothing = version.revision() < *readable.start() && version.is_tombstone();
         if !says_nothing {
-            // Few of the long values are copied.
+            // Do not prefetch long values, since most are shared rather than copied.
             if version.value_at().is_none() {
                 version.prefetch_value();
             }
@@ -257,7 +254,7 @@ impl<'a> Lane<'a> {
     }
 }
 
-/// About as many misses as a processor has under way at once.
+/// The number of interleaved walks: about as many cache misses as a CPU core can have outstanding.
 const LANES: usize = 16;
-/// Versions between two looks at the cancel flag.
+/// The number of versions visited between checks of the cancel flag.
 const STEPS_PER_CHECK: usize = 4096;

@@ -1,10 +1,10 @@
-//! The digest that identifies a snapshot file, computed over all its pieces in turn.
+//! The digest that identifies a snapshot file, computed incrementally over its contents.
 //!
-//! **Left out:** protection against a person who makes two files with the same digest on purpose.
+//! It is not cryptographic and does not resist deliberate collisions.
 
 use crate::store::keys::hash::{hash64, mix};
 
-/// Two independent hashes over the same pieces.
+/// A running digest made of two independently seeded 64-bit hashes.
 #[derive(Default)]
 pub(crate) struct Digest([u64; 2]);
 
@@ -29,6 +29,5 @@ impl Digest {
     }
 }
 
-/// The length of a digest.
 pub(crate) const DIGEST_BYTES: usize = 16;
 const DIGEST_SEEDS: [u64; 2] = [0x5155_4943_534e_4150, 0xc2b2_ae3d_27d4_eb4f];

@@ -1,10 +1,10 @@
-//! The file operations of snapshots, on any [`Disk`].
+//! File operations for snapshots, on any [`Disk`].
 //!
-//! **Always:** a file gets its name only when it is complete and synced, and the directory is
-//! synced after that. Only its owner can read it. Errors name the file.
+//! A file is renamed to its final name only after it is complete and fsynced, and the directory is
+//! fsynced afterward. Only the file's owner can read it. Errors include the file's path.
 //!
-//! On a full disk a new snapshot takes the room of the node's reserve, and then the room of all but
-//! the newest snapshot: the new one is the way out, because the log before it can be removed.
+//! On a full disk, a new snapshot first releases the node's ballast file and then removes all but
+//! the newest snapshot, because finishing the new snapshot allows the WAL to be truncated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,31 +17,31 @@ use crate::lock::Mutex;
 use crate::raft::Index;
 use crate::store::Error;
 
-/// The speed at which a snapshot is written beside the node's work.
+/// Rate limit, cancellation and caching options for writing a snapshot in the background.
 #[derive(Clone, Debug, Default)]
 pub struct Pace {
-    /// At most this many bytes a second; no limit if `None` or 0.
+    /// The maximum I/O rate; unlimited if `None` or 0.
     pub bytes_per_second: Option<u64>,
-    /// Set to stop.
+    /// A flag that cancels the operation when it is set.
     pub cancel: Arc<AtomicBool>,
-    /// The next snapshot will soon replace this one, so it is kept out of the system's cache. Fresh
-    /// pages are the main cost of a file that is written and read once.
+    /// Whether the snapshot will soon be superseded and should stay out of the page cache.
+    /// Allocating cache pages is the main cost of a file that is written and read only once.
     pub is_short_lived: bool,
 }
 
 impl Pace {
-    /// Fails if the caller wants it to stop.
+    /// Returns [`Error::Cancelled`] if the cancel flag is set.
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.cancel.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
     }
 
-    /// Waits until `bytes` more may be written. `next` is the time at which the earlier ones are
-    /// paid off.
+    /// Sleeps until the rate limit allows `bytes` more. `next` is the earliest time at which more
+    /// I/O is allowed, and is advanced accordingly.
     fn spend(&self, bytes: usize, next: &mut Option<Instant>) -> Result<(), Error> {
         self.check()?;
         if let Some(rate) = self.bytes_per_second.filter(|&rate| rate > 0) {
             let now = Instant::now();
-            // Unused time is not made up for: the rate is a limit, not a target.
+            // Idle time earns no credit, because the rate is a limit and not a target.
             let begin = next.map_or(now, |next| next.max(now));
             let nanos = (bytes as u64).saturating_mul(1_000_000_000) / rate;
             *next = Some(begin + Duration::from_nanos(nanos));
@@ -51,43 +51,43 @@ impl Pace {
     }
 }
 
-/// A directory with snapshots, on some disk. Clones are the same directory.
+/// A handle to a snapshot directory. Clones refer to the same directory.
 #[derive(Clone, Debug)]
 pub struct Dir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     reserve: Option<Arc<Reserve>>,
-    /// The shared files in use; `None` if each new snapshot is one file.
+    /// The pinned shared files; `None` if new snapshots are written as single files.
     pub(crate) in_use: Option<InUse>,
-    /// Its files are read and written in short steps.
+    /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
     gives_way: bool,
 }
 
 impl Dir {
-    /// The directory at `path`; nothing is read or made.
+    /// Returns a handle to the directory at `path`, without accessing the disk.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Dir {
         Dir { disk, path, reserve: None, in_use: None, gives_way: false }
     }
 
-    /// The same directory, whose new snapshots may take this reserve on a full disk.
+    /// Allows new snapshots to use the given reserved space when the disk is full.
     #[must_use]
     pub fn with_reserve(self, reserve: &Arc<Reserve>) -> Dir {
         Dir { reserve: Some(Arc::clone(reserve)), ..self }
     }
 
-    /// The same directory, whose new snapshots share files. All clones of it know which files are
-    /// in use, and other users of the place do not.
+    /// Makes new snapshots use shared files. Only clones of this handle know which files are
+    /// pinned; other handles to the same path do not.
     #[must_use]
     pub fn sharing_files(self) -> Dir {
         Dir { in_use: Some(InUse::default()), ..self }
     }
 
-    /// The same directory, read and written in short steps. A sync of the log waits for one step.
+    /// Returns a handle that does I/O in small steps, so a WAL fsync waits for at most one step.
     pub(crate) fn giving_way(&self) -> Dir {
         Dir { gives_way: true, ..self.clone() }
     }
 
-    /// The most bytes that go to the device, or come from it, at once.
+    /// The maximum size of a single read or write.
     fn step_bytes(&self) -> usize {
         if self.gives_way { SHORT_STEP_BYTES } else { STEP_BYTES }
     }
@@ -96,7 +96,7 @@ impl Dir {
         &self.path
     }
 
-    /// Makes the directory, durably, if it is missing.
+    /// Durably creates the directory if it does not exist.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -106,7 +106,7 @@ impl Dir {
         Ok(self.disk.sync_dir(parent.unwrap_or(Path::new(".")))?)
     }
 
-    /// Bytes that a new snapshot may have, as far as that is known.
+    /// Estimates the space for a new snapshot: free space, reserved space and older snapshots.
     pub fn room_bytes(&self) -> u64 {
         let place = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
         let older = self.list().unwrap_or_default().into_iter().skip(1);
@@ -116,7 +116,7 @@ impl Dir {
         free.saturating_add(held).saturating_add(older.sum())
     }
 
-    /// Removes all snapshots but the newest, if the newest is sound. False if there is no other.
+    /// Removes all but the newest snapshot, if that one is intact. Returns whether any was removed.
     fn remove_older(&self) -> Result<bool, Error> {
         let all = self.list()?;
         let is_sound = all.len() > 1 && self.verify(&all[0].1).is_ok();
@@ -126,8 +126,8 @@ impl Dir {
         Ok(is_sound)
     }
 
-    /// Removes the files that were not completed. An interrupted transfer may go on with complete
-    /// ones that no snapshot names. So those stay, unless the disk is short of room.
+    /// Removes temporary files. Complete shared files that no snapshot references are kept, so that
+    /// an interrupted transfer can reuse them, unless the disk is low on space.
     pub(crate) fn remove_unfinished(&self) -> Result<(), Error> {
         let names = self.names()?;
         let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
@@ -136,8 +136,8 @@ impl Dir {
         if self.disk.space(&self.path).is_ok_and(is_short) { self.remove_unused() } else { Ok(()) }
     }
 
-    /// Removes all but the `count` newest snapshots. Returns the indexes of the others, newest
-    /// first.
+    /// Removes all but the `count` newest snapshots. Returns the indexes of the remaining
+    /// snapshots, newest first.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -150,7 +150,7 @@ impl Dir {
         Ok(all.into_iter().take(count).map(|(index, _)| index).collect())
     }
 
-    /// The names of the files, in order.
+    /// The sorted names of all files in the directory.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -158,31 +158,31 @@ impl Dir {
         Ok(self.disk.list(&self.path)?)
     }
 
-    /// Gives a file another name, durably.
+    /// Durably renames a file.
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), Error> {
         self.disk.rename(from, to)?;
         Ok(self.disk.sync_dir(&self.path)?)
     }
 
-    /// Removes a file, durably.
+    /// Durably removes a file.
     pub(crate) fn remove(&self, path: &Path) -> Result<(), Error> {
         self.disk.remove(path)?;
         Ok(self.disk.sync_dir(&self.path)?)
     }
 }
 
-/// A file under a temporary name. It is removed if it is dropped before it is published.
+/// A file being written under a temporary name. Dropping it before it is published removes it.
 pub(crate) struct NewFile {
     pub(crate) group: FileGroup,
     file: Arc<dyn File>,
     temporary: PathBuf,
     offset: u64,
-    /// The bytes before this are on the device, though not yet durable.
+    /// The offset up to which data has been written back to the device, though not yet durably.
     written_back: u64,
     published: bool,
 }
 
-/// The files of one snapshot. They have one speed, and share the reserve. Clones are the same.
+/// The state shared by all files of one snapshot: its rate limit and the reserved disk space.
 #[derive(Clone)]
 pub(crate) struct FileGroup {
     pub(crate) dir: Dir,
@@ -192,26 +192,26 @@ pub(crate) struct FileGroup {
 
 #[derive(Default)]
 struct Spent {
-    /// The time at which the bytes so far are paid off.
+    /// The earliest time at which the rate limit allows more I/O.
     next: Option<Instant>,
-    /// The reserve, once it was needed.
+    /// The reserved disk space, once this snapshot has had to borrow it.
     lent: Option<Lent>,
 }
 
 impl FileGroup {
-    /// Creates `name` with [`TEMPORARY`] added.
+    /// Creates the file `name` with the [`TEMPORARY`] suffix.
     pub(crate) fn create(&self, name: &str) -> Result<NewFile, Error> {
         let temporary = self.dir.path.join(format!("{name}{TEMPORARY}"));
         let (group, file) = (self.clone(), self.dir.disk.create(&temporary)?);
         Ok(NewFile { group, file, temporary, offset: 0, written_back: 0, published: false })
     }
 
-    /// Waits until so many bytes more may be read or written.
+    /// Sleeps until the rate limit allows `bytes` more to be read or written.
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), Error> {
         self.pace.spend(bytes, &mut self.spent.lock().next)
     }
 
-    /// Frees room for this snapshot. False if there is none to free any more.
+    /// Frees disk space for this snapshot. Returns false if nothing is left to free.
     fn make_room(&self) -> Result<bool, Error> {
         let lent = &mut self.spent.lock().lent;
         if lent.is_none() {
@@ -225,15 +225,15 @@ impl FileGroup {
 }
 
 impl NewFile {
-    /// Creates the first file of a snapshot, as [`FileGroup::create`] does.
+    /// Starts a new [`FileGroup`] and creates its first file.
     pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
-        // Under heavy writes it matters more that the snapshot ends soon.
+        // Under heavy write load, finishing the snapshot soon matters more than fsync latency.
         let gives_way = pace.bytes_per_second.is_some() && !pace.is_short_lived;
         let dir = if gives_way { dir.giving_way() } else { dir.clone() };
         FileGroup { dir, pace, spent: Arc::default() }.create(name)
     }
 
-    /// Adds to the end.
+    /// Appends to the file.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         bytes.chunks(self.group.dir.step_bytes()).try_for_each(|step| self.write_step(step))
     }
@@ -263,12 +263,12 @@ impl NewFile {
         Ok(())
     }
 
-    /// What was written so far, as the beginning of a file of this length.
+    /// Opens the data written so far for reading, as the prefix of a file of length `len`.
     pub(crate) fn beginning(&self, len: u64) -> Result<Source, Error> {
         Ok(Source { len, ..Source::open(&self.group.dir, &self.temporary)? })
     }
 
-    /// Syncs the file, and returns it from the disk for reading back.
+    /// Fsyncs the file and opens it for verification, with its pages evicted from the page cache.
     pub(crate) fn sync(&mut self) -> Result<Source, Error> {
         self.file.sync()?;
         self.file.forget_cache()?;
@@ -277,7 +277,7 @@ impl NewFile {
         Ok(source)
     }
 
-    /// Gives the file its name, durably.
+    /// Durably renames the file to its final name.
     pub(crate) fn publish_as(self, name: &str) -> Result<PathBuf, Error> {
         let dir = self.group.dir.clone();
         let path = self.rename_to(name)?;
@@ -285,7 +285,7 @@ impl NewFile {
         Ok(path)
     }
 
-    /// Gives the file its name. That is durable once the directory is synced.
+    /// Renames the file to its final name. The rename is durable once the directory is fsynced.
     pub(crate) fn rename_to(mut self, name: &str) -> Result<PathBuf, Error> {
         let path = self.group.dir.path.join(name);
         self.group.dir.disk.rename(&self.temporary, &path)?;
@@ -297,13 +297,13 @@ impl NewFile {
 impl Drop for NewFile {
     fn drop(&mut self) {
         if !self.published {
-            // A file that stays is removed when the directory is opened next.
+            // Ignore errors: a leftover file is removed the next time the directory is opened.
             let _ = self.group.dir.disk.remove(&self.temporary);
         }
     }
 }
 
-/// A file that is read from its beginning to its end.
+/// A sequential reader for a file.
 #[derive(Clone)]
 pub(crate) struct Source {
     pub(crate) dir: Dir,
@@ -311,7 +311,7 @@ pub(crate) struct Source {
     pub(crate) path: PathBuf,
     pub(crate) offset: u64,
     pub(crate) len: u64,
-    /// The bytes that were read do not stay in the system's cache.
+    /// Whether to evict data from the page cache after reading it.
     forgets: bool,
 }
 
@@ -325,17 +325,17 @@ impl Source {
         Ok(Source { dir: dir.clone(), file, path: path.to_owned(), offset: 0, len, forgets: false })
     }
 
-    /// The same file, read from the device and not from the system's cache.
+    /// Makes the reader fetch from the device instead of the page cache.
     pub(crate) fn uncached(self) -> Result<Source, Error> {
         self.file.forget_cache()?;
         Ok(Source { forgets: true, ..self })
     }
 
-    /// Fills `bytes` with the next ones.
+    /// Reads exactly enough to fill `bytes`.
     pub(crate) fn read(&mut self, bytes: &mut [u8]) -> Result<(), Error> {
         let end = self.offset + bytes.len() as u64;
         if end > self.len {
-            return Err(self.corrupt(self.len, "the file ends too early"));
+            return Err(self.corrupt(self.len, "unexpected end of file"));
         }
         let step_bytes = self.dir.step_bytes();
         for (at, step) in (self.offset..).step_by(step_bytes).zip(bytes.chunks_mut(step_bytes)) {
@@ -349,11 +349,11 @@ impl Source {
         Ok(())
     }
 
-    /// The next `bytes` for another reader. This one continues after them.
+    /// Splits off a reader for the next `bytes` bytes, and advances this reader past them.
     pub(crate) fn part(&mut self, bytes: u64) -> Result<Source, Error> {
         let end = self.offset + bytes;
         if end > self.len {
-            return Err(self.corrupt(self.len, "the file ends too early"));
+            return Err(self.corrupt(self.len, "unexpected end of file"));
         }
         let part = Source { len: end, ..self.clone() };
         self.offset = end;
@@ -365,18 +365,18 @@ impl Source {
     }
 }
 
-/// The extension of a damaged snapshot.
+/// The file extension given to a corrupt snapshot.
 pub(super) const DAMAGED: &str = "damaged";
-/// Room for a whole log, which a repair writes anew.
+/// Free space that counts as ample: enough for a WAL repair to rewrite the entire WAL.
 const AMPLE_BYTES: u64 = 8 << 30;
-/// The suffix of an unfinished file.
+/// The suffix of a file that is still being written.
 const TEMPORARY: &str = ".tmp";
-/// A file is brought to the device in steps of this length ...
+/// The default step size for reads, writes and writeback.
 const STEP_BYTES: usize = 1 << 20;
-/// ... or of this one, which takes about as long as a sync of the log.
+/// The step size for low-priority I/O, which takes about as long as one WAL fsync.
 const SHORT_STEP_BYTES: usize = 128 << 10;
-/// Short steps are synced this often. A sync of the log waits for all that is in the device's
-/// cache, of any file.
+/// The fsync interval for low-priority writes. A WAL fsync waits for everything in the device's
+/// write cache, regardless of the file it belongs to.
 const SYNC_BYTES: u64 = 256 << 10;
-/// A file that stays out of the system's cache is dropped from it this often while it is read.
+/// The interval at which an uncached reader evicts its file from the page cache.
 const FORGET_BYTES: u64 = 8 << 20;

@@ -1,38 +1,35 @@
-//! The bytes of a snapshot file: the header, sections in checked blocks, the end.
+//! The snapshot file format: a header, sections in checksummed blocks, and a footer.
 //!
-//! **In and out:** [`Output`] writes, [`Input`] reads and checks.
+//! [`Output`] writes it, and [`Input`] reads and verifies it. Every byte of the file is covered by
+//! the checksums and the digest. The sections themselves are described in `sections`.
 //!
-//! **Always:** checksums and the digest cover every byte of the file.
-//!
-//! **Left out:** the meaning of the sections, which `snapshot` knows.
-//!
-//! Little-endian; `crc` is CRC-32 (IEEE).
+//! Integers are little-endian, and `crc` is CRC-32 (IEEE).
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 8 | magic `QUICSNAP` |
 //! | 8 | 4 | format version: 6 with shared files, otherwise 5 |
 //! | 12 | 4 | membership length m |
-//! | 16 | 16 | cluster id |
+//! | 16 | 16 | cluster ID |
 //! | 32 | 8 | index of the last entry included |
-//! | 40 | 8 | its term |
+//! | 40 | 8 | term of the last entry included |
 //! | 48 | 8 | revision |
 //! | 56 | 8 | oldest revision that can be read |
 //! | 64 | 8 | state hash |
 //! | 72 | 8 | number of keys |
-//! | 80 | 8 | number of nodes in all parts: keys, and deleted ones of which a reader may still see something |
+//! | 80 | 8 | number of skiplist nodes in all shards: live keys, and deleted keys that are still in memory |
 //! | 88 | 8 | bytes of keys and values |
 //! | 96 | 8 | number of sections n, at most 64 |
 //! | 104 | m | membership |
-//! | 104 + m | 16 x n | table of the sections (`sections.rs`) |
-//! | | 4 | crc of all before |
+//! | 104 + m | 16 x n | section table (`sections.rs`) |
+//! | | 4 | crc of all preceding bytes |
 //! | | | the sections, in blocks |
-//! | | 16 | digest of all before: two 64-bit hashes, each over header, blocks and their crcs in turn |
+//! | | 16 | digest of all preceding bytes: two 64-bit hashes, each over the header, the blocks and their crcs in file order |
 //! | | 8 | magic `QUICSEND` |
 //!
-//! A section is cut in blocks of 1 MiB, the last one shorter. Each block is followed by a crc over
-//! its number in the file (8 bytes, from 0) and its bytes. In version 6 `VALS` has no blocks.
-//! The digest covers the hashes of its files, which are in `EXTE`.
+//! Each section is divided into blocks of 1 MiB; the last may be shorter. A block is followed by a
+//! crc over its number in the file (8 bytes, from 0) and its contents. In version 6, `VALS` is not
+//! divided into blocks; the digest covers it through the file hashes in `EXTE`.
 
 use std::path::Path;
 
@@ -46,7 +43,7 @@ use crate::store::Error;
 use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX};
 
-/// A snapshot that is being written.
+/// A writer for a snapshot file.
 pub(crate) struct Output {
     pub(crate) file: NewFile,
     digest: Digest,
@@ -61,7 +58,7 @@ impl Output {
         Ok(output)
     }
 
-    /// Adds the next block of a section.
+    /// Writes the next block of a section, followed by its checksum.
     pub(crate) fn block(&mut self, block: &[u8]) -> Result<(), Error> {
         let crc = block_crc(self.block, block);
         self.block += 1;
@@ -69,13 +66,13 @@ impl Output {
         self.put(&crc.to_le_bytes())
     }
 
-    /// Adds the bytes of a shared file, which the section `EXTE` has the hash of.
+    /// Writes a shared file inline. It is covered by its hash in the `EXTE` section.
     pub(crate) fn file_inside(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.bytes += bytes.len() as u64;
         self.file.write(bytes)
     }
 
-    /// Adds the part after the sections.
+    /// Writes the footer: the digest and the end magic.
     pub(crate) fn end(&mut self) -> Result<(), Error> {
         let digest = self.digest.bytes();
         self.put(&digest)?;
@@ -89,12 +86,12 @@ impl Output {
     }
 }
 
-/// A snapshot that is read and checked from beginning to end.
+/// A sequential reader that verifies a snapshot file as it reads.
 pub(crate) struct Input {
     pub(crate) source: Source,
     digest: Digest,
     block: u64,
-    /// Whether its shared files are inside of it; known after the header.
+    /// Whether the shared files are inlined in the snapshot file. Valid once the header is read.
     pub(crate) has_files_inside: bool,
 }
 
@@ -116,15 +113,17 @@ impl Input {
         }
         let (content, table_at) = self.whole_header(begin)?;
         let header = Header::decode(&content, table_at);
-        // This check also makes it safe to allocate by the lengths.
+        // This check also makes it safe to allocate buffers based on the section lengths.
         let (whole, apart) = (header.file_bytes(), header.shared_bytes());
         self.has_files_inside = whole == Some(self.source.len);
         let rest = whole.map(|whole| whole - apart).filter(|_| apart > 0);
         if !self.has_files_inside && rest != Some(self.source.len) {
-            return Err(self.source.corrupt(self.source.len, "the file has the wrong length"));
+            return Err(self
+                .source
+                .corrupt(self.source.len, "the file length does not match the header"));
         }
         if header.meta.index.0 >= INDEX_MAX || header.revision.0 >= INDEX_MAX {
-            return Err(self.source.corrupt(32, "no cluster has reached this index or revision"));
+            return Err(self.source.corrupt(32, "the index or revision is out of range"));
         }
         for section in &header.sections {
             if section.is_required && !section.is_known() {
@@ -134,16 +133,16 @@ impl Input {
             }
             let is_whole = section.bytes.is_multiple_of(UNIT_BYTES as u64);
             if section.tag == Tag::IMAGE && !is_whole {
-                return Err(self.source.corrupt(table_at as u64, "the image has a wrong length"));
+                return Err(self.source.corrupt(table_at as u64, "invalid arena section length"));
             }
         }
         Ok(header)
     }
 
-    /// The error for a header that begins like this. It may be a damaged one of this version.
+    /// Determines whether an unexpected format version is genuine or the result of corruption.
     fn other_version(&mut self, begin: Vec<u8>, version: u32) -> Error {
         let is_whole = match version {
-            // Their headers end with the membership.
+            // In older formats, the header ends with the membership.
             1..FORMAT_VERSION => self
                 .membership_bytes(&begin)
                 .and_then(|bytes| self.rest_of_header(begin, HEADER_BYTES + bytes))
@@ -157,33 +156,33 @@ impl Input {
         };
         match is_whole {
             true => Error::Version { path: self.source.path.clone(), version },
-            false => self.source.corrupt(8, "the format version or the header is wrong"),
+            false => self.source.corrupt(8, "invalid format version or header"),
         }
     }
 
-    /// The first part of the header, and the format version.
+    /// Reads the fixed-size prefix of the header, and returns it with the format version.
     pub(crate) fn begin(&mut self) -> Result<(Vec<u8>, u32), Error> {
         let mut bytes = vec![0; HEADER_BYTES];
         self.source.read(&mut bytes)?;
         if !bytes.starts_with(MAGIC) {
-            return Err(self.source.corrupt(0, "no snapshot begins like this"));
+            return Err(self.source.corrupt(0, "not a snapshot file"));
         }
         let version = number(&bytes, 8, 4) as u32;
         Ok((bytes, version))
     }
 
-    /// The header that begins like this, and where its table of sections begins.
+    /// Reads the header after `prefix`. Returns the full header and its section table's offset.
     fn whole_header(&mut self, begin: Vec<u8>) -> Result<(Vec<u8>, usize), Error> {
         let table_at = HEADER_BYTES + self.membership_bytes(&begin)?;
         let count = number(&begin, SECTIONS_AT, 8);
         if count > SECTIONS_MAX {
-            return Err(self.source.corrupt(SECTIONS_AT as u64, "there are too many sections"));
+            return Err(self.source.corrupt(SECTIONS_AT as u64, "too many sections"));
         }
         let header = self.rest_of_header(begin, table_at + count as usize * SECTION_BYTES)?;
         Ok((header, table_at))
     }
 
-    /// The length of the membership behind this first part of a header.
+    /// Extracts and validates the membership length from the header prefix.
     pub(crate) fn membership_bytes(&self, begin: &[u8]) -> Result<usize, Error> {
         let bytes = number(begin, 12, 4) as usize;
         match bytes > MEMBERSHIP_BYTES_MAX {
@@ -192,7 +191,7 @@ impl Input {
         }
     }
 
-    /// The header of so many bytes that begins like this. Its checksum follows it.
+    /// Reads the rest of a header that is `bytes` long in total, and verifies its checksum.
     pub(crate) fn rest_of_header(
         &mut self,
         begin: Vec<u8>,
@@ -206,11 +205,11 @@ impl Input {
         header.truncate(bytes);
         match u64::from(crc32fast::hash(&header)) == crc {
             true => Ok(header),
-            false => Err(self.source.corrupt(0, "the header's checksum is wrong")),
+            false => Err(self.source.corrupt(0, "header checksum mismatch")),
         }
     }
 
-    /// The feature level, if it is the first section of this header, which was just read.
+    /// Reads the feature level if it is the first section. The header must just have been read.
     pub(crate) fn level_ahead(&mut self, header: &Header) -> Result<Option<Level>, Error> {
         match header.sections.first() {
             Some(&Section { tag: Tag::LEVEL, bytes, .. }) => Ok(decode_level(&self.whole(bytes)?)),
@@ -218,7 +217,7 @@ impl Input {
         }
     }
 
-    /// Fills `block`, which has the length of the next block.
+    /// Reads and verifies the next block, which must have the length of `block`.
     fn block(&mut self, block: &mut [u8]) -> Result<(), Error> {
         let crc = self.checked_block(block)?;
         self.digest.add(block);
@@ -232,21 +231,21 @@ impl Input {
         let mut crc = [0; 4];
         self.source.read(&mut crc)?;
         if block_crc(self.block, block) != u32::from_le_bytes(crc) {
-            return Err(self.source.corrupt(at, "a block's checksum is wrong"));
+            return Err(self.source.corrupt(at, "block checksum mismatch"));
         }
         self.block += 1;
         Ok(crc)
     }
 
-    /// Reads the whole next section of so many bytes.
+    /// Reads the next section, which is `bytes` long, into a new buffer.
     pub(crate) fn whole(&mut self, bytes: u64) -> Result<Vec<u8>, Error> {
-        // The file is as long as the section, so its length is plausible.
+        // The length is safe to allocate, because it was checked against the file length.
         let mut section = vec![0; bytes as usize];
         self.section(&mut section)?;
         Ok(section)
     }
 
-    /// Fills `section` with the whole next one. A long one is read on all processors.
+    /// Reads the next section into `section`. A long section is read in parallel on all CPUs.
     pub(crate) fn section(&mut self, section: &mut [u8]) -> Result<(), Error> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let blocks = section.len().div_ceil(BLOCK_BYTES);
@@ -276,8 +275,8 @@ impl Input {
         Ok(())
     }
 
-    /// Fills `piece`, which is whole blocks, and returns the hashes of blocks and checksums in
-    /// turn.
+    /// Reads consecutive blocks into `buffer`. Returns the hashes of each block and its checksum,
+    /// in file order, for the digest.
     fn piece(&mut self, piece: &mut [u8]) -> Result<Vec<[u64; 2]>, Error> {
         let mut hashes = Vec::with_capacity(2 * piece.len().div_ceil(BLOCK_BYTES));
         for block in piece.chunks_mut(BLOCK_BYTES) {
@@ -287,19 +286,19 @@ impl Input {
         Ok(hashes)
     }
 
-    /// The length in the file of a part of a section that begins with a block.
+    /// The on-disk length, including checksums, of `bytes` bytes that start at a block boundary.
     fn block_end(&self, bytes: usize) -> u64 {
         (bytes + 4 * bytes.div_ceil(BLOCK_BYTES)) as u64
     }
 
-    /// Leaves out the next section of so many bytes. The digest cannot be checked then.
+    /// Skips the next section, which is `bytes` long. The digest cannot be verified afterward.
     pub(crate) fn skip(&mut self, bytes: u64) -> Result<(), Error> {
         let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
         self.block += blocks;
         self.source.part(bytes + 4 * blocks).map(drop)
     }
 
-    /// Reads and checks a section, and passes its blocks to `each`.
+    /// Reads and verifies a section, and passes its blocks to `each`.
     pub(crate) fn pass(
         &mut self,
         bytes: u64,
@@ -322,16 +321,16 @@ impl Input {
         self.source.read(&mut footer)?;
         let (digest, magic) = footer.split_at(DIGEST_BYTES);
         if digest != self.digest.bytes() {
-            return Err(self.source.corrupt(at, "the digest is wrong"));
+            return Err(self.source.corrupt(at, "digest mismatch"));
         }
         if magic != END_MAGIC {
-            return Err(self.source.corrupt(at, "no snapshot ends like this"));
+            return Err(self.source.corrupt(at, "invalid snapshot footer"));
         }
         Ok(())
     }
 }
 
-/// The content of a section with a feature level, or `None` if it holds none.
+/// Decodes the feature level section. Returns `None` if it is invalid.
 pub(crate) fn decode_level(bytes: &[u8]) -> Option<Level> {
     let (level, rest) = postcard::take_from_bytes(bytes).ok()?;
     rest.is_empty().then_some(level)
@@ -345,7 +344,7 @@ fn block_crc(block: u64, bytes: &[u8]) -> u32 {
 }
 
 const OWN_VERSIONS: [u32; 2] = [FORMAT_VERSION, FILES_VERSION];
-/// No later version will have a higher number.
+/// The highest format version that will ever be used. Higher values indicate corruption.
 const VERSION_MAX: u32 = 255;
-/// Fewer blocks are not worth a thread.
+/// The minimum number of blocks that justifies a separate reader thread.
 const BLOCKS_PER_THREAD_MIN: usize = 4;

@@ -1,4 +1,4 @@
-//! The header of a snapshot file, and the places of what it describes. `format` has their table.
+//! Encodes and decodes the snapshot header, whose layout is documented in `format`.
 
 use super::digest::DIGEST_BYTES;
 use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
@@ -7,17 +7,16 @@ use crate::raft::{Index, Term};
 use crate::store::keys::count::Counts;
 use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX, SnapshotMeta};
 
-/// The header of a snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Header {
     pub(crate) meta: SnapshotMeta,
     pub(crate) state_hash: u64,
     pub(crate) counts: Counts,
     pub(crate) revision: Revision,
-    /// The oldest revision that can be read.
+    /// The oldest revision that has not been compacted.
     pub(crate) oldest: Revision,
     pub(crate) sections: Vec<Section>,
-    /// Whether it has shared files, inside or beside its own.
+    /// Whether the snapshot has shared files, either inlined or stored next to it.
     pub(crate) has_files: bool,
 }
 
@@ -53,7 +52,7 @@ impl Header {
         bytes
     }
 
-    /// The length of the header that begins like this, with its crc, as far as these bytes tell.
+    /// The header's length, including its crc, as far as it can be determined from `prefix`.
     pub(crate) fn bytes_of(begin: &[u8]) -> usize {
         if begin.len() < HEADER_BYTES {
             return HEADER_BYTES;
@@ -63,7 +62,7 @@ impl Header {
         HEADER_BYTES + (membership + table) as usize + 4
     }
 
-    /// The header that is just these bytes; `None` if it is damaged.
+    /// Verifies and decodes a complete header. Returns `None` if it is corrupt.
     pub(crate) fn of(bytes: &[u8]) -> Option<Header> {
         let (content, crc) = bytes.split_last_chunk()?;
         let table_at = HEADER_BYTES + number(content.get(..HEADER_BYTES)?, 12, 4) as usize;
@@ -71,7 +70,7 @@ impl Header {
         is_sound.then(|| Header::decode(content, table_at))
     }
 
-    /// Decodes a header with a valid crc. The table of sections begins at `table_at`.
+    /// Decodes a header whose crc has been verified. The section table starts at `table_at`.
     pub(crate) fn decode(content: &[u8], table_at: usize) -> Header {
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&content[16..32]);
@@ -98,13 +97,13 @@ impl Header {
         }
     }
 
-    /// The bytes that may lie in files of their own.
+    /// The total size of the snapshot's shared files.
     pub(crate) fn shared_bytes(&self) -> u64 {
         let values = self.sections.iter().find(|section| section.tag == Tag::VALUES);
         values.filter(|_| self.has_files).map_or(0, |values| values.bytes)
     }
 
-    /// The length of the file with all shared files inside; `None` if the lengths cannot be right.
+    /// The snapshot's length with all shared files inlined; `None` if the section lengths overflow.
     pub(crate) fn file_bytes(&self) -> Option<u64> {
         let table = self.sections.len() * SECTION_BYTES;
         let mut sum = (HEADER_BYTES + self.meta.membership.len() + table + 4) as u64;
@@ -117,17 +116,17 @@ impl Header {
     }
 }
 
-/// The little-endian number of `len` bytes, at most 8, at `at`.
+/// Reads a little-endian integer of `len` bytes, at most 8, at offset `at`.
 pub(crate) fn number(bytes: &[u8], at: usize, len: usize) -> u64 {
     bytes[at..at + len].iter().rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
 
 pub(crate) const MAGIC: &[u8; 8] = b"QUICSNAP";
 pub(crate) const END_MAGIC: &[u8; 8] = b"QUICSEND";
-/// The bytes before the membership.
+/// The length of the header's fixed-size prefix, which precedes the membership.
 pub(crate) const HEADER_BYTES: usize = 104;
-/// Where the number of sections stands.
+/// The offset of the section count in the header.
 pub(crate) const SECTIONS_AT: usize = 96;
 pub(crate) const SECTIONS_MAX: u64 = 64;
-/// The digest stands this far from the end.
+/// The length of the footer, which starts with the digest.
 pub(crate) const END_BYTES: u64 = (DIGEST_BYTES + END_MAGIC.len()) as u64;

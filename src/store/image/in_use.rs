@@ -1,23 +1,23 @@
-//! Files that must stay although no snapshot names them: a snapshot is being written, or sent.
+//! Pins the shared files of snapshots that are being written or sent, so they are not removed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
 
 use crate::lock::Mutex;
 
-/// The files of one directory that are in use. Clones are the same.
+/// The set of pinned files in one directory. Clones share the same set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InUse(Arc<Files>);
 
 #[derive(Debug, Default)]
 struct Files {
-    /// How often each is used. Nobody holds this lock for long.
+    /// The pin count of each file. This lock is held only briefly.
     counts: Mutex<BTreeMap<String, usize>>,
-    /// Held while files are removed, and while somebody begins to use some.
+    /// Serializes the removal of files with the pinning of files.
     removal: Mutex<()>,
 }
 
-/// Keeps some files until it is dropped.
+/// A guard that keeps files pinned until it is dropped.
 pub(crate) struct Used {
     in_use: InUse,
     names: Vec<String>,
@@ -31,7 +31,7 @@ impl InUse {
         Used { in_use: self.clone(), names }
     }
 
-    /// The names of the files. No others come to them until the lock is released.
+    /// Returns the pinned files, and a guard that blocks new pins until it is dropped.
     pub(crate) fn lock(&self) -> (MutexGuard<'_, ()>, BTreeMap<String, usize>) {
         let removal = self.0.removal.lock();
         let names = self.0.counts.lock().clone();

@@ -1,14 +1,13 @@
-//! A snapshot from another node: written as it arrives, verified, then published.
+//! Receives a snapshot from another node: writes it as it arrives, verifies it and publishes it.
 //!
-//! It arrives as one file, with its shared files inside. In a node's directory these become files
-//! of their own again, so that later snapshots need not write them.
+//! A snapshot arrives as one stream with its shared files inlined. In a node's data directory they
+//! are stored as separate files again, so that later snapshots can reuse them. [`Incoming::write`]
+//! takes the bytes in order. Once the file list has arrived, [`Incoming::skippable`] reports the
+//! byte ranges of the files that the directory already has.
 //!
-//! **In and out:** [`Incoming::write`] takes the bytes in their order. Once the list of files has
-//! arrived, [`Incoming::needless`] names the bytes of those that the directory has already.
-//!
-//! **Always:** each shared file is synced and named when it has arrived with the right hash. It
-//! outlasts an interrupted transfer, and the next one does without it, whichever snapshot that is
-//! of. All bytes are read back and checked before the snapshot gets its name.
+//! Each shared file is fsynced and renamed as soon as it has arrived with the correct hash. It
+//! survives an interrupted transfer, so the next transfer can skip it, even for a different
+//! snapshot. All data is read back and verified before the snapshot gets its final name.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -23,46 +22,46 @@ use super::shared::writer::{Reads, Writer};
 use super::snapshot::{self, SnapshotMeta};
 use crate::store::{Error, Options, Store};
 
-/// A snapshot in the making. If it is dropped before [`Incoming::finish`], only complete shared
-/// files are left, which [`Dir::remove_unused`] removes.
+/// A snapshot being received. Dropping it before [`Incoming::finish`] leaves only complete shared
+/// files, which [`Dir::remove_unused`] removes.
 pub struct Incoming {
     own: NewFile,
-    /// The offset of the next byte.
+    /// The stream offset of the next byte.
     offset: u64,
     stage: Stage,
 }
 
 enum Stage {
-    /// The header, as far as it has arrived.
+    /// Receiving the header. Holds the bytes received so far.
     Header(Vec<u8>),
-    /// The sections before the shared files, which begin at this offset.
+    /// Receiving the sections that precede the shared files, which start at this offset.
     Sections(u64),
-    /// The shared files, and the end after them.
+    /// Receiving the shared files and the footer.
     Files(Box<Files>),
-    /// All is for the snapshot's own file.
+    /// Writing all remaining bytes to the main snapshot file.
     Whole,
 }
 
 struct Files {
     writer: Writer,
-    /// The files to come, each with its end, and whether the directory has it.
+    /// The remaining files, each with its end offset and whether the directory already has it.
     next: VecDeque<(Stored, u64, bool)>,
-    /// The first of them, as far as it has arrived, and the hash of that.
+    /// The partially received shared file. `hasher` covers its contents so far.
     begun: Option<NewFile>,
     hasher: blake3::Hasher,
-    /// All that the directory had, and all that have arrived.
+    /// The files that the directory already had. `arrived` lists those received in this transfer.
     present: Vec<Stored>,
     arrived: Vec<Stored>,
-    /// The places of those that the directory had.
+    /// The stream byte ranges of the files that the directory already had.
     needless: Vec<Range<u64>>,
 }
 
 impl Incoming {
-    /// Begins a file in `dir`, which is created if it is missing. Only one at a time: a second one
-    /// would overwrite the first.
+    /// Starts receiving a snapshot into `dir`, which is created if needed. Only one transfer may
+    /// run at a time, because all use the same temporary file.
     ///
     /// # Errors
-    /// [`Error::Disk`] if the file cannot be made.
+    /// [`Error::Disk`] if the file cannot be created.
     pub fn create(dir: &Dir) -> Result<Incoming, Error> {
         dir.create()?;
         let own = NewFile::create(dir, "incoming", Pace::default())?;
@@ -70,7 +69,7 @@ impl Incoming {
         Ok(Incoming { own, offset: 0, stage })
     }
 
-    /// Adds the next bytes.
+    /// Writes the next bytes of the stream.
     ///
     /// # Errors
     /// [`Error::Disk`], for example on a full disk.
@@ -86,25 +85,25 @@ impl Incoming {
         Ok(())
     }
 
-    /// The number of bytes so far, with those that were left out.
+    /// The number of bytes received or skipped so far.
     pub fn bytes(&self) -> u64 {
         self.offset
     }
 
-    /// The offset of the next byte that is needed. Those before it may be left out.
+    /// The offset of the next byte that is needed. The sender may skip ahead to it.
     pub fn wanted(&self) -> u64 {
         let Stage::Files(files) = &self.stage else { return self.offset };
         let present = files.next.iter().take_while(|&&(.., is_present)| is_present);
         present.last().map_or(self.offset, |&(_, end, _)| end)
     }
 
-    /// Leaves out the bytes before this offset.
+    /// Skips ahead to `offset` in the stream.
     ///
     /// # Errors
     /// As [`Incoming::write`].
     ///
     /// # Panics
-    /// If one of them is [wanted](Incoming::wanted), or the offset lies before the next byte.
+    /// If `offset` is past the next [wanted](Incoming::wanted) byte, or before the current offset.
     pub fn skip_to(&mut self, offset: u64) -> Result<(), Error> {
         let allowed = self.offset..=self.wanted();
         assert!(allowed.contains(&offset), "skipping to {offset}, outside of {allowed:?}");
@@ -112,24 +111,24 @@ impl Incoming {
         self.go_on()
     }
 
-    /// The bytes that need not be sent, ascending; `None` until the list of files is here. Some may
-    /// have come together with the list.
+    /// The byte ranges that need not be sent, ascending, or `None` until the file list has arrived.
+    /// Some of these bytes may already have arrived together with the list.
     pub fn needless(&self) -> Option<&[Range<u64>]> {
         let Stage::Files(files) = &self.stage else { return None };
         Some(&files.needless)
     }
 
-    /// Checks every byte, makes the files durable and gives the snapshot its name.
+    /// Verifies every byte, makes the files durable, and gives the snapshot its final name.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if it is no complete snapshot of this cluster. [`Error::Lacking`] if a
-    /// file that was left out is damaged here.
+    /// [`Error::Corrupt`] if the data is not a complete snapshot of this cluster.
+    /// [`Error::LocalCopyCorrupt`] if the local copy of a skipped file is corrupt.
     pub fn finish(self, cluster: &[u8; 16]) -> Result<PathBuf, Error> {
         let verify = |dir: &Dir, path: &Path| Ok(((), dir.verify(path)?));
         Ok(self.publish(cluster, verify)?.2)
     }
 
-    /// Finishes it, and loads its store with the same reading.
+    /// Like [`Incoming::finish`], but also loads the store in the same pass as the verification.
     ///
     /// # Errors
     /// As [`Incoming::finish`] and [`Store::load`].
@@ -143,7 +142,7 @@ impl Incoming {
         Ok((store, meta))
     }
 
-    /// Gives the snapshot its name if `read` accepts all its bytes.
+    /// Gives the snapshot its final name if `read` verifies it successfully.
     fn publish<T>(
         mut self,
         cluster: &[u8; 16],
@@ -155,17 +154,17 @@ impl Incoming {
                 files.complete()?;
                 read(&own.dir, &own.path).map_err(|error| files.blame(error))?
             }
-            Stage::Files(_) => return Err(own.corrupt(own.len, "the file ends too early")),
+            Stage::Files(_) => return Err(own.corrupt(own.len, "unexpected end of file")),
             Stage::Header(_) | Stage::Sections(_) | Stage::Whole => read(&own.dir, &own.path)?,
         };
         if meta.cluster != *cluster {
-            return Err(own.corrupt(0, "it is of another cluster"));
+            return Err(own.corrupt(0, "the snapshot belongs to another cluster"));
         }
         let path = self.own.publish_as(&snapshot::name(meta.index))?;
         Ok((content, meta, path))
     }
 
-    /// The offset at which the bytes get another meaning.
+    /// The stream offset at which the current stage or shared file ends.
     fn step_end(&self) -> u64 {
         match &self.stage {
             Stage::Header(header) => Header::bytes_of(header) as u64,
@@ -175,7 +174,7 @@ impl Incoming {
         }
     }
 
-    /// Writes bytes that all have the same meaning.
+    /// Writes bytes that do not cross a stage or file boundary.
     fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match &mut self.stage {
             Stage::Header(header) => header.extend_from_slice(bytes),
@@ -189,7 +188,7 @@ impl Incoming {
         self.own.write(bytes)
     }
 
-    /// Ends the steps that are complete. What makes no sense is left to [`Incoming::finish`].
+    /// Advances past completed stages and files. [`Incoming::finish`] detects invalid data.
     fn go_on(&mut self) -> Result<(), Error> {
         while self.offset >= self.step_end() {
             match &mut self.stage {
@@ -204,7 +203,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Reads the list of files, which has just arrived.
+    /// Parses the file list, which has just arrived, and returns the next stage.
     fn begin_files(&mut self) -> Result<Stage, Error> {
         let input = Input::from(self.own.beginning(self.offset + END_BYTES)?);
         let list = match input.files_beside() {
@@ -214,14 +213,14 @@ impl Incoming {
         };
         let group = self.own.group.clone();
         let writer = Writer::new(group, list.set, "incoming.values", Reads::None, &list.files)?;
-        // What earlier transfers have left, and this one does not need.
+        // Remove the files left by earlier transfers that this transfer does not need.
         self.own.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(Files::new(writer, list.files, self.offset))))
     }
 }
 
 impl Files {
-    /// These files, of which the first begins at `offset`.
+    /// Prepares to receive the files in `all`, the first of which starts at stream offset `offset`.
     fn new(writer: Writer, all: Vec<Stored>, mut offset: u64) -> Files {
         let (mut next, mut present) = (VecDeque::new(), Vec::new());
         let mut needless: Vec<Range<u64>> = Vec::new();
@@ -241,7 +240,7 @@ impl Files {
         Files { writer, next, begun: None, hasher, present, arrived: Vec::new(), needless }
     }
 
-    /// Adds to the file that is arriving.
+    /// Appends to the shared file that is being received.
     fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let file = self.take_begun()?;
         self.hasher.update(bytes);
@@ -252,7 +251,7 @@ impl Files {
         self.begun.take().map_or_else(|| self.writer.create(), Ok)
     }
 
-    /// A file with wrong bytes is dropped. The final check then refuses the snapshot.
+    /// Completes the current file. On a hash mismatch it is discarded, and verification fails.
     fn end_file(&mut self) -> Result<(), Error> {
         let Some((stored, _, false)) = self.next.pop_front() else { return Ok(()) };
         let mut file = self.take_begun()?;
@@ -264,14 +263,14 @@ impl Files {
         self.writer.name(file, &stored)
     }
 
-    /// Brings the files that were there into the snapshot's set. The reading finds damaged ones.
+    /// Copies the existing files into the snapshot's file set. Verification detects corrupt ones.
     fn complete(&mut self) -> Result<(), Error> {
         self.present.iter().try_for_each(|stored| self.writer.add_again(stored).map(drop))?;
         self.writer.sync()
     }
 
-    /// Removes damaged files after the reading has failed, so that the next transfer brings them.
-    /// The sender is not to blame for one that was here before.
+    /// Removes corrupt files after a failed verification, so that the next transfer fetches them.
+    /// If only preexisting files were corrupt, the error reports a local fault, not the sender's.
     fn blame(&self, error: Error) -> Error {
         if !error.is_lost() {
             return error;
@@ -288,8 +287,8 @@ impl Files {
     }
 }
 
-/// Where the shared files begin in a snapshot with this header, if it has its keys in them. Any
-/// other snapshot stays one file, because its sender may be too old to leave out bytes.
+/// The offset of the shared files, if the snapshot stores its keys in shared files. Any other
+/// snapshot stays a single file, because its sender may be too old to support skipping.
 fn files_offset(header: &[u8]) -> Option<u64> {
     let header = Header::of(header)?;
     let has = |tag| header.sections.iter().any(|section| section.tag == tag);

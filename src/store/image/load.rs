@@ -1,4 +1,4 @@
-//! Loads the store of a snapshot file.
+//! Loads a store from a snapshot.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,45 +27,45 @@ use crate::store::state::session::Sessions;
 use crate::store::{Error, Options, Store, Users};
 
 impl Store {
-    /// Loads the store of a snapshot. Every byte of the file is checked on the way.
+    /// Loads a store from a snapshot, verifying every byte.
     pub fn load(dir: &Dir, path: &Path, options: Options) -> Result<(Store, SnapshotMeta), Error> {
         Content::read(dir, path, options, Damage::Fails)?.store()
     }
 }
 
-/// What a snapshot holds.
+/// The contents of a snapshot that has been read into memory.
 pub(super) struct Content {
     input: Input,
     pub(super) header: Header,
     pub(super) options: Options,
-    /// The sections without keys and values.
+    /// The sections that contain neither arenas nor long values.
     small: Vec<Small>,
     pub(super) parts: Vec<LoadedPart>,
-    /// The oldest revision of which all is in the parts.
+    /// The oldest revision whose data is completely in the shards.
     pub(super) held_from: Revision,
 }
 
-/// A part of the keys.
+/// A shard read from a snapshot.
 pub(super) struct LoadedPart {
-    /// The least key that belongs to it.
+    /// The inclusive lower bound of the shard's key range.
     pub(super) from: Box<[u8]>,
     pub(super) counts: Counts,
-    /// `None` if one of its files is damaged.
+    /// The shard's data, or `None` if one of its files is corrupt.
     pub(super) tree: Option<Tree>,
 }
 
-/// What a damaged file of a part does to a load.
+/// How a load handles a corrupt shared file of a shard.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Damage {
     Fails,
     LeavesOutPart,
 }
 
-/// The long values of a snapshot that has its arenas in its own file.
+/// The long values of a snapshot whose arenas are in the main file.
 #[derive(Default)]
 struct Values {
     all: Vec<Arc<Extent>>,
-    /// The dead bytes in them that are too spread for a compaction.
+    /// The dead bytes in extents that are too densely used to be worth compacting.
     spread_bytes: u64,
 }
 
@@ -90,7 +90,7 @@ impl Content {
         Ok(content)
     }
 
-    /// The store, once it has all its parts.
+    /// Builds the store. Fails if a shard is missing or a section is invalid.
     pub(super) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
         let parts = std::mem::take(&mut self.parts).into_iter();
         let parts: Option<Vec<NewPart>> = parts.map(|it| Some((it.from, it.tree?))).collect();
@@ -117,7 +117,7 @@ impl Content {
                     arenas.push(writer);
                 }
                 Tag::VALUES => {
-                    // Patches take no memory, and are a ninth of the files at most.
+                    // Patches use no memory once applied, and make up at most 1/9 of the files.
                     let patches = if is_cut { bytes / 9 } else { 0 };
                     let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
                     let (all, needed) =
@@ -144,17 +144,17 @@ impl Content {
         self.small.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| &bytes[..])
     }
 
-    /// An arena for an image of so many bytes, which is one of so many.
+    /// Reserves an arena for an image of size `bytes`, in a snapshot that has `images` arenas.
     fn reserve(&self, bytes: u64, images: usize) -> Result<ArenaWriter, Error> {
         let Options { arena_bytes, part_bytes, .. } = self.options;
         Arena::reserve(match images == 1 || part_bytes < u64::MAX {
             true => part_address_bytes(arena_bytes, bytes, images == 1),
-            // They soon become one.
+            // Sharding is disabled, so these shards will soon be merged.
             false => bytes.saturating_mul(2).saturating_add(SPARE_BYTES),
         })
     }
 
-    /// Reads the parts from shared files, one after the other.
+    /// Reads the shards from their shared files, one shard at a time.
     fn read_parts(&mut self, damage: Damage) -> Result<Vec<LoadedPart>, Error> {
         let list = self.section(Tag::EXTENTS).ok_or_else(|| self.senseless())?.to_vec();
         let files = self.input.files(&self.header, &list)?;
@@ -177,7 +177,7 @@ impl Content {
                 Err(error) if error.is_lost() && damage == Damage::LeavesOutPart => None,
                 tree => Some(tree?),
             };
-            // To the first part belong all keys before the second one.
+            // The first shard covers all keys below the second.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
             loaded.push(LoadedPart { from, counts: part.counts(), tree });
         }
@@ -194,14 +194,14 @@ impl Content {
         let saved = pieces::restore(pieces, piece_bytes, writer.restore(bytes)?)?;
         let mut tree =
             tree(writer, part, &read_extents(extents)?).ok_or_else(|| self.senseless())?;
-        // Otherwise the next snapshot cuts it anew.
+        // If the chunk size differs, the next snapshot must write new chunks.
         if piece_bytes == self.options.piece_bytes {
             tree.is_saved(saved);
         }
         Ok(tree)
     }
 
-    /// Reads so many bytes of long values.
+    /// Reads the long values, which total `bytes` bytes.
     fn read_values(&mut self, bytes: u64) -> Result<Values, Error> {
         if self.header.has_files {
             let list = self.section(Tag::EXTENTS).ok_or_else(|| self.senseless())?.to_vec();
@@ -217,7 +217,7 @@ impl Content {
         Ok(Values { all, spread_bytes })
     }
 
-    /// The parts with these arenas and values, as the file says. `None` if that makes no sense.
+    /// Combines the arenas and extents into shards. Returns `None` if they are inconsistent.
     fn join(&self, arenas: Vec<ArenaWriter>, values: &Values) -> Option<Vec<LoadedPart>> {
         let stored = match self.section(Tag::PARTS) {
             Some(_) => self.decode(Tag::PARTS)?,
@@ -229,7 +229,7 @@ impl Content {
         }
         for (writer, part) in arenas.into_iter().zip(&stored) {
             let tree = tree(writer, part, extents.split_off(..part.extents as usize)?)?;
-            // To the first part belong all keys before the second one.
+            // The first shard covers all keys below the second.
             let from = match parts.is_empty() {
                 true => Box::default(),
                 false => skiplist::first(tree.arena())?.key().into(),
@@ -239,7 +239,7 @@ impl Content {
         extents.is_empty().then_some(parts)
     }
 
-    /// What a file without a section for parts says of its only one.
+    /// The statistics of the only shard in a snapshot that has no `PART` section.
     fn only_part(&self, values: &Values) -> Option<StoredPart> {
         let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
         let Counts { nodes, keys, live_bytes } = self.header.counts;
@@ -247,7 +247,7 @@ impl Content {
         Some(StoredPart { nodes, keys, live_bytes, dead_bytes, extents, spread_bytes })
     }
 
-    /// The store with these parts. `None` if a section is missing or makes no sense.
+    /// Builds a store from the given shards. Returns `None` if a section is missing or invalid.
     fn with(&self, parts: Vec<NewPart>) -> Option<Store> {
         let header = &self.header;
         let index = header.meta.index.0;
@@ -286,11 +286,11 @@ impl Content {
     }
 
     fn senseless(&self) -> Error {
-        self.input.source.corrupt(0, "a section is missing or makes no sense")
+        self.input.source.corrupt(0, "a section is missing or invalid")
     }
 }
 
-/// The tree of a restored arena with its extents. `None` if they are too many.
+/// Builds a tree from a restored arena and its extents. `None` if there are too many extents.
 fn tree(writer: ArenaWriter, part: &StoredPart, extents: &[Arc<Extent>]) -> Option<Tree> {
     let mut tree = Tree::of_image(writer, part.counts());
     if !extents.is_empty() {
@@ -307,5 +307,5 @@ fn read_extents(files: &[FileSource]) -> Result<Vec<Arc<Extent>>, Error> {
     Ok(all)
 }
 
-/// Room for writes in each part of a node that shall have only one.
+/// The extra arena space for new writes in each shard that is waiting to be merged.
 const SPARE_BYTES: u64 = 64 << 20;

@@ -1,16 +1,15 @@
-//! A snapshot with damaged parts, whose keys come from another node. Its other parts stay.
+//! Repairs a snapshot by fetching the keys of its corrupt shards from another node.
 //!
-//! Each node divides and compacts its keys in its own way, so other nodes rarely have the damaged
-//! files. But each has the same versions of the keys, as long as its history reaches back to the
-//! snapshot.
+//! Nodes shard and compact their keys independently, so a peer rarely has the same files. It does
+//! have the same key versions, provided that its history reaches back to the snapshot's revision.
 //!
-//! **In and out:** [`Mending::wanted`] names the keys of a damaged part. [`Reader::export`] answers
-//! that on another node, and [`Mending::supply`] takes the answer. [`Mending::write`] makes the
-//! snapshot anew.
+//! [`SnapshotRepair::wanted`] returns the key range of a corrupt shard, [`Reader::export`] produces
+//! the response on the peer, and [`SnapshotRepair::supply`] consumes it. [`SnapshotRepair::write`]
+//! then rewrites the snapshot.
 //!
-//! **Always:** a part is taken only if it has as many keys and bytes as the snapshot says. The
-//! other node's history may begin later than the snapshot's. The mended store then refuses the
-//! earlier revisions. A committed entry has ended them, which this node has yet to apply.
+//! A shard is accepted only if its key count and size match those recorded in the snapshot. If the
+//! peer's history starts later than the snapshot's, the repaired store rejects reads at the earlier
+//! revisions: they were compacted by a committed entry that this node has not applied yet.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -28,26 +27,26 @@ use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{self, Version, VersionHeader};
 use crate::store::{Error, Options, Range, Reader};
 
-/// A snapshot whose own file is sound, with its sound parts.
+/// The repair of a snapshot whose main file is intact. Holds the intact shards in memory.
 pub struct Mending {
     content: Content,
-    /// The first damaged part, as far as it has arrived.
+    /// The partially received replacement for the first corrupt shard.
     filling: Option<Filling>,
 }
 
 struct Filling {
     want: WantKeys,
     tree: Tree,
-    /// The last key from before the oldest revision, and the last change.
+    /// The last received key whose version predates the oldest revision, for checking the order.
     last_key: Vec<u8>,
     last_change: Option<Moment>,
 }
 
 impl Mending {
-    /// Loads what is sound of the snapshot at `path`.
+    /// Loads the intact shards of the snapshot at `path`.
     ///
     /// # Errors
-    /// As [`Store::load`](crate::store::Store::load), but not for a damaged file of a part.
+    /// As [`Store::load`](crate::store::Store::load), except for corrupt files of a shard.
     pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<Mending, Error> {
         let content = Content::read(dir, path, options, Damage::LeavesOutPart)?;
         Ok(Mending { content, filling: None })
@@ -57,13 +56,13 @@ impl Mending {
         &self.content.header.meta
     }
 
-    /// The number of parts that are still damaged, and that of all parts.
+    /// The number of shards that are still corrupt, and the total number of shards.
     pub fn parts(&self) -> (usize, usize) {
         let parts = &self.content.parts;
         (parts.iter().filter(|part| part.tree.is_none()).count(), parts.len())
     }
 
-    /// The keys of the first damaged part.
+    /// The request for the keys of the first corrupt shard, or `None` if all shards are intact.
     pub fn wanted(&self) -> Option<WantKeys> {
         let Content { parts, header, held_from, .. } = &self.content;
         let number = self.first_damaged()?;
@@ -75,12 +74,12 @@ impl Mending {
         })
     }
 
-    /// Takes the next message of an answer to [`Mending::wanted`].
+    /// Processes the next message of the response to [`SnapshotRepair::wanted`].
     ///
     /// # Errors
-    /// If it is not what was asked for. The part must begin again then.
+    /// If the message does not match the request. The shard must then be fetched from the start.
     pub fn supply(&mut self, fetched: &FetchedKeys<'_>) -> Result<(), Malformed> {
-        let unasked = Malformed("part of the keys");
+        let unasked = Malformed("shard repair response");
         match (fetched, self.filling.take()) {
             (&FetchedKeys::Begin { oldest }, begun) => {
                 drop(begun);
@@ -98,14 +97,14 @@ impl Mending {
         Ok(())
     }
 
-    /// Writes the snapshot in the place of the damaged one. The files of sound parts stay.
+    /// Replaces the corrupt snapshot with the repaired one, reusing the files of intact shards.
     ///
     /// # Errors
-    /// As [`Checkpoint::write`](crate::store::Checkpoint::write), or if a part is still damaged.
+    /// As [`Checkpoint::write`](crate::store::Checkpoint::write), or if a shard is still corrupt.
     pub fn write(self, dir: &Dir) -> Result<(), Error> {
         let (mut store, meta) = self.content.store()?;
         let mut checkpoint = store.checkpoint();
-        // A file of a mended part may have the name of a damaged one.
+        // Verify reused files: a repaired shard's file may have the same name as a corrupt file.
         checkpoint.reads_all = true;
         checkpoint.write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
     }
@@ -138,7 +137,7 @@ impl Mending {
 }
 
 impl Filling {
-    /// `None` if the version is out of place.
+    /// Adds a received version. Returns `None` if it is invalid, unrequested or out of order.
     fn add(&mut self, sent: &KeyVersion<'_>) -> Option<()> {
         let &KeyVersion { key, value, revision, count, create_revision, version, lease } = sent;
         let (tombstone, value) = (value.is_none(), value.unwrap_or_default());
@@ -170,9 +169,9 @@ impl Filling {
 }
 
 impl Reader {
-    /// Passes the answer to another node's question on, message by message. It ends early if `send`
-    /// returns false. There is none if this store has not reached the revision yet. This takes
-    /// long, so it keeps only the memory of the wanted keys.
+    /// Streams the response to a peer's shard repair request, stopping early if `send` returns
+    /// false. Sends nothing if this store has not reached the requested revision. The transfer is
+    /// slow, so only the shards that overlap the requested keys are kept alive.
     pub fn export(self, want: &WantKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
         let reader = self.narrow(&want.from, want.before.as_deref());
         let oldest = want.oldest.max(reader.held_from().0);
@@ -199,7 +198,7 @@ impl Reader {
         }
     }
 
-    /// The keys that `oldest` shows from earlier revisions, and then all changes from `oldest` on.
+    /// The older versions that are still live at revision `oldest`, then all changes since then.
     fn versions<'a>(
         &'a self,
         want: &'a WantKeys,
@@ -232,6 +231,6 @@ fn change<'a>(key: &'a [u8], moment: Moment, made: Version<'a>) -> KeyVersion<'a
     KeyVersion { key, value, revision, count: moment.count, create_revision, version, lease }
 }
 
-/// The most memory of a version beside its value: its key, a chunk of the log of changes, and a
-/// segment of the index.
+/// The worst-case memory for one version, excluding its value: its key, a change-log chunk and a
+/// hash-index segment.
 const SPARE_BYTES: u64 = 5 << 20;

@@ -1,11 +1,10 @@
-//! The store as a whole: a `compaction` frees its memory, by `copying` what can still be read. A
-//! `checkpoint` freezes one revision, and `snapshot` writes and loads it as a file.
+//! Operations on the whole store: memory compaction and snapshots.
 //!
-//! `content` is what a snapshot holds, and `format` has its bytes, which `header` and `sections`
-//! describe. `files` puts them on a disk, and `shared` lets several snapshots use the same
-//! files of keys and long values. `outgoing` and `incoming` are a snapshot on its way between
-//! nodes, and `mending` gets damaged parts from another node. `older`
-//! reads earlier formats.
+//! `compaction` frees memory by `copying` the readable versions. `checkpoint` freezes one revision,
+//! and `snapshot` manages the resulting files. `content` assembles a snapshot, and `format`,
+//! `header` and `sections` define its encoding. `files` does the disk I/O, and `shared` lets
+//! successive snapshots reuse files. `outgoing` and `incoming` transfer a snapshot between nodes,
+//! `repair` fetches corrupt shards from another node, and `legacy` reads older formats.
 
 pub(super) mod checkpoint;
 pub(super) mod compaction;

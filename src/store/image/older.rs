@@ -1,12 +1,10 @@
-//! Snapshots of format versions 3 and 4, for a restore into a new cluster.
+//! Reads snapshots in format versions 3 and 4, so that they can be restored into a new cluster.
 //!
-//! **In and out:** a file goes in, and every byte of it is checked. A [`Store`] comes out, with the
-//! newest values, their versions, and the sessions.
+//! Every byte of the file is verified. The resulting [`Store`] contains the sessions and the newest
+//! version of each key, but no older revisions.
 //!
-//! **Left out:** older revisions, which a restore does not keep.
-//!
-//! In these versions the revision was the index of the entry. Header and blocks differ from those
-//! of now (`format`) in this:
+//! In these formats, the revision equals the log index. The header differs from the current one
+//! (see `format`) in these fields:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
@@ -18,7 +16,7 @@
 //! | 88 | 8 | length of the state: sessions and history, in postcard |
 //! | 96 | 8 | length of the image |
 //!
-//! There is no table of sections. A session has an owner from version 4 on.
+//! There is no section table. Sessions have an owner since version 4.
 
 use std::path::Path;
 
@@ -35,18 +33,18 @@ use crate::store::meta::{FORMAT_VERSION, RESTORED_MIN};
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Import, Options, Row, Store};
 
-/// What an older version has written.
+/// The contents of a snapshot in a legacy format.
 pub struct Older {
-    /// The cluster's id.
+    /// The ID of the cluster that wrote the snapshot.
     pub cluster: [u8; 16],
-    /// The state after the last entry that it includes. That entry's index is the revision.
+    /// The state after the last included log entry, whose index is also the store's revision.
     pub store: Store,
-    /// The term of that entry.
+    /// The term of the last included log entry.
     pub term: Term,
 }
 
 impl Older {
-    /// Reads a snapshot. `None` if it is of the present version, or a later one.
+    /// Reads a legacy snapshot. Returns `None` if its format version is not 3 or 4.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::Disk`], [`Error::Reserve`].
@@ -58,29 +56,30 @@ impl Older {
         }
         let header_bytes = HEADER_BYTES + input.membership_bytes(&begin)?;
         let header = input.rest_of_header(begin, header_bytes)?;
-        let cluster = *header[16..].first_chunk().expect("a header is longer");
+        let cluster = *header[16..].first_chunk().expect("the header contains the cluster ID");
         let [index, term, nodes, state_bytes, image_bytes] =
             [32, 40, 64, 88, 96].map(|offset| number(&header, offset, 8));
-        // This check also makes it safe to allocate by the lengths.
+        // This check also makes it safe to allocate buffers based on the section lengths.
         let sections = [state_bytes, image_bytes].into_iter().try_fold(0_u64, |sum, bytes| {
             sum.checked_add(bytes)?.checked_add(bytes.div_ceil(BLOCK_BYTES as u64) * 4)
         });
         let others = header_bytes as u64 + 4 + END_BYTES;
         let length = sections.and_then(|sections| sections.checked_add(others));
         if length != Some(input.source.len) || index >= INDEX_MAX {
-            return Err(input.source.corrupt(88, "the lengths do not fit the file"));
+            return Err(input.source.corrupt(88, "the file length does not match the header"));
         }
         let state = input.whole(state_bytes)?;
         let image = Image(input.whole(image_bytes)?);
         input.end()?;
         let senseless = |what| input.source.corrupt(header_bytes as u64 + 4, what);
         let sessions = sessions(&state, version, index);
-        let sessions = sessions.ok_or_else(|| senseless("the sessions make no sense"))?;
-        let mut rows = image.rows(nodes).ok_or_else(|| senseless("the image makes no sense"))?;
+        let sessions = sessions.ok_or_else(|| senseless("invalid session table"))?;
+        let mut rows = image.rows(nodes).ok_or_else(|| senseless("invalid arena image"))?;
         rows.sort_unstable_by_key(|row| row.revision);
-        // All nodes of the new cluster make the same store.
-        let seed = image.word(ROOT, 0).ok_or_else(|| senseless("the image has no root"))?;
-        // The log after it may hold any number of writes.
+        // Reuse the hash seed, so that all nodes of the new cluster build an identical store.
+        let seed =
+            image.word(ROOT, 0).ok_or_else(|| senseless("the arena image has no root record"))?;
+        // Set no size limit, because the WAL after the snapshot may hold any number of writes.
         let mut import = Import::begin(Options::new(u64::MAX, seed))?;
         for row in &rows {
             import.put(row).map_err(|misfit| senseless(misfit.0))?;
@@ -92,8 +91,8 @@ impl Older {
     }
 }
 
-/// The sessions at the beginning of a state. Those without an owner get one each. When there are
-/// too many, the greatest owner loses one, and that should be the oldest.
+/// Decodes the sessions at the start of the state. Each ownerless session gets a distinct owner.
+/// Older sessions get greater owner IDs, because eviction picks the greatest owner on a tie.
 fn sessions(state: &[u8], version: u32, index: u64) -> Option<Sessions> {
     let (time_ms, sessions): (u64, Vec<Owned>) = match version {
         OWNERLESS => {
@@ -110,17 +109,17 @@ fn sessions(state: &[u8], version: u32, index: u64) -> Option<Sessions> {
     Sessions::decode(&bytes, index)
 }
 
-/// Id, owner, floor, last use, outcomes.
+/// A legacy session: ID, owner, floor, last use and cached outcomes.
 type Owned = (SessionId, Principal, u64, (u64, u64), Vec<(u64, Outcome)>);
 #[derive(Deserialize)]
 struct Ownerless(SessionId, u64, (u64, u64), Vec<(u64, Outcome)>);
 
-/// The arena. `records` and `versions` describe its content.
+/// A legacy arena image. `records` and `versions` describe its layout.
 struct Image(Vec<u8>);
 
 impl Image {
-    /// The newest version of each key that exists, in the order of the keys. `None` if the links
-    /// lead nowhere.
+    /// The newest version of each live key, in key order. Returns `None` if the skiplist links are
+    /// invalid.
     fn rows(&self, nodes: u64) -> Option<Vec<Row<'_>>> {
         let mut rows = Vec::new();
         let [mut node, _] = self.halves(ROOT, TOWER)?;
@@ -138,8 +137,8 @@ impl Image {
         Some(rows)
     }
 
-    /// A version; `Some(None)` if it removed the key.
-    #[expect(clippy::option_option, reason = "the outer one is an error")]
+    /// Decodes a version. Returns `Some(None)` for a tombstone, and `None` if it is out of bounds.
+    #[expect(clippy::option_option, reason = "the outer `None` signals an error")]
     fn row<'s>(&'s self, key: &'s [u8], at: u32) -> Option<Option<Row<'s>>> {
         let revision = Revision(self.word(at, 0)?);
         let [_, meta] = self.halves(at, 1)?;
@@ -155,13 +154,13 @@ impl Image {
         Some(Some(Row { key, value, revision, create_revision, version, lease: 0 }))
     }
 
-    /// The word so many words behind a record's begin.
+    /// Reads word number `word` of the record at `at`.
     fn word(&self, at: u32, word: usize) -> Option<u64> {
         let bytes = self.0.get((at as usize + word) * UNIT_BYTES..)?;
         Some(u64::from_le_bytes(*bytes.first_chunk()?))
     }
 
-    /// Its low half and its high one.
+    /// Reads a word as its low and high halves.
     fn halves(&self, at: u32, word: usize) -> Option<[u32; 2]> {
         let word = self.word(at, word)?;
         Some([word as u32, (word >> 32) as u32])
@@ -172,11 +171,11 @@ impl Image {
     }
 }
 
-/// The version whose sessions have no owner.
+/// The format version in which sessions have no owner.
 const OWNERLESS: u32 = 3;
-/// Where the root lies, in units of 8 bytes.
+/// The offset of the root record, in units of 8 bytes.
 const ROOT: u32 = 1;
-/// Words before the tower of a node or the root.
+/// The number of words before the skiplist links in a node or the root.
 const TOWER: usize = 2;
 const TOMBSTONE: u32 = 1 << 31;
 const FIRST: u32 = 1 << 30;

@@ -1,4 +1,4 @@
-//! A snapshot that is read to be sent, as one file with all its shared files inside.
+//! Reads a snapshot for sending, as a single stream with all its shared files inlined.
 
 use std::sync::Arc;
 
@@ -12,31 +12,31 @@ use crate::lock::Mutex;
 use crate::raft::Index;
 use crate::store::Error;
 
-/// A snapshot that is being sent. It stays readable if it is removed meanwhile.
+/// A snapshot being sent. It stays readable even if the snapshot is removed in the meantime.
 pub struct Outgoing {
     file: Arc<dyn File>,
     index: Index,
-    /// The length with all shared files.
+    /// The length of the stream, including all shared files.
     bytes: u64,
     digest: [u8; DIGEST_BYTES],
     shared: Option<Shared>,
 }
 
-/// The shared files, which come just before the snapshot's end.
+/// The shared files of a snapshot, which are sent just before its footer.
 struct Shared {
     files: Vec<FileSource>,
-    /// Where each ends, counted from the first one's begin.
+    /// The end offset of each file, relative to the start of the first file.
     ends: Vec<u64>,
-    /// The file that was read last. Each is checked as a whole before any of it is sent.
+    /// The index and contents of the last file read. Each file is verified whole before it is sent.
     last: Mutex<Option<(usize, Vec<u8>)>>,
     _used: Used,
 }
 
 impl Outgoing {
-    /// The snapshot at `index`, if it exists.
+    /// Opens the snapshot at `index`, if it exists.
     ///
     /// # Errors
-    /// As [`Dir::verify`](super::snapshot::Dir::verify), as far as the file was read.
+    /// As [`Dir::verify`](super::snapshot::Dir::verify), for the portions that are read.
     pub fn open(dir: &Dir, index: Index) -> Result<Option<Outgoing>, Error> {
         let Some((_, path)) = dir.list()?.into_iter().find(|found| found.0 == index) else {
             return Ok(None);
@@ -57,25 +57,25 @@ impl Outgoing {
         Ok(Some(Outgoing { file, index, bytes, digest, shared }))
     }
 
-    /// The last entry that it covers.
+    /// The index of the last log entry included in the snapshot.
     pub fn index(&self) -> Index {
         self.index
     }
 
-    /// The length of the whole.
+    /// The length of the stream, including all shared files.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The digest that identifies it.
+    /// The digest that identifies the snapshot.
     pub fn digest(&self) -> [u8; DIGEST_BYTES] {
         self.digest
     }
 
-    /// The next bytes from `offset` on, at most `bytes_max`; none at the end.
+    /// Reads up to `bytes_max` bytes at `offset`. Returns no bytes at the end of the stream.
     ///
     /// # Errors
-    /// [`Error::Disk`], or [`Error::Corrupt`] for a shared file that is damaged.
+    /// [`Error::Disk`], or [`Error::Corrupt`] if a shared file is corrupt.
     pub fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
         let Some(shared) = &self.shared else {
             return self.read_file(offset, self.bytes.saturating_sub(offset), bytes_max);
@@ -92,7 +92,7 @@ impl Outgoing {
         }
     }
 
-    /// Reads from the snapshot's own file, where so many bytes are left.
+    /// Reads up to `left` bytes, but no more than `bytes_max`, from the main snapshot file.
     fn read_file(&self, offset: u64, left: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; bytes_max.min(usize::try_from(left).unwrap_or(usize::MAX))];
         self.file.read_at(offset, &mut bytes)?;

@@ -1,22 +1,22 @@
-//! The memory of arenas that the store has left.
+//! Reclaims the arenas that the store no longer uses.
 
 use std::sync::Arc;
 
 use crate::store::Store;
 use crate::store::keys::arena::Arena;
 
-/// Memory without readers. Dropping it takes long, because the system frees page after page.
+/// A retired arena without readers. Dropping it is slow, because the kernel frees each page.
 pub struct Unread {
     pub(super) arena: Arc<Arena>,
 }
 
 impl Store {
-    /// Whether former arenas still take memory.
+    /// Whether any retired arenas still occupy memory.
     pub fn has_retired(&self) -> bool {
         !self.retired.is_empty()
     }
 
-    /// The memory of former arenas that have no readers any more.
+    /// Removes and returns the retired arenas that have no readers left.
     pub fn take_unread(&mut self) -> Vec<Unread> {
         let unread = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);
         unread.map(|arena| Unread { arena }).collect()
@@ -24,7 +24,7 @@ impl Store {
 }
 
 impl Unread {
-    /// Frees all but so many bytes.
+    /// Frees all but the first `keep` bytes of the arena.
     pub fn shrink(&mut self, keep: u64) {
         Arena::shrink(&mut self.arena, keep);
     }

@@ -1,52 +1,52 @@
-//! The table of a snapshot's sections: parts can be added, and older builds know whether they can
-//! do without.
+//! A snapshot's section table, which allows adding sections and marks those that older releases may
+//! skip.
 //!
-//! Little-endian, for each section:
+//! Each table entry, little-endian:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 4 | tag |
-//! | 4 | 1 | 1 if a reader must understand the section, 0 if it may leave it out |
-//! | 5 | 3 | version of the section's content, 0 for all those of now |
+//! | 4 | 1 | 1 if a reader must understand the section, 0 if it may skip it |
+//! | 5 | 3 | version of the section's encoding; currently always 0 |
 //! | 8 | 8 | length in bytes |
 //!
 //! | tag | content |
 //! |---|---|
-//! | `LEVL` | the feature level of the cluster, in postcard; not there at the first level |
-//! | `SESS` | the store's time and the sessions, in postcard |
-//! | `ONCE` | writes without a session that are remembered, in postcard |
-//! | `LEAS` | leases with their keys, in postcard; not there without leases |
-//! | `OWNL` | ids of the leases that end with their last key, in postcard; not there without any |
-//! | `USER` | users and roles, in postcard; not there without any |
-//! | `NEWC` | revoked certificates, and tokens for new ones, in postcard; not there without any |
-//! | `HIST` | the marks by which the age of revisions is told, in postcard |
-//! | `DEAD` | about how many bytes a compaction would free if the history ended, in postcard; not there below 64 KiB, and with `PART`; not required |
-//! | `EXTE` | the lengths of the extents, and how many dead bytes are spread over full ones, in postcard; not there without any, and before feature level 4. In format version 6 it comes after the keys, and is [`FileList`](super::shared::FileList) |
-//! | `PART` | the size of each part of the keys, in postcard ([`StoredPart`](super::content::StoredPart)); not there if there is only one and no `PIEC`, and before feature level 6 |
-//! | `PIEC` | how the arenas are cut into shared files, in postcard ([`Pieces`](super::shared::pieces::Pieces)); from feature level 7 on in the place of `KEYS`, if there are shared files |
-//! | `HELD` | the oldest revision of which all is here, in postcard; not there unless a repair has left that later than the header's |
-//! | `KEYS` | the arena from its first byte (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section for each part, in the order of the keys |
-//! | `VALS` | the long values: the bytes of all extents, one after the other; not there without extents. In format version 6 the bytes of all shared files: they are not cut in blocks, and may lie beside the snapshot |
+//! | `LEVL` | the feature level of the cluster, in postcard; omitted at the first level |
+//! | `SESS` | the replicated time and the sessions, in postcard |
+//! | `ONCE` | cached outcomes of sessionless writes, in postcard |
+//! | `LEAS` | leases with their keys, in postcard; omitted if empty |
+//! | `OWNL` | IDs of the implicit leases, which are removed with their last key, in postcard; omitted if empty |
+//! | `USER` | users and roles, in postcard; omitted if empty |
+//! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
+//! | `HIST` | the marks that map times to revisions, in postcard |
+//! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
+//! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
+//! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
+//! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](super::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
+//! | `HELD` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
+//! | `KEYS` | the raw arena (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section per shard, in key order |
+//! | `VALS` | the long values: all extents, concatenated; omitted if there are no extents. In format version 6 it contains all shared files, which are not divided into blocks and may be stored next to the snapshot instead |
 //!
-//! Postcard stores the places of fields and variants. So a change of a type in a section raises the
-//! version of that section, and its reader keeps the old type. A higher version is written only at
-//! a feature level that earlier programs refuse, since the first ones do not look at it.
+//! Postcard encodes fields and variants by position, so changing a type in a section requires a new
+//! section version, and the reader must keep the old type. Write a new version only at a feature
+//! level that earlier releases reject, because the first releases ignore the section version.
 
 use std::fmt;
 
-/// A section of the file, as the header announces it.
+/// An entry of the section table in a snapshot's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Section {
     pub(crate) tag: Tag,
-    /// A reader that does not know the tag must refuse the file.
+    /// Whether a reader that does not support the section must reject the file.
     pub(crate) is_required: bool,
-    /// The version of its content.
+    /// The version of the section's encoding.
     pub(crate) version: u32,
-    /// The length.
+    /// The length of the section's contents.
     pub(crate) bytes: u64,
 }
 
-/// The content of a section.
+/// The four-byte identifier of a section type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag(pub(crate) [u8; 4]);
 
@@ -76,7 +76,7 @@ impl Tag {
 }
 
 impl Section {
-    /// Whether this build can read it.
+    /// Whether this build supports the section's tag and version.
     pub(crate) fn is_known(&self) -> bool {
         self.tag.is_known() && self.version == 0
     }
@@ -90,7 +90,7 @@ impl Section {
         entry
     }
 
-    /// The entry in these [`SECTION_BYTES`].
+    /// Decodes a table entry of [`SECTION_BYTES`] bytes.
     pub(crate) fn decode(entry: &[u8]) -> Section {
         let tag = Tag([entry[0], entry[1], entry[2], entry[3]]);
         let is_required = entry[4] != 0;
@@ -106,7 +106,7 @@ impl fmt::Display for Tag {
     }
 }
 
-/// A section is cut in blocks of this length.
+/// The size of the checksummed blocks into which a section is divided.
 pub(crate) const BLOCK_BYTES: usize = 1 << 20;
-/// The length of an entry.
+/// The size of an entry in the section table.
 pub(crate) const SECTION_BYTES: usize = 16;

@@ -1,11 +1,11 @@
-//! Which extents a compacted image shares with the arena that it is made from.
+//! Decides which extents a compacted arena shares with the original, and which are copied.
 //!
-//! **In and out:** [`Sharing::choose`] takes the bytes of each extent that can still be read.
-//! [`Sharing::content`] returns a version's value for the image: its place, or bytes to copy.
+//! [`Sharing::choose`] decides from the number of readable bytes in each extent.
+//! [`Sharing::content`] then maps a version's value to a shared location or to bytes to copy.
 //!
-//! **Always:** at most an eighth of the long values is copied, or half of them if the store is
-//! nearly full. They come from the extents that have the least to read. The others are shared, with
-//! the dead values in them. Later compactions come to those.
+//! At most 1/8 of the long values is copied, or 1/2 if the store is nearly full, starting with the
+//! sparsest extents. The remaining extents are shared along with their dead values, which later
+//! compactions reclaim.
 
 use std::sync::Arc;
 
@@ -14,32 +14,32 @@ use crate::store::keys::extents::{EXTENT_BYTES, Extent, ValueAt};
 use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{Content, Version};
 
-/// The extents of an arena, as its image has them. The default shares none.
+/// Maps an arena's extents to those of its compacted copy. The default shares no extents.
 #[derive(Default)]
 pub(crate) struct Sharing {
-    /// For each extent its number in the image, if it is shared.
+    /// For each old extent, its number in the compacted arena if it is shared.
     numbers: Vec<Option<u32>>,
 }
 
-/// An extent of the arena.
+/// The size and utilization of one extent.
 struct Measured<'a> {
     number: usize,
     extent: &'a Arc<Extent>,
     bytes: u64,
-    /// Bytes that can still be read.
+    /// The bytes in the extent that belong to readable versions.
     readable: u64,
 }
 
 impl Measured<'_> {
-    /// Readable bytes in a thousand. A short extent counts as empty: many would add up.
+    /// The readable share in per mille. Short extents count as empty, so that they do not pile up.
     fn share(&self) -> u64 {
         if self.bytes < SHORT_BYTES { 0 } else { self.readable * 1000 / self.bytes }
     }
 }
 
 impl Sharing {
-    /// Shares extents with `tree`. Of extent `i` so many bytes can be read: `readable[i]`. A store
-    /// that is nearly full `squeezes`: it copies more, and also from extents with few dead values.
+    /// Selects the extents to share and adds them to `tree`. Extent `i` has `readable[i]` readable
+    /// bytes. An `aggressive` compaction copies more, even from extents with few dead values.
     pub(crate) fn choose(
         arena: &Arena,
         readable: &[u64],
@@ -69,7 +69,7 @@ impl Sharing {
         Sharing { numbers }
     }
 
-    /// The value of a version in the image.
+    /// A version's value for the compacted arena: a location in a shared extent, or bytes to copy.
     pub(crate) fn content<'a>(&self, version: Version<'a>) -> Content<'a> {
         let shared = version.value_at().and_then(|at| {
             let extent = self.numbers.get(at.extent as usize).copied().flatten()?;
@@ -82,19 +82,18 @@ impl Sharing {
     }
 }
 
-/// The most bytes that a compaction copies of so many in extents.
+/// The maximum that a compaction copies out of extents that total `bytes` bytes.
 pub(crate) fn copied_bytes(bytes: u64, squeezes: bool) -> u64 {
     let share = if squeezes { 2 } else { COPIED_SHARE };
     (bytes / share).max(COPIED_BYTES_MIN).min(bytes)
 }
 
-/// One byte in so many is copied ...
+/// A regular compaction copies at most 1/8 of the bytes in extents.
 const COPIED_SHARE: u64 = 8;
-/// ... or this many, which take only a moment.
+/// A compaction may always copy this many bytes from extents, since that is quick.
 const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
-/// An extent is full if more than this can be read, in a thousand bytes. Copying it frees too
-/// little.
+/// The utilization, in per mille, above which an extent is considered full and not worth copying.
 const FULL_SHARE: u64 = 875;
-/// The same in a store that is nearly full.
+/// The utilization, in per mille, up to which an aggressive compaction copies an extent.
 const SQUEEZED_SHARE: u64 = 999;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;

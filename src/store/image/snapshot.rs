@@ -1,20 +1,18 @@
-//! Snapshot files: the store at one revision, checked to the last byte.
+//! Snapshot files: checksummed copies of the store at one revision.
 //!
-//! They let a node restart without the beginning of the log, and bring a follower up to date.
+//! They let a node restart without the start of the Raft log, and bring a lagging follower up to
+//! date. [`Checkpoint::write`] creates one in a [`Dir`], and [`Store::load`] and
+//! [`Dir::load_newest`] read one. [`Dir::verify`], [`Dir::list`] and [`Dir::retain`] manage them.
+//! `format` and `docs/format.md` describe the encoding; `outgoing` and `incoming` transfer them.
 //!
-//! **In and out:** [`Checkpoint::write`] makes one in a [`Dir`]. [`Store::load`] and
-//! [`Dir::load_newest`] read one. [`Dir::verify`], [`Dir::list`] and [`Dir::retain`] look after
-//! them.
+//! # Invariants
+//!
+//! - A file is named `{index:016x}.snap` only after it has been completely written, fsynced and
+//!   read back from disk.
+//! - Any changed, missing or added byte is detected as corruption.
+//! - [`Dir::load_newest`] neither loads nor removes a corrupt snapshot.
 //!
 //! [`Checkpoint::write`]: crate::store::Checkpoint::write
-//!
-//! **Always:** a file named `{index:016x}.snap` was complete and synced, and was read back from the
-//! disk, before it got its name. Any changed, missing or added byte makes it damaged.
-//! [`Dir::load_newest`] never loads or removes damaged snapshots.
-//!
-//! **Left out:** the way to another node (`outgoing` and `incoming`).
-//!
-//! **More:** `load` makes a store of a file. `format` and `docs/format.md` have its bytes.
 
 use std::path::{Path, PathBuf};
 
@@ -31,50 +29,49 @@ use crate::raft::{Index, Term};
 pub use crate::store::meta::{MEMBERSHIP_BYTES_MAX, SnapshotMeta};
 use crate::store::{Error, Options, Store};
 
-/// A written snapshot.
+/// A description of a newly written snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// The file.
+    /// The path of the main snapshot file.
     pub path: PathBuf,
-    /// The last entry that is included.
+    /// The index of the last log entry included in the snapshot.
     pub index: Index,
-    /// The term of that entry.
+    /// The term of the last log entry included in the snapshot.
     pub term: Term,
     pub revision: Revision,
-    /// The file's length, with all its shared files.
+    /// The snapshot's size, including all its shared files.
     pub bytes: u64,
-    /// The bytes that were written for it. The others lie in files of earlier snapshots.
+    /// The bytes written for this snapshot. The rest is in files reused from earlier snapshots.
     pub new_bytes: u64,
 }
 
 /// The result of loading the newest snapshot.
 pub struct Recovery {
-    /// The store of the newest undamaged snapshot, with its meta data; `None` if there is none.
+    /// The store and metadata of the newest intact snapshot, if there is one.
     pub loaded: Option<(Store, SnapshotMeta)>,
-    /// Why newer files were skipped, newest first.
+    /// The errors of the newer snapshots that were skipped as corrupt, newest first.
     pub damaged: Vec<Error>,
 }
 
-/// The content of a snapshot file, for people.
+/// A summary of a snapshot's contents, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// Its meta data.
     pub meta: SnapshotMeta,
     pub keys: u64,
-    /// Bytes of the keys and their values.
+    /// The total size of the live keys and their values.
     pub live_bytes: u64,
     pub revision: Revision,
-    /// The oldest revision that can be read.
+    /// The oldest revision that has not been compacted.
     pub oldest: Revision,
     /// The feature level of the cluster.
     pub level: Level,
     pub state_hash: u64,
-    /// The length of the file, with all its shared files.
+    /// The snapshot's size, including all its shared files.
     pub bytes: u64,
 }
 
 impl Dir {
-    /// The snapshots, newest first, by name only.
+    /// Lists the snapshots, newest first, based on file names alone.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -84,7 +81,7 @@ impl Dir {
         Ok(names.iter().rev().filter_map(path).collect())
     }
 
-    /// Index and term of the newest snapshot that is not damaged.
+    /// The index and term of the newest intact snapshot.
     ///
     /// # Errors
     /// [`Error::Disk`], [`Error::Version`].
@@ -99,7 +96,7 @@ impl Dir {
         Ok(None)
     }
 
-    /// Reads a whole file and checks every byte.
+    /// Reads an entire snapshot and verifies every byte.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::Version`], [`Error::Disk`].
@@ -107,7 +104,7 @@ impl Dir {
         Ok(self.describe(path)?.meta)
     }
 
-    /// Reads a whole file, checks every byte, and describes its content.
+    /// Verifies an entire snapshot and returns a summary of its contents.
     ///
     /// # Errors
     /// As [`Dir::verify`].
@@ -115,7 +112,7 @@ impl Dir {
         describe(Input::open(self, path)?, true)
     }
 
-    /// The feature level that a snapshot needs. Only the beginning of the file is read.
+    /// The feature level that a snapshot requires. Reads only the start of the file.
     ///
     /// # Errors
     /// As [`Dir::verify`].
@@ -125,18 +122,18 @@ impl Dir {
         Ok(input.level_ahead(&header)?.unwrap_or(Level::FIRST))
     }
 
-    /// The meta data of a file that was verified. Only its beginning is read.
+    /// The metadata of an already verified snapshot. Reads only the header.
     pub(crate) fn meta(&self, path: &Path) -> Result<SnapshotMeta, Error> {
         Ok(Input::open(self, path)?.header()?.meta)
     }
 
-    /// The length of a snapshot with all its shared files, by its header.
+    /// A snapshot's size including all its shared files, according to its header.
     pub(crate) fn whole_bytes(&self, path: &Path) -> Result<u64, Error> {
         let header = Input::open(self, path)?.header()?;
-        Ok(header.file_bytes().expect("the header was checked"))
+        Ok(header.file_bytes().expect("the header was validated"))
     }
 
-    /// The digest that identifies a snapshot file, unchecked.
+    /// Reads the digest that identifies a snapshot, without verifying it.
     ///
     /// # Errors
     /// [`Error::Disk`], [`Error::Corrupt`] for a file that is too short.
@@ -148,12 +145,12 @@ impl Dir {
         Ok(digest)
     }
 
-    /// Makes a snapshot in this directory from the one at `path` in `from`: the same keys and
-    /// sessions under another `meta`. Index and revision go on `skipped` places later. Every byte
-    /// is checked on the way.
+    /// Copies the snapshot at `path` in `from` into this directory, verifying every byte. The keys
+    /// and sessions are unchanged, the metadata is mapped by `meta`, and the index and revision are
+    /// increased by `skipped`.
     ///
-    /// Clients that saw the skipped revisions must not continue from them. So if there are any, all
-    /// older revisions count as compacted.
+    /// If `skipped` is not zero, all older revisions are marked as compacted, so that clients that
+    /// saw the skipped revisions cannot resume from them.
     ///
     /// # Errors
     /// As [`Dir::verify`].
@@ -194,16 +191,16 @@ impl Dir {
         finish(output, &header)
     }
 
-    /// Loads the newest undamaged snapshot, and removes unfinished files.
+    /// Removes temporary files and loads the newest intact snapshot.
     ///
     /// # Errors
-    /// If the directory or a file cannot be read, if memory is short, or if a snapshot has another
-    /// format version. An older state must not pass for the newest then.
+    /// If the directory or a file cannot be read, memory is insufficient, or a snapshot has an
+    /// unsupported format. Falling back to an older snapshot would then present stale state.
     pub fn load_newest(&self, options: Options) -> Result<Recovery, Error> {
         self.remove_unfinished().and_then(|()| self.newest(options))
     }
 
-    /// Loads the newest undamaged snapshot, and leaves the others as they are.
+    /// Loads the newest intact snapshot, without removing temporary files.
     ///
     /// # Errors
     /// As [`Dir::load_newest`].
@@ -219,14 +216,14 @@ impl Dir {
         Ok(Recovery { loaded: None, damaged })
     }
 
-    /// Renames the damaged files that [`Dir::load_newest`] found, so that they no longer count as
-    /// snapshots. Their damaged shared files are removed.
+    /// Renames the corrupt snapshots that [`Dir::load_newest`] found, so that they are no longer
+    /// listed, and removes their corrupt shared files.
     ///
     /// # Errors
     /// [`Error::Disk`].
     pub fn set_aside(&self, damaged: &[Error]) -> Result<(), Error> {
         for error in damaged {
-            // The state of unreadable files is unknown.
+            // Leave unreadable files alone, since they may be intact.
             if let Error::Corrupt { path, .. } = error {
                 self.remove_damaged_files(path)?;
                 self.rename(path, &path.with_extension(DAMAGED))?;
@@ -241,11 +238,11 @@ pub fn name(index: Index) -> String {
     format!("{:016x}{SUFFIX}", index.0)
 }
 
-/// Reads a file back and gives it its name.
+/// Writes the footer, verifies the file by reading it back, and gives it its final name.
 pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo, Error> {
     output.end()?;
     let back = describe(output.file.sync()?.into(), false)?;
-    assert_eq!(back.meta, header.meta, "a snapshot says what was written");
+    assert_eq!(back.meta, header.meta, "the metadata read back matches what was written");
     output.file.group.pace.check()?;
     let Description { meta: SnapshotMeta { index, term, .. }, revision, bytes, .. } = back;
     let new_bytes = output.bytes;
@@ -253,8 +250,8 @@ pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo
     Ok(SnapshotInfo { path, index, term, revision, bytes, new_bytes })
 }
 
-/// Checks every byte, and describes the content. Shared files beside the snapshot
-/// are checked too if `with_files`.
+/// Verifies a snapshot and summarizes its contents. Shared files that are stored separately are
+/// verified only if `with_files` is set.
 fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
     let header = input.header()?;
     let (mut level, mut extents) = (Some(Level::FIRST), Vec::new());
@@ -271,8 +268,8 @@ fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
         }
     }
     input.end()?;
-    let level = level.ok_or_else(|| input.source.corrupt(0, "its feature level is none"))?;
-    let bytes = header.file_bytes().expect("the header was checked");
+    let level = level.ok_or_else(|| input.source.corrupt(0, "invalid feature level"))?;
+    let bytes = header.file_bytes().expect("the header was validated");
     Ok(Description {
         level,
         meta: header.meta,

@@ -1,20 +1,20 @@
-//! One reserved region of memory that holds the keys, their versions and short values, and most of
-//! the store's `unsafe` code. The rest is in `reuse` below, in `extents`, in the two payload views
-//! of `records` and `versions`, and in the copy of an image in `frozen`.
+//! The arena: one reserved memory region that holds keys, versions and short values. It contains
+//! most of the store's `unsafe` code; the rest is in `reuse`, `extents`, `frozen`, and the payload
+//! accessors of `records` and `versions`.
 //!
-//! Records link to each other by 32-bit offsets. One thread writes them, and any number of threads
-//! read them without a lock. An image of the region is a file without any translation.
+//! Records link to each other by 32-bit offsets, so the region's bytes (its *image*) can be written
+//! to a file as they are. One thread writes, and any number of threads read without locks:
+//! [`Arena::reserve`] returns the only [`ArenaWriter`], which holds the shared [`Arena`].
 //!
-//! **In and out:** [`Arena::reserve`] gives the shared half (loads) and the one [`ArenaWriter`]
-//! (allocation and stores). A record is some 8-byte *words* and after them *payload* bytes. Both
-//! are written before any reader knows the record's offset. After that, words are only touched as
-//! atomics, and the payload is never written again.
+//! # Invariants
 //!
-//! **Always:** allocated memory is never moved or freed while the arena lives. Every access is
-//! bounds-checked, so a damaged image can cause a panic but no read of foreign memory.
-//!
-//! **Left out:** freeing. Dead versions go when the store swaps to a compacted image. The memory of
-//! the old arena can then take the next one ([`Arena::recycle`]).
+//! - A record consists of 8-byte *words* followed by *payload* bytes. Both are written before any
+//!   reader learns the record's offset. After that, words are accessed only atomically, and the
+//!   payload is immutable.
+//! - Allocated memory is never moved or freed while the arena lives. Dead versions are dropped by
+//!   switching to a compacted arena, after which the old memory can be reused ([`Arena::recycle`]).
+//! - Every access is bounds-checked, so a corrupt image can cause a panic, but no out-of-bounds
+//!   read.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,35 +29,35 @@ use super::overwritten::Overwritten;
 use super::saved::{LINE_UNITS, Lines};
 use crate::store::Error;
 
-/// The reach of 32-bit offsets.
+/// The largest arena that 32-bit offsets can address.
 pub(crate) const ARENA_BYTES_MAX: u64 = (u32::MAX as u64) * UNIT_BYTES as u64;
 
-/// The region: loads only, from any thread.
+/// The read-only side of an arena, shared between threads.
 pub(crate) struct Arena {
-    /// Keeps the region mapped. Its bytes are reached through raw pointers only.
+    /// Owns the mapping, which is accessed only through raw pointers.
     map: MmapRaw,
-    /// Units handed out; the next record starts here.
+    /// The number of allocated 8-byte units, which is also the offset of the next record.
     used: AtomicU32,
-    /// Bytes from the beginning that may still hold data of an earlier arena in this memory.
+    /// The length of the prefix that may still hold data of an earlier arena in the same mapping.
     stale: usize,
-    /// The memory of long values.
+    /// The extents that hold this arena's long values.
     extents: Extents,
 }
 
-/// The one handle that may allocate and store. It is not `Clone`: the arena is sound because there
-/// is only one.
+/// The only handle that can allocate and store. It is not `Clone`, because the arena's soundness
+/// depends on having a single writer.
 pub(crate) struct ArenaWriter {
     arena: Arc<Arena>,
-    /// Old words for the reader of the frozen image, if this arena was frozen.
+    /// The old contents of overwritten words, saved for the reader of a frozen image.
     overwritten: Option<Arc<Overwritten>>,
-    /// The units of the last image that was frozen or restored, and the lines of them that were
-    /// stored to since.
+    /// The length in units of the last frozen or restored image. `changed` tracks which of its
+    /// lines have been written since.
     image_units: u32,
     changed: Lines,
 }
 
 impl Arena {
-    /// Reserves address space; pages take memory when they are first written.
+    /// Reserves address space for an arena. Pages consume memory only once they are written.
     pub(crate) fn reserve(bytes: u64) -> Result<ArenaWriter, Error> {
         let bytes = Arena::fitting(bytes);
         let fail = |source| Error::Reserve { bytes, source };
@@ -65,43 +65,40 @@ impl Arena {
             usize::try_from(bytes).map_err(|_| fail(std::io::ErrorKind::OutOfMemory.into()))?;
         let map = MmapOptions::new().len(len).no_reserve_swap().map_anon().map_err(fail)?;
         let map = MmapRaw::from(map);
-        // Huge pages doubled the tail latency of puts. A kernel without them refuses the call,
-        // which is fine.
+        // Huge pages doubled the tail latency of puts. Ignore the error from a kernel that does not
+        // support them.
         let _ = map.advise(Advice::NoHugePage);
         let arena = Arena { map, used: AtomicU32::new(1), stale: 0, extents: Extents::default() };
         Ok(ArenaWriter::new(arena.into()))
     }
 
-    /// The capacity of an arena for which so much is asked.
+    /// The actual capacity of an arena that is reserved with the size `bytes`.
     pub(crate) fn fitting(bytes: u64) -> u64 {
         bytes.clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX) & !(UNIT_BYTES as u64 - 1)
     }
 
-    /// Bytes handed out, with the reserved first unit.
+    /// The allocated bytes, including the reserved first unit.
     pub(crate) fn used_bytes(&self) -> u64 {
         u64::from(self.used.load(Ordering::Relaxed)) * UNIT_BYTES as u64
     }
 
-    /// The memory of long values.
+    /// The extents that hold this arena's long values.
     #[inline]
     pub(crate) fn extents(&self) -> &Extents {
         &self.extents
     }
 
-    /// Bytes that can be handed out at all.
     pub(crate) fn capacity_bytes(&self) -> u64 {
         self.map.len() as u64
     }
 
-    /// Loads the `index`th 4 bytes of the record at `at`, and with it all that was stored before
-    /// it.
+    /// Loads the `index`th 4-byte half-word of the record at `at`, with acquire ordering.
     #[inline]
     pub(crate) fn half(&self, at: Offset, index: usize) -> u32 {
         self.half_ref(at, index).load(Ordering::Acquire)
     }
 
-    /// Loads the `index`th 8 bytes of the record at `at`, and with it all that was stored before
-    /// it.
+    /// Loads the `index`th 8-byte word of the record at `at`, with acquire ordering.
     #[inline]
     pub(crate) fn word(&self, at: Offset, index: usize) -> u64 {
         self.word_ref(at, index).load(Ordering::Acquire)
@@ -110,10 +107,10 @@ impl Arena {
     #[inline]
     fn half_ref(&self, at: Offset, index: usize) -> &AtomicU32 {
         let pointer = self.pointer(at, index * 4, 4).cast::<AtomicU32>();
-        // SAFETY: in bounds (`pointer` checked it), aligned (the map is page-aligned, offsets are
-        // multiples of 8, `index * 4` of 4), initialised (anonymous memory is zero, and stays so or
-        // is written), and words are only touched as atomics of this size once they can be known to
-        // another thread (module docs; the records, versions and buckets hold to it).
+        // SAFETY: the pointer is in bounds (checked by `pointer`) and aligned (the map is
+        // page-aligned, and offsets are multiples of 8). The memory is initialized, since anonymous
+        // pages start as zeros. Once a word is visible to other threads, it is accessed only
+        // through atomics of this size (see the module docs; records, versions and buckets comply).
         unsafe { &*pointer }
     }
 
@@ -124,8 +121,7 @@ impl Arena {
         unsafe { &*pointer }
     }
 
-    /// Asks the processor to load the `index`th 8 bytes of the record at `at` into its caches,
-    /// without waiting for them.
+    /// Prefetches the `index`th word of the record at `at` into the CPU caches.
     #[inline]
     pub(crate) fn prefetch(&self, at: Offset, index: usize) {
         prefetch(self.pointer(at, index * 8, 8));
@@ -134,42 +130,45 @@ impl Arena {
     /// The payload of a record that has `words` words.
     ///
     /// # Safety
-    /// The record at `at` was allocated with `words` words and at least `len` payload bytes. The
-    /// caller learnt of it through an acquiring load, or is the writer. So the payload is complete
-    /// and never written again.
+    /// The record at `at` must have been allocated with `words` words and at least `len` payload
+    /// bytes, and the caller must be the writer or have obtained `at` through an acquire load. The
+    /// payload is then complete and immutable.
     #[inline]
     pub(crate) unsafe fn payload(&self, at: Offset, words: usize, len: usize) -> &[u8] {
         let pointer = self.pointer(at, words * 8, len);
-        // SAFETY: in bounds (`pointer` checked it), initialised, and immutable from before
-        // publication on.
+        // SAFETY: the range is in bounds (checked by `pointer`), initialized, and immutable since
+        // before the record was published.
         unsafe { std::slice::from_raw_parts(pointer, len) }
     }
 
-    /// Adds the bytes of these units to `to`.
+    /// Appends the bytes of the given units to `to`.
     ///
     /// # Safety
-    /// They were allocated, and nobody stores to them meanwhile.
+    /// The units must be allocated, and must not be written during the call.
     pub(crate) unsafe fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
         let len = units.len() * UNIT_BYTES;
         let pointer = self.pointer(Offset(units.start), 0, len);
-        // SAFETY: in bounds (`pointer` checked it), initialised, and not written to as long as the
-        // slice lives.
+        // SAFETY: the range is in bounds (checked by `pointer`), initialized, and not written while
+        // the slice lives.
         to.extend_from_slice(unsafe { std::slice::from_raw_parts(pointer, len) });
     }
 
     #[cold]
     fn out_of_bounds(&self, start: usize, len: usize) -> ! {
-        panic!("arena access at {start} of {len} bytes beyond {}", self.map.len());
+        panic!(
+            "arena access at offset {start} of {len} bytes exceeds the capacity {}",
+            self.map.len()
+        );
     }
 
-    /// A pointer to `len` bytes, `skip` bytes after `at`.
+    /// Returns a bounds-checked pointer to the `len` bytes that start `skip` bytes after `at`.
     #[inline]
     fn pointer(&self, at: Offset, skip: usize, len: usize) -> *mut u8 {
         let start = at.bytes() + skip;
         if start + len > self.map.len() {
             self.out_of_bounds(start, len);
         }
-        // SAFETY: `start + len` was just checked to lie in the map.
+        // SAFETY: `start + len` was just checked to be within the map.
         unsafe { self.map.as_mut_ptr().add(start) }
     }
 }
@@ -179,34 +178,34 @@ impl ArenaWriter {
         ArenaWriter { arena, overwritten: None, image_units: 0, changed: Lines::default() }
     }
 
-    /// Uses huge pages for the first `len` bytes only. An image is made outside of the writer's
-    /// thread, where the time for such a page delays nobody. Reads of the image then miss the
-    /// translation cache less often.
+    /// Enables huge pages for the first `len` bytes only. An image is built off the writer thread,
+    /// where the cost of faulting in a huge page delays no request, and later reads of the image
+    /// cause fewer TLB misses.
     pub(crate) fn expect_image(&mut self, len: u64) {
         let map = &self.arena.map;
         let len = (len as usize).min(map.len()) / HUGE_BYTES * HUGE_BYTES;
         let rest = map.len() - len;
-        // A kernel without them refuses the call, which is fine.
+        // Ignore errors from a kernel that does not support huge pages.
         let _ = map.advise_range(Advice::HugePage, 0, len);
         let _ = map.advise_range(Advice::NoHugePage, len, rest);
     }
 
-    /// The shared half.
+    /// The read-only side of the arena.
     pub(crate) fn arena(&self) -> &Arc<Arena> {
         &self.arena
     }
 
-    /// A new record of these words and the payload after them, in two parts; `None` if the arena is
-    /// full.
+    /// Allocates a record with the given words, followed by the two concatenated payload slices.
+    /// Returns `None` if the arena is full.
     #[inline]
     pub(crate) fn alloc(&mut self, words: &[u64], payload: [&[u8]; 2]) -> Option<Offset> {
         let words_bytes = size_of_val(words);
         let bytes = words_bytes + payload[0].len() + payload[1].len();
         let units = bytes.div_ceil(UNIT_BYTES);
         let (at, record) = self.take(units)?;
-        // SAFETY: `record` has room for the units, and so for words and parts; it lies above what
-        // was handed out, so no record, and therefore no reference and no part, overlaps it; `&mut
-        // self` keeps any other allocation away.
+        // SAFETY: `record` points to `units` units, enough for the words and the payload. They were
+        // just allocated, so no other record, reference or payload slice overlaps them, and
+        // `&mut self` excludes concurrent allocations.
         unsafe {
             if bytes < units * UNIT_BYTES {
                 record.add((units - 1) * UNIT_BYTES).write_bytes(0, UNIT_BYTES);
@@ -221,8 +220,8 @@ impl ArenaWriter {
         Some(at)
     }
 
-    /// A new record of so many words, all zero. Its pages take no memory before they are used.
-    /// `None` if the arena is full.
+    /// Allocates a record of `words` zeroed words. Fresh pages consume no memory until they are
+    /// written. Returns `None` if the arena is full.
     pub(crate) fn alloc_zeros(&mut self, words: usize) -> Option<Offset> {
         let (at, record) = self.take(words)?;
         if at.bytes() < self.arena.stale {
@@ -232,7 +231,7 @@ impl ArenaWriter {
         Some(at)
     }
 
-    /// Allocates the next units and returns their place.
+    /// Allocates `units` units and returns their offset and address.
     #[inline]
     fn take(&mut self, units: usize) -> Option<(Offset, *mut u8)> {
         let used = self.arena.used.load(Ordering::Relaxed);
@@ -244,7 +243,7 @@ impl ArenaWriter {
         Some((Offset(used), self.arena.pointer(Offset(used), 0, units * UNIT_BYTES)))
     }
 
-    /// Stores the `index`th 4 bytes of the record at `at`, publishing all that was stored before.
+    /// Stores the `index`th 4-byte half-word of the record at `at`, with release ordering.
     #[inline]
     pub(crate) fn set_half(&mut self, at: Offset, index: usize, value: u32) {
         if at.0 < self.image_units {
@@ -253,7 +252,7 @@ impl ArenaWriter {
         self.arena.half_ref(at, index).store(value, Ordering::Release);
     }
 
-    /// Stores the `index`th 8 bytes of the record at `at`, publishing all that was stored before.
+    /// Stores the `index`th 8-byte word of the record at `at`, with release ordering.
     #[inline]
     pub(crate) fn set_word(&mut self, at: Offset, index: usize, value: u64) {
         if at.0 < self.image_units {
@@ -262,8 +261,8 @@ impl ArenaWriter {
         self.arena.word_ref(at, index).store(value, Ordering::Release);
     }
 
-    /// Notes that the `index`th 8 bytes of a record of the image change, and keeps them for the
-    /// reader of that.
+    /// Prepares to overwrite a word that belongs to the last image: marks its line as changed, and
+    /// saves the old contents for the image's reader.
     fn keep(&mut self, at: Offset, index: usize) {
         let unit = Offset(at.0 + index as u32);
         self.changed.insert(unit.0 / LINE_UNITS);
@@ -272,14 +271,14 @@ impl ArenaWriter {
         }
     }
 
-    /// From now on keeps words of the image before they are overwritten. Also returns the lines
-    /// that have changed since the image before it.
+    /// Freezes the allocated bytes as an image: from now on, words are saved before they are
+    /// overwritten. Also returns the lines that changed since the previous image.
     ///
     /// # Panics
-    /// If an earlier image is not read yet.
+    /// If the previous image is still being read.
     pub(crate) fn keep_image(&mut self) -> (Arc<Overwritten>, Lines) {
         let is_free = self.overwritten.as_ref().is_none_or(|earlier| earlier.is_read());
-        assert!(is_free, "one image of an arena is read at a time");
+        assert!(is_free, "only one image of an arena is read at a time");
         self.image_units = self.arena.used.load(Ordering::Relaxed);
         let overwritten = self.overwritten.insert(Arc::new(Overwritten::new(self.image_units)));
         (Arc::clone(overwritten), std::mem::take(&mut self.changed))
@@ -290,30 +289,31 @@ impl ArenaWriter {
     pub(crate) fn image(&self) -> &[u8] {
         let len = Offset(self.arena.used.load(Ordering::Relaxed)).bytes();
         let pointer = self.arena.pointer(Offset::NULL, 0, len);
-        // SAFETY: in bounds and initialised. Only the one writer stores, and it is borrowed as long
-        // as the slice.
+        // SAFETY: the range is in bounds and initialized. Only the writer stores to it, and the
+        // writer is borrowed for as long as the slice lives.
         unsafe { std::slice::from_raw_parts(pointer, len) }
     }
 
-    /// Sets the extents of an arena without readers.
+    /// Sets the extents of an arena that has no readers yet.
     pub(crate) fn set_extents(&mut self, extents: Extents) {
         let arena =
             Arc::get_mut(&mut self.arena).expect("an arena is restored before it is shared");
         arena.extents = extents;
     }
 
-    /// Makes the first `len` bytes an image, which `fill` writes. Only for an arena without
-    /// readers.
+    /// Marks the first `len` bytes as allocated and returns them, so that the caller can load an
+    /// image into them. The arena must have no readers.
     pub(crate) fn restore(&mut self, len: u64) -> Result<&mut [u8], Error> {
         let capacity = self.arena.capacity_bytes();
         if len > capacity {
             return Err(Error::ArenaTooSmall { bytes: capacity, needed: len });
         }
-        assert_eq!(len % UNIT_BYTES as u64, 0, "an image is whole units");
+        assert_eq!(len % UNIT_BYTES as u64, 0, "an image is a whole number of units");
         self.expect_image(len);
         let arena =
             Arc::get_mut(&mut self.arena).expect("an arena is restored before it is shared");
-        let units = u32::try_from(len / UNIT_BYTES as u64).expect("at most the capacity");
+        let units =
+            u32::try_from(len / UNIT_BYTES as u64).expect("the length is within the capacity");
         arena.used = AtomicU32::new(units.max(1));
         self.image_units = units;
         // SAFETY: `len` bytes are in bounds, and `get_mut` proved that no other reference to the
@@ -322,11 +322,11 @@ impl ArenaWriter {
     }
 }
 
-/// A huge page of most processors.
+/// The huge page size of most CPUs.
 const HUGE_BYTES: usize = 2 << 20;
-/// Room for the root record and a few keys.
+/// The minimum arena size, enough for the root record and a few keys.
 const ARENA_BYTES_MIN: u64 = 64 << 10;
 
-const _: () = assert!(usize::BITS >= 64, "the arena is larger than 32-bit address spaces");
+const _: () = assert!(usize::BITS >= 64, "the arena requires a 64-bit address space");
 
 mod reuse;

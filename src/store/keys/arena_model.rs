@@ -1,8 +1,7 @@
-//! The arena for the model checker, with the same interface on `loom`'s atomics. Built with `--cfg
-//! model_check` only.
+//! A replacement for `arena` that uses `loom`'s atomics, built only with `--cfg model_check`.
 //!
-//! The checker tries every order in which a reader may see the writer's stores. Payloads are cells
-//! that loom watches: a read that is not ordered after the write is an error.
+//! The model checker explores every order in which a reader may observe the writer's stores.
+//! Payloads are tracked by loom cells, so a read that is not ordered after the write is an error.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +17,7 @@ use super::overwritten::Overwritten;
 use super::saved::Lines;
 use crate::store::Error;
 
-/// The arena on watched memory; see the module.
+/// An arena whose memory accesses are tracked by loom.
 pub(crate) struct Arena {
     halves: Mutex<BTreeMap<usize, Arc<AtomicU32>>>,
     words: Mutex<BTreeMap<usize, Arc<AtomicU64>>>,
@@ -32,13 +31,13 @@ struct Payload {
     watched: UnsafeCell<()>,
 }
 
-// SAFETY: the model checker runs one thread at a time, and watches the cell for accesses that are
-// not ordered.
+// SAFETY: the model checker runs one thread at a time and reports unsynchronized accesses to the
+// cell.
 unsafe impl Sync for Payload {}
 // SAFETY: as above.
 unsafe impl Send for Payload {}
 
-/// The one handle that may allocate and store.
+/// The only handle that can allocate and store.
 pub(crate) struct ArenaWriter {
     arena: Arc<Arena>,
     overwritten: Option<Arc<Overwritten>>,
@@ -70,7 +69,7 @@ impl Arena {
         u64::from(self.used.load(Ordering::Relaxed)) * UNIT_BYTES as u64
     }
 
-    /// The model has no long values.
+    /// Always empty, because the model does not cover long values.
     pub(crate) fn extents(&self) -> &Extents {
         &self.extents
     }
@@ -90,16 +89,16 @@ impl Arena {
     pub(crate) fn prefetch(&self, _: Offset, _: usize) {}
 
     fn half_at(&self, at: Offset, index: usize) -> Arc<AtomicU32> {
-        let halves = self.halves.lock().expect("nothing panics under it");
-        Arc::clone(halves.get(&(at.0 as usize * 2 + index)).expect("it was allocated"))
+        let halves = self.halves.lock().expect("the lock is not poisoned");
+        Arc::clone(halves.get(&(at.0 as usize * 2 + index)).expect("the word was allocated"))
     }
 
     fn word_at(&self, at: Offset, index: usize) -> Arc<AtomicU64> {
-        let words = self.words.lock().expect("nothing panics under it");
-        Arc::clone(words.get(&(at.0 as usize + index)).expect("it was allocated"))
+        let words = self.words.lock().expect("the lock is not poisoned");
+        Arc::clone(words.get(&(at.0 as usize + index)).expect("the word was allocated"))
     }
 
-    /// The content of a unit, whether it is two halves or a word; 0 if it is a payload.
+    /// Reads a unit, whether it is used as one word or as two halves. Payload units read as 0.
     fn unit(
         &self,
         unit: u32,
@@ -107,8 +106,8 @@ impl Arena {
         half: impl Fn(&AtomicU32) -> u32,
     ) -> u64 {
         let unit = unit as usize;
-        let words = self.words.lock().expect("nothing panics under it");
-        let halves = self.halves.lock().expect("nothing panics under it");
+        let words = self.words.lock().expect("the lock is not poisoned");
+        let halves = self.halves.lock().expect("the lock is not poisoned");
         let (word, pair) = (words.get(&unit), [2 * unit + 1, 2 * unit].map(|i| halves.get(&i)));
         let whole = word.map_or(0, |word| load(word));
         pair.into_iter().fold(0, |high, low| high << 32 | u64::from(low.map_or(0, |low| half(low))))
@@ -116,21 +115,21 @@ impl Arena {
     }
 
     /// # Safety
-    /// No requirement here: the checker verifies the rules.
+    /// None: the model checker verifies the real arena's requirements.
     pub(crate) unsafe fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
         for unit in units {
-            // SAFETY: loom sees a store that is not ordered with these loads.
+            // SAFETY: loom reports any store that races with these loads.
             let held =
                 self.unit(unit, |it| unsafe { it.unsync_load() }, |it| unsafe { it.unsync_load() });
             to.extend(held.to_ne_bytes());
         }
     }
 
-    /// Creates the cells of words in advance, because the first access to a word must not create
-    /// its cell.
+    /// Creates the loom atomics for `count` words in advance, because they must not be created
+    /// lazily on first access.
     fn make_words(&self, at: usize, count: usize) {
-        let mut halves = self.halves.lock().expect("nothing panics under it");
-        let mut words = self.words.lock().expect("nothing panics under it");
+        let mut halves = self.halves.lock().expect("the lock is not poisoned");
+        let mut words = self.words.lock().expect("the lock is not poisoned");
         for unit in at..at + count {
             words.insert(unit, Arc::new(AtomicU64::new(0)));
             halves.insert(2 * unit, Arc::new(AtomicU32::new(0)));
@@ -139,10 +138,10 @@ impl Arena {
     }
 
     /// # Safety
-    /// No requirement here: the checker verifies the rules.
+    /// None: the model checker verifies the real arena's requirements.
     pub(crate) unsafe fn payload(&self, at: Offset, words: usize, len: usize) -> &[u8] {
-        let payload = self.payloads.lock().expect("nothing panics under it");
-        let payload = *payload.get(&(at.0 as usize + words)).expect("a payload was written there");
+        let payload = self.payloads.lock().expect("the lock is not poisoned");
+        let payload = *payload.get(&(at.0 as usize + words)).expect("the payload was allocated");
         payload.watched.with(|_| ());
         &payload.bytes[..len]
     }
@@ -155,12 +154,12 @@ impl ArenaWriter {
         &self.arena
     }
 
-    /// If a word will be used as two halves, only these count, and the word never changes.
+    /// Allocates a record. Each word is modeled both whole and as two independent halves.
     pub(crate) fn alloc(&mut self, words: &[u64], payload: [&[u8]; 2]) -> Option<Offset> {
         let bytes: Vec<u8> = payload.concat();
         let Offset(at) = self.take(words.len(), bytes.len().div_ceil(UNIT_BYTES));
         for (place, &word) in (at as usize..).zip(words) {
-            // Not as its first value, which every thread could see, but as a store like any other.
+            // Use stores rather than initial values, which every thread would always observe.
             let at = Offset(place as u32);
             self.arena.word_at(at, 0).store(word, Ordering::Relaxed);
             self.arena.half_at(at, 0).store(word as u32, Ordering::Relaxed);
@@ -169,9 +168,9 @@ impl ArenaWriter {
         let words = words.len();
         let payload = Payload { bytes: bytes.into(), watched: UnsafeCell::new(()) };
         payload.watched.with_mut(|_| ());
-        // Leaked: a test has few of them, and each execution has its own.
+        // Leak the payload: a test allocates only a few, and executions do not share them.
         let payload: &'static Payload = Box::leak(Box::new(payload));
-        let mut payloads = self.arena.payloads.lock().expect("nothing panics under it");
+        let mut payloads = self.arena.payloads.lock().expect("the lock is not poisoned");
         payloads.insert(at as usize + words, payload);
         Some(Offset(at))
     }
@@ -207,7 +206,7 @@ impl ArenaWriter {
         self.overwritten.iter().for_each(|words| words.before_store(unit, held));
     }
 
-    /// Readers know nothing of the changed lines.
+    /// Freezes the image. Changed lines are not modeled, because readers never use them.
     pub(crate) fn keep_image(&mut self) -> (Arc<Overwritten>, Lines) {
         let units = self.arena.used.load(Ordering::Relaxed);
         (Arc::clone(self.overwritten.insert(Arc::new(Overwritten::new(units)))), Lines::default())

@@ -1,29 +1,27 @@
-//! One bucket of the hash index: a line of the processor's cache.
+//! A bucket of the hash index, which occupies one CPU cache line.
 //!
-//! Beside each node's offset it keeps a few bits of the node's hash. So a look-up visits only the
-//! node that it seeks.
+//! Each entry stores a few bits of the key's hash next to the node's offset, so a lookup normally
+//! visits only the matching node. Any thread can search a [`Bucket`]. The writer adds a node with
+//! [`push`] and rebuilds a bucket with a [`BucketBuilder`].
 //!
-//! **In and out:** `index` finds the bucket of a hash. [`Bucket`] searches it, from any thread. The
-//! writer adds one node with [`push`], and rebuilds a bucket with a [`Filling`].
-//!
-//! **Always:** the way to a node is stored after the node. Nodes that do not fit form a chain, from
-//! later to earlier allocated ones, so the chain has no circle whatever a reader sees.
+//! A node is written before any link to it. Nodes that do not fit go into an overflow chain that
+//! runs from later to earlier allocations, so a reader can never observe a cycle.
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
-//! | 0 | 11 | tags: bits 32 to 39 of the hash of each entry's node, but 1 instead of 0; 0 is no entry; used from the first on |
+//! | 0 | 11 | tags: bits 32 to 39 of the hash of each entry's node, with 0 mapped to 1; 0 marks an unused entry; filled in order |
 //! | 11 | 1 | unused |
-//! | 12 | 4 | filter: for each node of the chain the bit whose number is bits 40 to 44 of its hash |
-//! | 16 | 4 | first node of the chain |
-//! | 20 | 11 x 4 | the entries' nodes |
+//! | 12 | 4 | filter: for each node in the overflow chain, the bit selected by bits 40 to 44 of its hash is set |
+//! | 16 | 4 | head of the overflow chain |
+//! | 20 | 11 x 4 | node offsets of the inline entries |
 
 use super::arena::{Arena, ArenaWriter, Offset};
 use super::records::{self, Key, Node};
 
-/// The length of a bucket in units of the arena. It lies on a multiple of that.
+/// The size of a bucket in 8-byte words, which is also its alignment.
 pub(crate) const BUCKET_WORDS: usize = 8;
 
-/// A bucket, seen in its arena.
+/// A read-only view of a bucket in an arena.
 #[derive(Clone, Copy)]
 pub(crate) struct Bucket<'a> {
     arena: &'a Arena,
@@ -36,14 +34,14 @@ impl<'a> Bucket<'a> {
         Bucket { arena, at }
     }
 
-    /// The node of `key`.
+    /// Finds the skiplist node for `key` in this bucket.
     #[inline]
     pub(crate) fn find(self, key: Key<'_>) -> Option<Node<'a>> {
         self.candidates(key.hash).find(|node| node.key() == key.bytes)
     }
 
-    /// The nodes that may have this hash. There is almost always exactly one if the hash exists,
-    /// and none otherwise.
+    /// The nodes whose key may have this hash: almost always exactly one if such a key exists, and
+    /// none otherwise.
     #[inline]
     fn candidates(self, hash: u64) -> impl Iterator<Item = Node<'a>> {
         let tags = Tags::load(self.arena, self.at);
@@ -52,12 +50,12 @@ impl<'a> Bucket<'a> {
         entries.chain(std::iter::successors(chain, |node| node.next_in_bucket()))
     }
 
-    /// All nodes: the entries, then the chain.
+    /// All nodes in the bucket: the inline entries, then the overflow chain.
     fn nodes(self) -> impl Iterator<Item = Node<'a>> {
         self.entries().chain(std::iter::successors(self.chain(), |node| node.next_in_bucket()))
     }
 
-    /// Prefetches the first node that may have this hash, and visits none.
+    /// Prefetches the first node whose key may have this hash, without reading any node.
     #[inline]
     pub(crate) fn prefetch_candidate(self, hash: u64) {
         let tags = Tags::load(self.arena, self.at);
@@ -69,7 +67,7 @@ impl<'a> Bucket<'a> {
         candidate.into_iter().for_each(Node::prefetch);
     }
 
-    /// Prefetches the nodes of the entries, and the first of the chain.
+    /// Prefetches the nodes of the inline entries and the head of the overflow chain.
     pub(crate) fn prefetch_nodes(self) {
         self.entries().chain(self.chain()).for_each(Node::prefetch);
     }
@@ -83,14 +81,14 @@ impl<'a> Bucket<'a> {
         Node::at(self.arena, Offset(self.arena.half(self.at, ENTRIES_HALF + entry)))
     }
 
-    /// The first node of the chain.
+    /// The head of the overflow chain.
     #[inline]
     pub(crate) fn chain(self) -> Option<Node<'a>> {
         Node::at(self.arena, Offset(self.arena.half(self.at, CHAIN_HALF)))
     }
 }
 
-/// Adds a node that was allocated after all others of the bucket at `at`.
+/// Adds a node to the bucket at `at`. The node must be newer than all others in the bucket.
 pub(crate) fn push(writer: &mut ArenaWriter, at: Offset, node: Offset, hash: u64) {
     let mut tags = Tags::load(writer.arena(), at);
     let len = tags.len();
@@ -106,7 +104,7 @@ pub(crate) fn push(writer: &mut ArenaWriter, at: Offset, node: Offset, hash: u64
     tags.store(writer, at);
 }
 
-/// Divides the nodes of `from` between it and the empty bucket `to`. Nodes whose hash `moves` go to
+/// Splits the bucket `from`, moving the nodes whose hash satisfies `moves` to the empty bucket
 /// `to`.
 pub(crate) fn split(
     writer: &mut ArenaWriter,
@@ -115,8 +113,8 @@ pub(crate) fn split(
 ) {
     let arena = std::sync::Arc::clone(writer.arena());
     let mut fillings = [from, to].map(Filling::new);
-    // Entries are read before they are overwritten: a filling never has more entries than nodes
-    // were read.
+    // Rebuilding `from` in place is safe: its builder never writes more entries than have already
+    // been read.
     for node in Bucket::new(&arena, from).nodes() {
         let hash = Key::new(&arena, node.key()).hash;
         fillings[usize::from(moves(hash))].add(writer, node.at, hash);
@@ -124,13 +122,13 @@ pub(crate) fn split(
     fillings.into_iter().for_each(|filling| filling.finish(writer));
 }
 
-/// The content of a bucket in the making.
+/// Rebuilds the contents of a bucket during a split.
 struct Filling {
     at: Offset,
     tags: Tags,
-    /// Entries in use.
+    /// The number of inline entries in use.
     len: usize,
-    /// The last node of the chain.
+    /// The tail of the overflow chain.
     last: Option<Offset>,
 }
 
@@ -167,7 +165,7 @@ impl Filling {
     }
 }
 
-/// The tags and the filter of a bucket, as one number.
+/// A bucket's hash tags and overflow-chain filter, packed into one integer.
 #[derive(Clone, Copy)]
 struct Tags(u128);
 
@@ -182,18 +180,18 @@ impl Tags {
         writer.set_word(at, 1, (self.0 >> 64) as u64);
     }
 
-    /// How many entries are in use.
+    /// The number of inline entries in use.
     #[inline]
     fn len(self) -> usize {
         let bits = u128::BITS - (self.0 & IN_USE).leading_zeros();
         bits.div_ceil(8) as usize
     }
 
-    /// The entries with the tag of `hash`.
+    /// The indexes of the entries whose tag matches `hash`.
     #[inline]
     fn entries(self, hash: u64) -> impl Iterator<Item = usize> {
-        // A byte of `differ` is zero where the tag is equal; then, and only then, none of the three
-        // sets its high bit.
+        // A byte of `differ` is zero where the tag matches. Only in that case does none of the
+        // three ORed terms set the byte's high bit.
         let differ = self.0 ^ (ONES * tag(hash));
         let mut equal = !(((differ & LOW_BITS) + LOW_BITS) | differ | LOW_BITS) & IN_USE;
         std::iter::from_fn(move || {
@@ -208,7 +206,7 @@ impl Tags {
         self.0 & filter_bit(hash) != 0
     }
 
-    /// Adds an entry behind the `len` that are in use.
+    /// Sets the tag of entry `len`, the first unused entry.
     fn add(&mut self, len: usize, hash: u64) {
         self.0 |= tag(hash) << (8 * len);
     }
@@ -228,9 +226,9 @@ fn filter_bit(hash: u64) -> u128 {
     1 << (FILTER_SHIFT + (hash >> 40) % 32)
 }
 
-/// As many as fit into a cache line.
+/// The number of inline entries per bucket: as many as fit in a cache line.
 const ENTRIES: usize = 11;
-/// The bits of all tags.
+/// A mask that covers the tags of all inline entries.
 const IN_USE: u128 = (1 << (8 * ENTRIES)) - 1;
 const FILTER_SHIFT: u64 = 96;
 const CHAIN_HALF: usize = 4;

@@ -1,43 +1,43 @@
-//! The log of changes of one part of the keys.
+//! The change log of one shard: all key changes in the order in which they were applied.
 //!
-//! **In and out:** the writer adds each change to a [`Log`] in the arena. A [`Run`] returns them
-//! from any readable revision on, on any thread and without a lock.
+//! The writer appends each change to a [`ChangeLog`] in the arena, at the cost of one 8-byte store
+//! unless a mark is needed. A [`Cursor`] reads changes from any readable revision, on any thread
+//! and without locks. `changes` merges the logs of several shards.
 //!
-//! **Always:** the changes of all readable revisions are there, also after a restart and in an
-//! image. Those of compacted revisions are left behind with their versions. A change costs the
-//! writer one store of 8 bytes, unless it needs a mark.
+//! The log contains the changes of all readable revisions, even after a restart or a memory
+//! compaction, which drops only the changes of compacted revisions.
 //!
-//! **Left out:** the order of changes in several parts (`changes`).
-//!
-//! The log is a chain of chunks. Those of an image are full, and the writer adds more behind them.
+//! The log is a doubly linked list of chunks. The chunks in an arena image are always full, and the
+//! writer appends new chunks after them. A chunk has this layout:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
-//! | 0 | 4 | the chunk before this one |
-//! | 4 | 4 | room for so many changes, c |
-//! | 8 | 4 | the chunk after this one |
+//! | 0 | 4 | previous chunk |
+//! | 4 | 4 | capacity c, in slots |
+//! | 8 | 4 | next chunk |
 //! | 12 | 4 | unused |
-//! | 16 | c x 8 | changes: the key's node (low 4 bytes) and its version (high); 0 for an unused place |
+//! | 16 | c x 8 | slots: offsets of the key's node (low 4 bytes) and its version (high); 0 if unused |
 //!
-//! The changes of a revision are counted from 0, across all parts. A reader gives the first one in
-//! this log the count 0, and each further one the next count. Where that is wrong, because other
-//! parts have changes between, a mark stands before the change: a change without a node. Where its
-//! version would be, 8 bytes have the revision, and 8 the count.
+//! The changes of a revision are numbered from 0 across all shards (the sub-revision). A reader
+//! assumes that a revision's changes in this log are numbered consecutively from 0. Where that is
+//! wrong, because other shards have changes in between, the change is preceded by a *mark*: an
+//! entry without a node, whose version offset points to the revision and sub-revision (8 bytes
+//! each).
 
 use super::arena::{Arena, ArenaWriter, Offset, word_of};
 use super::records::{self, Node};
 use super::versions::Version;
 
-/// The place of a change among all changes of all keys.
+/// A change's position in the global order of changes: its revision and sub-revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment {
     pub(crate) revision: u64,
-    /// The number of changes of the revision before this one.
+    /// The sub-revision: the number of earlier changes in the same revision.
     pub(crate) count: u32,
 }
 
 impl Moment {
-    /// The moment of the next change, which is of this revision.
+    /// The ID of the next change, given that it belongs to `revision`.
     #[inline]
     pub(crate) fn next(self, revision: u64) -> Moment {
         let count = if revision == self.revision { self.count + 1 } else { 0 };
@@ -45,41 +45,41 @@ impl Moment {
     }
 }
 
-/// A version and its key's node.
+/// The arena offsets of a change's skiplist node and version.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) node: Offset,
     pub(crate) version: Offset,
 }
 
-/// The writer's end.
+/// The writer's handle for appending to a shard's change log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Log {
     chunk: Offset,
-    /// Used places in the chunk, and all its places.
+    /// The number of used slots in the newest chunk, out of `capacity`.
     used: u32,
     room: u32,
-    /// All changes that were added through this handle.
+    /// The number of changes appended through this handle.
     count: u64,
-    /// The moment of the last one.
+    /// The ID of the last appended change.
     last: Moment,
 }
 
 impl Log {
-    /// The end of the log in an arena that is not written to yet. Its newest chunk is full, if
-    /// there is one. The next change is of a new revision.
+    /// Opens the change log of a new or restored arena for appending. The newest chunk, if any,
+    /// must be full, and the next change must start a new revision.
     pub(crate) fn find(arena: &Arena) -> Log {
         let chunk = records::newest_changes(arena);
         let room = if chunk.is_null() { 0 } else { room(arena, chunk) };
         Log { chunk, used: room, room, count: 0, last: Moment::default() }
     }
 
-    /// The number of changes that were added through this handle.
+    /// The number of changes appended through this handle.
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
 
-    /// Adds a change that is later than all others. `None` if the arena is full.
+    /// Appends a change, which must be later than all others. Returns `None` if the arena is full.
     #[inline]
     pub(crate) fn add(
         &mut self,
@@ -109,7 +109,7 @@ impl Log {
         Some(())
     }
 
-    /// The mark that must stand before a change, if there must be one.
+    /// Allocates a mark if the change's ID cannot be inferred. `None` if the arena is full.
     #[inline]
     fn mark(&mut self, writer: &mut ArenaWriter, moment: Moment) -> Option<Option<Place>> {
         let follows = moment == self.last.next(moment.revision);
@@ -121,7 +121,7 @@ impl Log {
         Some(Some(Place { node: Offset::NULL, version }))
     }
 
-    /// Adds one chunk with these changes, so that it is full. `None` if the arena is full.
+    /// Appends all changes as one exactly sized chunk. Returns `None` if the arena is full.
     pub(crate) fn add_all(
         &mut self,
         writer: &mut ArenaWriter,
@@ -143,7 +143,7 @@ impl Log {
         Some(())
     }
 
-    /// Ends the newest chunk behind its last change, so that it is full.
+    /// Truncates the newest chunk after its last change, so that it is full.
     pub(crate) fn end_chunk(&mut self, writer: &mut ArenaWriter) {
         if self.used < self.room {
             writer.set_half(self.chunk, ROOM_HALF, self.used);
@@ -167,7 +167,7 @@ impl Place {
     }
 }
 
-/// The changes of one part, from the oldest wanted one to the newest.
+/// An iterator over one shard's changes in a range of revisions, oldest first.
 #[derive(Clone, Copy)]
 pub(crate) struct Run<'a> {
     arena: &'a Arena,
@@ -175,11 +175,11 @@ pub(crate) struct Run<'a> {
     last: u64,
     chunk: Offset,
     next: u32,
-    /// The moment of the change before the next one.
+    /// The ID of the previous change, from which the next ID is inferred.
     before: Moment,
 }
 
-/// A change with its moment.
+/// A change read from the change log, with its ID.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
     pub(crate) moment: Moment,
@@ -188,7 +188,7 @@ pub(crate) struct Entry<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// The changes of the revisions `first` to `last`, as far as this arena has them.
+    /// Returns a cursor over this arena's changes in the revisions `first..=last`.
     pub(crate) fn between(arena: &'a Arena, first: u64, last: u64) -> Run<'a> {
         let run = |chunk| Run { arena, last, chunk, next: 0, before: Moment::default() };
         let mut chunk = records::newest_changes(arena);
@@ -204,7 +204,7 @@ impl<'a> Run<'a> {
         run
     }
 
-    /// Goes on with the first change of this revision or a later one. Never goes back.
+    /// Advances to the first change at or after revision `first`. Never moves backward.
     pub(crate) fn skip_to(&mut self, first: u64) {
         while !self.chunk.is_null() {
             let after = Offset(self.arena.half(self.chunk, AFTER_HALF));
@@ -216,7 +216,7 @@ impl<'a> Run<'a> {
         self.search(first);
     }
 
-    /// Goes on to the first change of this revision or a later one in the chunk, or to its end.
+    /// Binary-searches the current chunk for the first change at or after revision `first`.
     fn search(&mut self, first: u64) {
         let end = if self.chunk.is_null() { 0 } else { room(self.arena, self.chunk) };
         let (mut low, mut high) = (self.next, end);
@@ -230,7 +230,7 @@ impl<'a> Run<'a> {
         self.next = low;
     }
 
-    /// The next change, if there is one. Stays before it.
+    /// Returns the next change without consuming it.
     #[inline]
     pub(crate) fn peek(&mut self) -> Option<Entry<'a>> {
         loop {
@@ -248,14 +248,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Leaves out the next change, which has this moment.
+    /// Consumes the next change, whose ID the caller obtained from `peek`.
     #[inline]
     pub(crate) fn pass(&mut self, moment: Moment) {
         (self.before, self.next) = (moment, self.next + 1);
     }
 
-    /// Leaves out the next `count` changes of a revision, which follow each other. It takes no time
-    /// for each of them.
+    /// Skips `count` consecutive changes of one revision, in constant time per chunk.
     pub(crate) fn pass_all(&mut self, mut count: u32) {
         let Some(Entry { moment, .. }) = self.peek().filter(|_| count > 0) else { return };
         self.before = Moment { count: moment.count + count - 1, ..moment };
@@ -270,7 +269,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// What the next place holds; no node for a mark. Goes on to the next chunk if it must.
+    /// Reads the current slot, moving to the next chunk if necessary. A mark has no node.
     #[inline]
     fn place(&mut self) -> Option<(Option<Node<'a>>, Version<'a>)> {
         if self.chunk.is_null() {
@@ -298,7 +297,7 @@ impl<'a> Iterator for Run<'a> {
     }
 }
 
-/// The moments of all marks, in their order.
+/// The change IDs stored in all marks of the arena's change log, ascending.
 pub(crate) fn marks(arena: &Arena) -> Vec<Moment> {
     let (mut marks, mut chunk) = (Vec::new(), records::newest_changes(arena));
     while !chunk.is_null() {
@@ -316,7 +315,7 @@ pub(crate) fn marks(arena: &Arena) -> Vec<Moment> {
     marks
 }
 
-/// What a place of a chunk holds, if it is used yet.
+/// Reads a slot of a change-log chunk. Returns `None` if the slot is unused.
 #[inline]
 fn place(arena: &Arena, chunk: Offset, place: u32) -> Option<(Option<Node<'_>>, Version<'_>)> {
     let word = arena.word(chunk, CHUNK_WORDS + place as usize);
@@ -324,7 +323,7 @@ fn place(arena: &Arena, chunk: Offset, place: u32) -> Option<(Option<Node<'_>>, 
     (word != 0).then_some((Node::at(arena, node), Version { arena, at: version }))
 }
 
-/// Whether there is a change of an earlier revision at this place of a chunk.
+/// Whether the given slot holds a change with a revision before `first`.
 fn is_before(arena: &Arena, (chunk, at): (Offset, u32), first: u64) -> bool {
     place(arena, chunk, at).is_some_and(|(_, version)| version.revision() < first)
 }
@@ -333,13 +332,12 @@ fn room(arena: &Arena, chunk: Offset) -> u32 {
     arena.half(chunk, ROOM_HALF)
 }
 
-/// Words of a chunk before its changes.
+/// The size of a change-log chunk's header, in words.
 const CHUNK_WORDS: usize = 2;
 const BEFORE_HALF: usize = 0;
 const ROOM_HALF: usize = 1;
 const AFTER_HALF: usize = 2;
-/// Each chunk has room for twice as many changes as the one before: a small store's log is small
-/// ...
+/// The capacity of the first chunk. Capacities then double, so a small store has a small log.
 const ROOM_MIN: u32 = 64;
-/// ... up to 64 KiB, which are made in a moment.
+/// The maximum chunk capacity, which makes a 64 KiB chunk that is quick to allocate.
 const ROOM_MAX: u32 = 8190;

@@ -1,10 +1,8 @@
-//! The changes of each revision, in the order in which they were made.
+//! Iterates over the changes of all shards in the order in which they were applied.
 //!
-//! **In and out:** [`Reader::changes`] returns them from any readable revision on, on any thread
-//! and without a lock. A compacted image catches up with them.
-//!
-//! **Left out:** waiting for the next change, which `watch` does; the log of each part
-//! (`change_log`).
+//! [`Reader::changes`] merges the per-shard logs (`change_log`) from any readable revision, on any
+//! thread and without locks. Watches use it, and so does a compacted shard to catch up with later
+//! writes. Waiting for new changes is implemented in `watch`.
 
 use std::ops::RangeInclusive;
 
@@ -16,30 +14,30 @@ use super::versions::Version;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 
-/// One change of one key.
+/// A put or deletion of one key.
 #[derive(Clone, Copy)]
 pub struct Change<'a> {
     node: Node<'a>,
     version: Version<'a>,
-    /// The oldest revision that can be read.
+    /// The oldest readable revision; values from before it are not reported.
     oldest: u64,
 }
 
-/// Changes, from the oldest to the newest one that was published at the start.
+/// An iterator over changes, oldest first, up to a revision that is fixed when it is created.
 #[derive(Clone)]
 pub struct Changes<'a> {
-    /// The part that has the next change, after [`Changes::settle`].
+    /// The cursor of the shard that has the next change, once [`Changes::settle`] has run.
     front: Run<'a>,
-    /// The other parts that have one, with its moment.
+    /// The cursors of the other shards that have changes left, each with its next change ID.
     others: Vec<(Moment, Run<'a>)>,
-    /// The first of those moments.
+    /// The smallest next change ID in `others`.
     until: Option<Moment>,
-    /// The oldest revision that can be read.
+    /// The oldest readable revision.
     oldest: u64,
 }
 
 impl<'a> Changes<'a> {
-    /// The changes of the revisions `first` to `last` in these parts, as far as they have them.
+    /// Returns an iterator over the given shards' changes in the revisions `first..=last`.
     pub(crate) fn between(parts: &'a [Part], first: u64, last: u64, oldest: u64) -> Changes<'a> {
         let run = |part: &'a Part| Run::between(&part.arena, first, last);
         let mut changes =
@@ -55,7 +53,7 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Goes on with the first change of this revision or a later one. Never goes back.
+    /// Advances to the first change at or after revision `first`. Never moves backward.
     pub fn skip_to(&mut self, first: Revision) {
         self.front.skip_to(first.0);
         if self.until.is_some_and(|until| until.revision < first.0) {
@@ -67,8 +65,8 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Leaves out the next `count` changes of the first revision, which exist. It takes no time for
-    /// each of them.
+    /// Skips the next `count` changes without visiting each one. They must exist and belong to the
+    /// same revision.
     #[must_use]
     pub fn after(mut self, count: usize) -> Changes<'a> {
         self.settle();
@@ -76,7 +74,7 @@ impl<'a> Changes<'a> {
         let (mut at, end) = (moment.count, moment.count + count as u32);
         while at < end {
             self.settle();
-            // All changes up to the first one in another part are in this one.
+            // All changes before the next change of another shard are in the front shard.
             let until = self.until.filter(|until| until.revision == moment.revision);
             let next = until.map_or(end, |until| until.count.clamp(at + 1, end));
             self.front.pass_all(next - at);
@@ -85,21 +83,21 @@ impl<'a> Changes<'a> {
         self
     }
 
-    /// The next change, if it is of this revision.
+    /// Returns the next change if it belongs to `revision`.
     pub fn next_of(&mut self, revision: Revision) -> Option<Change<'a>> {
         self.settle();
         let next = self.front.peek().filter(|next| next.moment.revision == revision.0);
         next.and_then(|_| self.next())
     }
 
-    /// The next change with its moment.
+    /// Returns the next change together with its ID.
     #[inline]
     pub(crate) fn next_entry(&mut self) -> Option<Entry<'a>> {
         self.settle();
         self.front.next()
     }
 
-    /// Makes the part the front that has the next change.
+    /// Moves the cursor that has the next change to `front`.
     #[inline]
     fn settle(&mut self) {
         if self.until.is_some() {
@@ -133,7 +131,6 @@ impl<'a> Iterator for Changes<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// The revision of the change.
     pub fn revision(&self) -> Revision {
         Revision(self.version.revision())
     }
@@ -142,14 +139,14 @@ impl<'a> Change<'a> {
         self.node.key()
     }
 
-    /// The key's new value; `None` if it was removed.
+    /// The key's new value, or `None` if the change is a deletion.
     pub fn now(&self) -> Option<Versioned<'a>> {
         (!self.version.is_tombstone()).then(|| Versioned::of(self.version))
     }
 
-    /// The key's old value; `None` if it did not exist, or if that revision is compacted.
+    /// The key's previous value; `None` if it had none, or the preceding revision is compacted.
     pub fn before(&self) -> Option<Versioned<'a>> {
-        // An older value may still be here, but not on every node.
+        // A compacted value may still be in memory here, but hide it so that all nodes agree.
         let is_readable = self.version.revision() > self.oldest;
         let before = self.version.before().filter(|before| is_readable && !before.is_tombstone());
         before.map(Versioned::of)
@@ -157,27 +154,28 @@ impl<'a> Change<'a> {
 }
 
 impl Reader {
-    /// The changes of the revisions from `first` on, up to the present one; `None` if `first` is
+    /// The changes from revision `first` to the current revision, or `None` if `first` is
     /// compacted.
     pub fn changes(&self, first: Revision) -> Option<Changes<'_>> {
         self.changes_until(first, self.latest())
     }
 
-    /// The changes of the revisions from `first` to `last`, which is not in the future; `None` if
-    /// `first` is compacted.
+    /// The changes in the revisions `first..=last`, or `None` if `first` is compacted. `last` must
+    /// not be a future revision.
     pub fn changes_until(&self, first: Revision, last: Revision) -> Option<Changes<'_>> {
         (first >= self.oldest()).then(|| self.changes_within(first..=last))
     }
 
-    /// The changes of these revisions. If they could be read when this reader was made, it keeps
-    /// them, whatever is compacted since.
+    /// The changes in the given revisions. Revisions that were readable when this reader was
+    /// created remain available to it, even if they have been compacted since.
     pub fn changes_within(&self, revisions: RangeInclusive<Revision>) -> Changes<'_> {
         let (first, last) = (revisions.start().0, revisions.end().0);
         Changes::between(self.parts().all(), first, last, self.oldest().0)
     }
 
-    /// The revisions from `first` to `last` that changed one of these keys, ascending. The keys and
-    /// their versions are searched, and not the log. `None` if those are more than `steps`.
+    /// The revisions in `first..=last` that changed a key in `keys`, ascending. Searches the keys'
+    /// versions instead of the change log, and returns `None` if that takes more than `steps`
+    /// steps.
     pub fn revisions_of(
         &self,
         keys: &KeyRange<'_>,

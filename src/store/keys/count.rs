@@ -1,28 +1,27 @@
-//! Counts keys, many times faster than a scan visits them.
+//! Counts the keys in a range many times faster than a scan would.
 //!
-//! Each step from a node to the next misses the caches. So several parts of the list are counted in
-//! turn, and their misses overlap.
+//! Following a skiplist link usually misses the CPU caches, so several stretches of the list are
+//! walked in an interleaved way to overlap their misses.
 //!
-//! **In and out:** [`live`] counts what exists at a revision. [`about`] estimates how many nodes a
-//! range has.
+//! [`live`] counts the keys that exist at a revision, and [`estimate`] approximates the number of
+//! skiplist nodes in a range.
 
 use super::arena::{Arena, Offset};
 use super::records::Node;
 use super::skiplist;
 
-/// The size of a tree.
+/// The size statistics of one or more shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
-    /// Keys that have a node, deleted ones included.
+    /// The number of skiplist nodes, including those of deleted keys.
     pub(crate) nodes: u64,
-    /// Keys that exist.
+    /// The number of live keys.
     pub(crate) keys: u64,
-    /// Bytes of existing keys and their values.
+    /// The total size of the live keys and their values.
     pub(crate) live_bytes: u64,
 }
 
 impl Counts {
-    /// The size of two trees together.
     pub(crate) fn plus(self, other: Counts) -> Counts {
         Counts {
             nodes: self.nodes + other.nodes,
@@ -32,8 +31,8 @@ impl Counts {
     }
 }
 
-/// The number of keys that exist at revision `at`, from `first` on. `end` is a node behind `first`,
-/// and not counted.
+/// Counts the keys that exist at revision `at`, from the node `first` up to but excluding the node
+/// `end`.
 pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
     let arena = first.arena;
     let end_at = end.map_or(Offset::NULL, |end| end.at);
@@ -60,16 +59,16 @@ pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
     }
 }
 
-/// About how many nodes there are from `first` on, as long as their keys are `inside`, deleted ones
-/// included. It stops at `max`.
+/// Estimates the number of skiplist nodes, including deleted keys, from `first` for as long as
+/// their keys satisfy `inside`. Stops once the estimate reaches `max`.
 ///
-/// The first nodes are counted one by one. Behind them fewer and fewer are visited. So a short
-/// range is exact, and the error of a long one is a small part of it.
+/// The first nodes are counted individually, and later ones are sampled on ever higher skiplist
+/// levels, so the result is exact for a short range and has a small relative error for a long one.
 pub(crate) fn about(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usize) -> usize {
     let (mut next, mut count) = (Some(first), 0);
     for visit in 0.. {
         let Some(node) = next.filter(|node| count < max && inside(node.key())) else { break };
-        // One node in four reaches each further level.
+        // Each skiplist level contains 1/4 of the nodes of the level below.
         let level = visit / VISITS_PER_LEVEL;
         count += 1 << (2 * level);
         next = skiplist::next_on(node, level);
@@ -77,24 +76,24 @@ pub(crate) fn about(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usize)
     count
 }
 
-/// The end of the part that begins with `from`: a node that comes before `end`.
+/// The node that ends the stretch starting at `from`, or `None` if the stretch reaches `end`.
 fn part_end<'a>(from: Node<'a>, end: Option<Node<'a>>) -> Option<Node<'a>> {
     let next = skiplist::next_on(from, PART_LEVEL);
     next.filter(|next| end.is_none_or(|end| next.key() < end.key()))
 }
 
-/// A part that is being counted.
+/// The progress of counting one stretch of the skiplist.
 #[derive(Clone, Copy, Default)]
 struct Lane {
-    /// The next node, and the one at which the part ends.
+    /// The next node to visit. The stretch stops before `end`.
     at: Offset,
     end: Offset,
-    /// The node before, whose newest version is on its way into the caches.
+    /// The previously visited node, whose newest version is being prefetched.
     waiting: Offset,
 }
 
 impl Lane {
-    /// Whether the key of the node before exists.
+    /// Whether the key of the previously visited node exists at revision `at`.
     #[inline]
     fn is_live(&mut self, arena: &Arena, at: u64) -> bool {
         let node = Node::at(arena, std::mem::take(&mut self.waiting));
@@ -111,9 +110,9 @@ impl Lane {
     }
 }
 
-/// About as many misses as a processor has under way at once, with two for each lane.
+/// The number of interleaved walks. At two cache misses each, they about saturate a CPU core.
 const LANES: usize = 8;
-/// Parts begin at nodes of this level: one in 256.
+/// The skiplist level whose nodes (1 in 256) delimit the stretches.
 const PART_LEVEL: usize = 4;
-/// An estimate visits so many nodes before it goes on one level higher.
+/// The number of nodes that an estimate visits before it moves up one skiplist level.
 const VISITS_PER_LEVEL: usize = 64;

@@ -1,16 +1,15 @@
-//! Memory for long values. An arena shares it with the images that are compacted from it.
+//! Extents: append-only memory for long values, which an arena shares with its compacted copies so
+//! that a memory compaction copies the keys but only a few of the long values.
 //!
-//! So a compaction copies keys, and of the long values only few.
+//! Any thread can read an arena's [`Extents`], and a single [`ValueWriter`] appends to them. `tree`
+//! decides which values are long, and `image::sharing` which extents a compaction keeps.
 //!
-//! **In and out:** an arena has its [`Extents`], and any thread reads the values in them. The one
-//! [`ValueWriter`] adds values.
+//! # Invariants
 //!
-//! **Always:** the bytes of a value are written once, before its place is known, and are never
-//! moved. An extent is freed when the last arena that has it is gone. Every access is
-//! bounds-checked, so a damaged image can cause a panic but no read of foreign memory.
-//!
-//! **Left out:** which values are long (`tree`), and which extents a compaction leaves behind
-//! (`image::sharing`).
+//! - A value is written once, before its location is published, and is never moved.
+//! - An extent is freed when the last arena that references it is dropped.
+//! - Every access is bounds-checked, so a corrupt image can cause a panic, but no out-of-bounds
+//!   read.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,38 +19,38 @@ use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 use crate::lock::Mutex;
 use crate::store::Error;
 
-/// The place of a value: its extent's number, and the offset in there.
+/// The location of a long value: an extent number and an offset in that extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ValueAt {
     pub(crate) extent: u32,
     pub(crate) offset: u32,
 }
 
-/// A stretch of memory that is filled from its beginning.
+/// An append-only memory region that holds long values.
 pub(crate) struct Extent {
-    /// The extents of a loaded snapshot have one map together.
+    /// The mapping that contains the extent. Extents loaded together from a snapshot share one.
     map: Arc<MmapRaw>,
-    /// The extent's first byte in the map, and its length.
+    /// The extent's start offset in the mapping. Its size is `capacity`.
     from: usize,
     room: usize,
-    /// Bytes that are complete, from the beginning.
+    /// The length of the fully written prefix of the extent.
     used: AtomicUsize,
-    /// The hash of so many bytes, once it was asked for.
+    /// A cached prefix length and the BLAKE3 hash of that prefix.
     hash: Mutex<Option<(usize, [u8; 32])>>,
 }
 
-/// The extents of an arena by their numbers.
+/// An arena's extents, indexed by extent number.
 pub(crate) struct Extents {
     chunks: [OnceLock<Chunk>; CHUNKS],
 }
 
 type Chunk = Box<[OnceLock<Arc<Extent>>]>;
 
-/// Adds values to the extents of one arena. It is the only one that adds to its `last` extent.
+/// Appends values to the extents of one arena. No other writer appends to its `last` extent.
 #[derive(Default)]
 pub(crate) struct ValueWriter {
     last: Option<(u32, Arc<Extent>)>,
-    /// The number of the next extent.
+    /// The number that the next extent will get.
     next: u32,
     bytes: u64,
     spread_bytes: u64,
@@ -69,11 +68,11 @@ impl ValueAt {
 }
 
 impl Extent {
-    /// `None` if the system gives no memory.
+    /// Maps a new extent. Returns `None` if the allocation fails.
     fn new(bytes: usize) -> Option<Extent> {
         let map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().ok()?;
         let map = MmapRaw::from(map);
-        // As for the arena.
+        // As in the arena, huge pages would increase the tail latency of puts.
         let _ = map.advise(Advice::NoHugePage);
         Some(Extent::of(Arc::new(map), 0, bytes, 0))
     }
@@ -82,8 +81,8 @@ impl Extent {
         Extent { map, from, room, used: AtomicUsize::new(used), hash: Mutex::default() }
     }
 
-    /// The BLAKE3 hash of its first `len` bytes. It is remembered, because a full extent never
-    /// changes.
+    /// The BLAKE3 hash of the extent's first `len` bytes. The result is cached, because a full
+    /// extent never changes.
     pub(crate) fn hash(&self, len: usize) -> [u8; 32] {
         self.known_hash(len).unwrap_or_else(|| {
             let hash = *blake3::hash(&self.bytes()[..len]).as_bytes();
@@ -92,37 +91,37 @@ impl Extent {
         })
     }
 
-    /// The same hash, if it is remembered.
+    /// The hash of the extent's first `len` bytes, if it is cached.
     pub(crate) fn known_hash(&self, len: usize) -> Option<[u8; 32]> {
         self.hash.lock().filter(|(of, _)| *of == len).map(|(_, hash)| hash)
     }
 
-    /// Remembers the hash of all its bytes, which were checked.
+    /// Caches an already verified hash of the whole extent.
     pub(crate) fn know_hash(&self, hash: [u8; 32]) {
         *self.hash.lock() = Some((self.bytes().len(), hash));
     }
 
-    /// All values in it, one after the other.
+    /// The concatenated values in the extent.
     #[inline]
     pub(crate) fn bytes(&self) -> &[u8] {
         let used = self.used.load(Ordering::Acquire);
-        // SAFETY: the extent lies in the map, and `used` is at most its length. What lies below
-        // `used` was written before that was stored, and is never written again.
+        // SAFETY: the extent is within the map, and `used` is at most its capacity. The bytes below
+        // `used` were written before `used` was stored, and are never written again.
         unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(self.from), used) }
     }
 
-    /// Adds a value, which is these parts one after the other, and returns its offset. `None` if
-    /// there is no room.
+    /// Appends the concatenation of two slices as one value and returns its offset, or `None` if it
+    /// does not fit.
     ///
     /// # Safety
-    /// No other thread adds to this extent.
+    /// No other thread may append to this extent.
     unsafe fn add(&self, value: [&[u8]; 2]) -> Option<u32> {
         let (from, len) = (self.used.load(Ordering::Relaxed), value[0].len() + value[1].len());
         if len > self.room - from {
             return None;
         }
-        // SAFETY: there is room for the parts. Nobody reads behind `used`, and nobody else writes,
-        // so no reference overlaps it.
+        // SAFETY: the value fits. No reader looks past `used` and there is no other writer, so no
+        // reference overlaps the destination.
         unsafe {
             let mut to = self.map.as_mut_ptr().add(self.from + from);
             for part in value {
@@ -136,13 +135,13 @@ impl Extent {
 }
 
 impl Drop for Extent {
-    /// A map that others use too stays, but not the memory of the pages that lie in here.
+    /// Releases the extent's pages if other extents keep the mapping alive.
     fn drop(&mut self) {
         let page = rustix::param::page_size();
         let (from, to) = (self.from.next_multiple_of(page), (self.from + self.room) / page * page);
         if from < to && Arc::strong_count(&self.map) > 1 {
-            // SAFETY: the pages lie in the extent, and nobody can read its bytes any more. If the
-            // system refuses, they are freed with the map.
+            // SAFETY: the pages are within the extent, which has no readers left. If the call
+            // fails, they are freed together with the mapping.
             let _ = unsafe {
                 self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, from, to - from)
             };
@@ -163,7 +162,7 @@ impl Extents {
         self.chunks.get(chunk)?.get()?[place].get()
     }
 
-    /// The value of this length at a place.
+    /// Returns the value of length `len` at the given location.
     #[inline]
     pub(crate) fn value(&self, at: ValueAt, len: usize) -> &[u8] {
         let value = self
@@ -172,7 +171,7 @@ impl Extents {
         value.unwrap_or_else(|| panic!("there is no value of {len} bytes at {at:?}"))
     }
 
-    /// Asks the processor to load the beginning of a value into its caches.
+    /// Prefetches the start of a value into the CPU caches.
     pub(crate) fn prefetch(&self, at: ValueAt, len: usize) {
         let value = self.value(at, len);
         for line in value.chunks(LINE_BYTES).take(PREFETCH_LINES) {
@@ -180,15 +179,15 @@ impl Extents {
         }
     }
 
-    /// All extents, in the order of their numbers.
+    /// Iterates over the extents in order of their numbers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Extent>> {
         (0..).map_while(|number| self.get(number))
     }
 
-    /// Extents of these lengths, whose bytes `fill` writes one after the other.
+    /// Creates extents with the given lengths in one mapping, whose contents `fill` writes.
     ///
     /// # Errors
-    /// That of `fill`, or [`Error::Reserve`].
+    /// The error returned by `fill`, or [`Error::Reserve`].
     pub(crate) fn restore(
         lengths: &[u32],
         fill: impl FnOnce(&mut [u8]) -> Result<(), Error>,
@@ -199,7 +198,7 @@ impl Extents {
         let bytes = lengths.iter().map(|&len| len as usize).sum();
         let fail = |source| Error::Reserve { bytes: bytes as u64, source };
         let mut map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(fail)?;
-        // As for an image in the arena.
+        // As for a loaded arena image, huge pages reduce TLB misses.
         let _ = map.advise(Advice::HugePage);
         fill(&mut map)?;
         let map = Arc::new(MmapRaw::from(map));
@@ -214,41 +213,41 @@ impl Extents {
 }
 
 impl ValueWriter {
-    /// The bytes of all extents.
+    /// The total size of the values in all extents, including dead values.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Dead bytes that are spread over full extents, so that copying those would free too little.
+    /// The dead bytes in extents that are too densely used to be worth compacting.
     pub(crate) fn spread_bytes(&self) -> u64 {
         self.spread_bytes
     }
 
-    /// All dead bytes that the last compaction has left in them.
+    /// All dead bytes that the last memory compaction left in the extents.
     pub(crate) fn left_bytes(&self) -> u64 {
         self.left_bytes
     }
 
-    /// So many bytes of an image are [`ValueWriter::spread_bytes`].
+    /// Adds the [`ValueWriter::fragmented_bytes`] recorded in a snapshot.
     pub(crate) fn has_spread(&mut self, bytes: u64) {
         self.spread_bytes += bytes;
     }
 
-    /// Takes these numbers from an image of the same values.
+    /// Adopts the dead-byte statistics of a compacted copy of the same values.
     pub(crate) fn learn_dead(&mut self, image: &ValueWriter) {
         self.spread_bytes = image.spread_bytes;
         self.left_bytes = image.left_bytes;
     }
 
-    /// Adds a value, which is these parts one after the other. `None` if the system gives no
-    /// memory.
+    /// Appends the concatenation of two slices as one value. Returns `None` if the allocation
+    /// fails.
     pub(crate) fn add(&mut self, extents: &Extents, value: [&[u8]; 2]) -> Option<ValueAt> {
         let len = value[0].len() + value[1].len();
         let at = match self.add_to_last(value) {
             Some(at) => at,
             None if len > OWN_BYTES_MIN => {
                 let extent = Arc::new(Extent::new(len)?);
-                // SAFETY: nobody else has it yet.
+                // SAFETY: the extent is not shared yet.
                 let offset = unsafe { extent.add(value) }?;
                 ValueAt { extent: self.number(extents, extent)?, offset }
             }
@@ -265,13 +264,13 @@ impl ValueWriter {
 
     fn add_to_last(&mut self, value: [&[u8]; 2]) -> Option<ValueAt> {
         let (number, extent) = self.last.as_ref()?;
-        // SAFETY: only this writer, which is borrowed, adds to its last extent.
+        // SAFETY: only this writer, which is mutably borrowed, appends to its last extent.
         let offset = unsafe { extent.add(value) }?;
         Some(ValueAt { extent: *number, offset })
     }
 
-    /// Adds an extent of another arena, in which so many bytes are dead. Returns its number in this
-    /// arena, or `None` if there are too many.
+    /// Shares another arena's extent, which contains `dead` dead bytes. Returns the extent's number
+    /// in this arena, or `None` if there are too many extents.
     pub(crate) fn share(
         &mut self,
         extents: &Extents,
@@ -291,17 +290,17 @@ impl ValueWriter {
         let number = self.next;
         let chunk = extents.chunks.get(number as usize / CHUNK)?;
         let chunk = chunk.get_or_init(|| (0..CHUNK).map(|_| OnceLock::new()).collect());
-        assert!(chunk[number as usize % CHUNK].set(extent).is_ok(), "extent {number} is new");
+        assert!(chunk[number as usize % CHUNK].set(extent).is_ok(), "extent {number} is unused");
         self.next += 1;
         Some(number)
     }
 }
 
-/// Asks the processor to load a line into its caches, without waiting for it.
+/// Prefetches the cache line at the given address.
 #[inline]
 pub(super) fn prefetch(line: *const u8) {
     #[cfg(target_arch = "x86_64")]
-    // SAFETY: changes nothing that a program can see, whatever the address.
+    // SAFETY: a prefetch has no observable effect, whatever the address.
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(line.cast());
     }
@@ -309,15 +308,15 @@ pub(super) fn prefetch(line: *const u8) {
     let _ = line;
 }
 
-/// Memory that is taken from the system at once. What no value has reached yet costs nothing.
+/// The default size of an extent. Its pages consume no memory until values are written to them.
 pub(crate) const EXTENT_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
-/// A longer value for which the last extent has no room has one of its own.
+/// A longer value that does not fit in the last extent gets a dedicated extent.
 const OWN_BYTES_MIN: usize = EXTENT_BYTES / 4;
-/// What is prefetched of a value. The processor itself asks for the rest.
+/// The number of cache lines of a value to prefetch. The hardware prefetcher loads the rest.
 const PREFETCH_LINES: usize = 8;
 const LINE_BYTES: usize = 64;
 const CHUNK: usize = 1024;
-/// For as many extents as a process may have maps.
+/// With `CHUNK` slots each, this allows about as many extents as a process may have mappings.
 const CHUNKS: usize = 64;
 
 #[cfg(test)]
@@ -367,7 +366,7 @@ mod tests {
             writer.share(&restored, extent, 0, true).unwrap();
         }
         check(&restored);
-        // What is added comes into an extent of its own, and the others stay when one goes.
+        // New values go into a new extent, and a restored extent outlives its neighbors.
         let at = writer.add(&restored, [b"more", b""]).unwrap();
         assert_eq!((at.extent as usize, restored.value(at, 4)), (lengths.len(), &b"more"[..]));
         let kept = Arc::clone(restored.iter().nth(1).unwrap());

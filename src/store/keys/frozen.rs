@@ -1,17 +1,17 @@
-//! The memory of the store at one moment, while the store goes on to write to it.
+//! Point-in-time images of the store's memory, which the checkpoint thread reads at its own pace
+//! while the store keeps writing.
 //!
-//! So the checkpoint thread can take its time to write a file.
+//! [`FrozenShard::of`] freezes a shard. [`FrozenShard::read`] streams its arena once from start to
+//! end, and [`FrozenShard::copy`] reads selected ranges. [`FrozenKeys::values`] returns the long
+//! values, which are immutable.
 //!
-//! **In and out:** [`FrozenPart::of`] freezes a part for another thread. [`FrozenPart::read`]
-//! returns the arena's bytes, once, from the first to the last, and [`FrozenPart::copy`] some of
-//! them. [`Frozen::values`] has the long values of all parts, which never change.
+//! # Invariants
 //!
-//! **Always:** the bytes are as they were when the image was frozen. In there the writer changes
-//! only words: links, newest versions, buckets. Before it changes a word that was not read yet, it
-//! keeps the old content. So a kept word is never read from the arena. A word that is not kept is
-//! not stored to while the lock is held.
-//!
-//! **Left out:** later allocations, which lie behind the image.
+//! - The reader sees the bytes as they were at the freeze. Later allocations are not in the image.
+//! - Within the image, the writer changes only words (links, newest versions, buckets). Before it
+//!   changes a word that has not been read yet, it saves the old contents under a lock.
+//! - The reader never reads a saved word from the arena, and an unsaved word is not written while
+//!   the reader holds the lock.
 
 use std::ops::Range;
 #[cfg(not(model_check))]
@@ -28,51 +28,51 @@ use super::overwritten::Overwritten;
 use super::saved::{Lines, Saved};
 use crate::lock::Mutex;
 
-/// All parts that have keys, in the order of these.
+/// The frozen images of all non-empty shards, in key order.
 pub(crate) struct Frozen {
     pub(crate) parts: Vec<FrozenPart>,
 }
 
-/// The reader's half of a part.
+/// A point-in-time image of one shard, for reading on another thread.
 pub(crate) struct FrozenPart {
-    /// The least key that belongs to it.
+    /// The inclusive lower bound of the shard's key range.
     pub(crate) from: Box<[u8]>,
     arena: Arc<Arena>,
     overwritten: Arc<Overwritten>,
     saved: Arc<Mutex<Saved>>,
-    /// The changed lines that `saved` lacks. Adding them would hold up the arena's writer.
+    /// Changed lines not yet merged into `baseline`, since merging would delay the arena's writer.
     changed: Mutex<Lines>,
-    /// The extents, and their lengths in the image.
+    /// The shard's extents, each with its length at the time of the freeze.
     extents: Vec<(Arc<Extent>, usize)>,
-    /// The dead bytes in them that are too spread for a compaction.
+    /// The dead bytes in extents that are too densely used to be worth compacting.
     pub(crate) spread_bytes: u64,
     pub(crate) counts: Counts,
-    /// About how many bytes a compaction would free.
+    /// An estimate of the bytes that a memory compaction would free.
     pub(crate) dead_bytes: u64,
 }
 
 impl Frozen {
-    /// The extents with their lengths in the image.
+    /// The extents of all shards, each with its length at the time of the freeze.
     pub(crate) fn extents(&self) -> impl Iterator<Item = (&Extent, usize)> {
         self.parts.iter().flat_map(FrozenPart::extents)
     }
 
-    /// The long values, extent by extent.
+    /// The frozen contents of each extent.
     pub(crate) fn values(&self) -> impl Iterator<Item = &[u8]> {
         self.extents().map(|(extent, len)| &extent.bytes()[..len])
     }
 
-    /// The dead bytes in the extents that are too spread for a compaction.
+    /// The dead bytes in extents that are too densely used to be worth compacting.
     pub(crate) fn spread_bytes(&self) -> u64 {
         self.parts.iter().map(|part| part.spread_bytes).sum()
     }
 }
 
 impl FrozenPart {
-    /// Freezes all allocated bytes of an arena, and its long values. The numbers describe them.
+    /// Freezes an arena and its extents, and records the given size statistics with them.
     ///
     /// # Panics
-    /// If an earlier image of the arena is not read yet.
+    /// If the arena's previous image is still being read.
     pub(crate) fn of(
         (writer, saved): (&mut ArenaWriter, &Arc<Mutex<Saved>>),
         counts: Counts,
@@ -96,33 +96,33 @@ impl FrozenPart {
         }
     }
 
-    /// What earlier snapshots have of the arena, and what has changed until it was frozen.
+    /// Locks the arena's snapshot baseline, after merging in the lines changed before the freeze.
     pub(crate) fn saved(&self) -> MutexGuard<'_, Saved> {
         let mut saved = self.saved.lock();
         saved.changed.add(&std::mem::take(&mut self.changed.lock()));
         saved
     }
 
-    /// The length of the arena in units.
+    /// The length of the frozen arena in 8-byte units.
     pub(crate) fn units(&self) -> u32 {
         self.overwritten.units
     }
 
-    /// The length of the arena's bytes.
+    /// The length of the frozen arena in bytes.
     pub(crate) fn bytes(&self) -> u64 {
         u64::from(self.units()) * UNIT_BYTES as u64
     }
 
-    /// The extents with their lengths in the image.
+    /// The shard's extents, each with its length at the time of the freeze.
     pub(crate) fn extents(&self) -> impl Iterator<Item = (&Extent, usize)> {
         self.extents.iter().map(|(extent, len)| (&**extent, *len))
     }
 
-    /// Passes the arena's bytes on, once, in blocks of this length, which is whole units. The
-    /// last is shorter.
+    /// Streams the arena to `each` in blocks of `block_bytes`, which must be a whole number of
+    /// units. The last block may be shorter. An image can be read only once.
     ///
     /// # Errors
-    /// The first error of `each`, which ends the reading.
+    /// The first error returned by `each`, which stops the read.
     pub(crate) fn read<E>(
         &self,
         block_bytes: usize,
@@ -138,10 +138,10 @@ impl FrozenPart {
         Ok(())
     }
 
-    /// Adds these units to `to`. Those before them cannot be read any more.
+    /// Appends the given units to `to`. Earlier units can no longer be read afterward.
     ///
     /// # Panics
-    /// If they lie before some that were read, or behind the end.
+    /// If the range starts before the end of an earlier read, or extends past the image.
     pub(crate) fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
         let unread = self.overwritten.read.load(Ordering::Acquire)..=self.units();
         assert!(unread.contains(&units.start) && units.end <= self.units(), "units {units:?}");
@@ -150,14 +150,14 @@ impl FrozenPart {
         }
     }
 
-    /// No more of the arena is read, so its writer need not keep old words.
+    /// Marks the image as fully read, so that the writer stops saving old words.
     pub(crate) fn end_reading(&self) {
         self.overwritten.read.store(self.units(), Ordering::Release);
-        // They are dropped without the lock.
+        // Drop the saved words after releasing the lock.
         let _words = std::mem::take(&mut *self.overwritten.lock());
     }
 
-    /// The next snapshot needs the changed lines, also if this one does not.
+    /// Merges the changed lines into the baseline, since the next snapshot needs them in any case.
     fn note_changes(&self) {
         drop(self.saved());
     }
@@ -166,15 +166,15 @@ impl FrozenPart {
         let mut words = self.overwritten.lock();
         let mut from = units.start;
         for (&unit, held) in words.range(units.clone()) {
-            // SAFETY: the image was allocated; a store to one of its units that is not kept waits
-            // for the lock, in `before_store`, as long as this has not been read.
+            // SAFETY: the image's units are allocated. A store to an unread, unsaved unit first
+            // waits in `before_store` for the lock that we hold.
             unsafe { self.arena.copy(from..unit, to) };
             to.extend(held.to_ne_bytes());
             from = unit + 1;
         }
         // SAFETY: as above.
         unsafe { self.arena.copy(from..units.end, to) };
-        // One by one, because splitting the map would count the rest.
+        // Remove the words one by one, because `split_off` would count the remaining entries.
         while words.first_key_value().is_some_and(|(&unit, _)| unit < units.end) {
             words.pop_first();
         }
@@ -189,7 +189,7 @@ impl Drop for FrozenPart {
     }
 }
 
-/// Copied at once. The writer waits for less than a microsecond.
+/// The number of units copied per lock acquisition, which blocks the writer for under 1 µs.
 const STEP_UNITS: u32 = 512;
 
 #[cfg(all(test, not(model_check)))]

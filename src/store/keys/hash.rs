@@ -1,11 +1,11 @@
-//! A fast 64-bit hash by folded multiplication (the scheme of wyhash), for the index, tower
-//! heights, the digest of a snapshot and the state hash.
+//! A fast 64-bit hash based on folded multiplication (as in wyhash), used for the hash index,
+//! skiplist heights, snapshot digests and the state hash.
 //!
-//! **Always:** the same bytes and seed give the same hash on every machine and in every version,
-//! because snapshot files contain hashes.
+//! The output must be the same on every platform and in every release, because snapshots contain
+//! hashes.
 //!
-//! **Left out:** resistance against an attacker who knows the seed. Certificates keep strangers
-//! away, and files have CRCs beside the hash.
+//! The hash does not resist an attacker who knows the seed. Certificates keep out unauthenticated
+//! clients, and files are also protected by CRCs.
 
 /// Hashes `bytes`; different seeds give independent hashes.
 #[inline]
@@ -17,20 +17,20 @@ pub(crate) fn hash64(seed: u64, bytes: &[u8]) -> u64 {
         state = fold(read(low) ^ SECRET[1], read(high) ^ state);
     }
     let (low, high) = rest.split_at(rest.len().min(8));
-    // Copying nothing costs as much as copying a little, and most common lengths leave no rest.
+    // Skip the copy if there is no remainder, the common case: even an empty copy has a cost.
     let [low, high] = if rest.is_empty() { [0, 0] } else { [read(low), read(high)] };
     state = fold(low ^ SECRET[2], high ^ state);
     fold(state ^ SECRET[0], bytes.len() as u64 ^ SECRET[1])
 }
 
-/// Adds one number to a running hash.
+/// Mixes one integer into a running hash.
 #[inline]
 pub(crate) fn mix(state: u64, value: u64) -> u64 {
-    // The rotated addition keeps the old state alive should the product ever be zero.
+    // Adding the rotated state preserves it even if the product is zero.
     fold(state ^ SECRET[1], value ^ SECRET[2]).wrapping_add(state.rotate_left(23))
 }
 
-/// Up to 8 bytes, little-endian, padded with zeros.
+/// Reads up to 8 bytes as a zero-padded little-endian integer.
 #[inline]
 fn read(bytes: &[u8]) -> u64 {
     if let Ok(whole) = <[u8; 8]>::try_from(bytes) {

@@ -1,21 +1,17 @@
-//! The hash index from key to node: linear hashing over buckets of one cache line each.
+//! The hash index from key to skiplist node: linear hashing over cache-line-sized buckets.
 //!
-//! Point reads and overwrites use it and never search the skiplist.
+//! Point reads and overwrites use it instead of searching the skiplist. [`find`] runs on any
+//! thread. The writer calls [`insert`] for new keys; nodes are never removed and the table never
+//! shrinks, but a memory compaction builds a new index of the right size.
 //!
-//! **In and out:** [`find`] runs on any thread. The writer calls [`insert`], for new keys only,
-//! since nodes are never removed.
+//! The table grows by splitting one bucket at a time, during which a reader could miss a node. The
+//! split sequence number detects this like a seqlock: it is odd during a split and has a new value
+//! afterward. The reader then falls back to the skiplist.
 //!
-//! **Always:** the table grows by one bucket at a time: a split shares the nodes of one bucket out
-//! between two. A reader could miss a node while its bucket is split. The split number tells the
-//! reader so: it is odd during a split, and never the same after it. The reader then asks the
-//! skiplist instead.
-//!
-//! **Left out:** shrinking. A compacted image has an index of its own size.
-//!
-//! Buckets lie in segments. The first has 8 buckets, each further one as many as all before it
-//! together, and from 2^16 on all have 2^16. A segment in fresh memory costs nothing until it is
-//! used. Memory that is used again must be cleared, but only images get it, and an image has all
-//! its buckets from the beginning.
+//! Buckets are allocated in segments. The first segment has 8 buckets, and each later one doubles
+//! the total, up to 2^16 buckets per segment. A segment in fresh memory costs nothing until it is
+//! used. Recycled memory must be zeroed, but it is used only for compacted copies, which allocate
+//! all their buckets up front.
 
 use std::sync::atomic::Ordering;
 
@@ -24,19 +20,15 @@ use super::bucket::{self, BUCKET_WORDS, Bucket};
 use super::records::{self, Key, Node};
 use super::versions::Version;
 
-/// Makes the buckets of a new arena.
+/// Allocates the initial buckets in a new arena.
 pub(crate) fn init(writer: &mut ArenaWriter) {
     records::set_split_sequence(writer, 0);
     let first = new_segment(writer, FIRST_BUCKETS);
-    records::set_segment(
-        writer,
-        0,
-        first.expect("the smallest arena has room for the first segment"),
-    );
+    records::set_segment(writer, 0, first.expect("the first segment fits in the smallest arena"));
 }
 
-/// Makes room for `keys` at once, in an empty index without readers. Adding these keys then splits
-/// no bucket.
+/// Sizes an empty index that has no readers for `keys` keys, so that inserting them causes no
+/// splits.
 pub(crate) fn reserve(writer: &mut ArenaWriter, keys: u64) {
     let wanted = keys.div_ceil(KEYS_PER_BUCKET).min(u64::from(BUCKETS_MAX)) as u32;
     let mut count = FIRST_BUCKETS;
@@ -46,17 +38,17 @@ pub(crate) fn reserve(writer: &mut ArenaWriter, keys: u64) {
     records::set_split_sequence(writer, 2 * (count - FIRST_BUCKETS));
 }
 
-/// The result of a look-up.
+/// The result of a hash index lookup.
 pub(crate) enum Found<'a> {
-    /// The key's node.
+    /// The key's skiplist node.
     Node(Node<'a>),
-    /// The key has no node.
+    /// The key is not in the index.
     Nothing,
-    /// The writer was changing this part of the index; ask the skiplist.
+    /// A concurrent bucket split may have hidden the key, so the caller must search the skiplist.
     Disturbed,
 }
 
-/// Finds the node of `key`.
+/// Looks up the skiplist node for `key`.
 pub(crate) fn find<'a>(arena: &'a Arena, key: Key<'_>) -> Found<'a> {
     let sequence = records::split_sequence(arena);
     let bucket = Bucket::new(arena, place(arena, bucket_of(key.hash, buckets(sequence))));
@@ -69,7 +61,7 @@ pub(crate) fn find<'a>(arena: &'a Arena, key: Key<'_>) -> Found<'a> {
     if undisturbed { Found::Nothing } else { Found::Disturbed }
 }
 
-/// Passes the keys on in groups for [`warm_up`].
+/// Hashes the keys and passes them to `each` in groups sized for [`warm_up`].
 pub(crate) fn for_groups<'k>(
     arena: &Arena,
     mut keys: impl Iterator<Item = &'k [u8]>,
@@ -89,12 +81,11 @@ pub(crate) fn for_groups<'k>(
     }
 }
 
-/// Loads the data that [`find`] will need for these keys, and their newest versions. The bits of
-/// the result mark keys without a node. The loads of one key wait for each other, those of
-/// different keys do not: a group costs little more than one key. At the end `next` may prefetch
-/// parts of the versions.
+/// Loads the buckets, nodes and newest versions of these keys into the CPU caches. The loads of
+/// different keys overlap, so a group costs little more than one key. Calls `next` on each newest
+/// version for further prefetching, and returns a bit mask of the keys that have no node.
 pub(crate) fn warm_up<'a>(arena: &'a Arena, keys: &[Key<'_>], next: impl Fn(Version<'a>)) -> u32 {
-    assert!(keys.len() <= WARM_UP_GROUP, "{} keys are no group", keys.len());
+    assert!(keys.len() <= WARM_UP_GROUP, "a group of {} keys is too large", keys.len());
     let count = buckets(records::split_sequence(arena));
     let mut places = [Offset::NULL; WARM_UP_GROUP];
     let mut touched = 0;
@@ -115,7 +106,7 @@ pub(crate) fn warm_up<'a>(arena: &'a Arena, keys: &[Key<'_>], next: impl Fn(Vers
     let newest = newest.map(|&at| Version { arena, at });
     touched ^= newest.clone().fold(0, |touched, version| touched ^ version.revision() as u32);
     newest.for_each(next);
-    // Their values are not needed, but the compiler must not remove the loads.
+    // Keep the compiler from eliminating the loads, whose values are unused.
     std::hint::black_box(touched);
     absent
 }
@@ -126,7 +117,7 @@ pub(crate) fn prefetch(arena: &Arena, key: Key<'_>) {
     arena.prefetch(place(arena, bucket_of(key.hash, count)), 0);
 }
 
-/// Adds the node of a new key with this hash; `keys` is the number of nodes including it.
+/// Inserts the node of a new key. `keys` is the number of nodes, including the new one.
 pub(crate) fn insert(
     writer: &mut ArenaWriter,
     next_split: &mut NextSplit,
@@ -145,18 +136,17 @@ pub(crate) fn insert(
     next_split.step(writer.arena());
 }
 
-/// The writer's preparations for the next split. A split reads the hashes of all nodes in the
-/// bucket. Those of its chain can only be found one after the other, so each new key prefetches one
-/// of them.
+/// Prefetch state for the next bucket split, which rehashes every node in the bucket. The overflow
+/// chain can only be followed sequentially, so each insertion prefetches one more of its nodes.
 #[derive(Default)]
 pub(crate) struct NextSplit {
-    /// The last prefetched node of the chain.
+    /// The last prefetched node of the overflow chain.
     chain: Option<Offset>,
 }
 
 impl NextSplit {
-    /// Prefetches the data for the split to one more than `count` buckets, and the bucket of the
-    /// one after it.
+    /// Prefetches the nodes of the next bucket to split in a table of `count` buckets, and the
+    /// bucket to split after that.
     fn prepare(arena: &Arena, count: u32) -> NextSplit {
         let from = |count: u32| place(arena, count - (1 << count.ilog2()));
         let bucket = Bucket::new(arena, from(count));
@@ -172,8 +162,8 @@ impl NextSplit {
     }
 }
 
-/// Adds bucket number `count` and moves its keys there. Without room it does nothing: the index
-/// gets slower, and the leader refuses growth long before.
+/// Adds bucket number `count` and moves its keys into it. Does nothing if the arena is full, which
+/// only slows lookups; the leader starts rejecting writes long before that.
 fn split(writer: &mut ArenaWriter, count: u32) {
     if count >= BUCKETS_MAX || !grow(writer, count) {
         return;
@@ -187,7 +177,7 @@ fn split(writer: &mut ArenaWriter, count: u32) {
     records::set_split_sequence(writer, sequence + 2);
 }
 
-/// Makes the segment of `bucket` if it is the first in it. Returns whether there was room.
+/// Allocates a segment if `bucket` is the first one in it. Returns false if the arena is full.
 fn grow(writer: &mut ArenaWriter, bucket: u32) -> bool {
     let (segment, place) = place_of(bucket);
     if place > 0 {
@@ -200,7 +190,7 @@ fn grow(writer: &mut ArenaWriter, bucket: u32) -> bool {
     true
 }
 
-/// Allocates a segment, at the beginning of a cache line.
+/// Allocates a cache-line-aligned segment of buckets.
 fn new_segment(writer: &mut ArenaWriter, buckets: u32) -> Option<Offset> {
     let next = (writer.arena().used_bytes() / UNIT_BYTES as u64) as usize;
     let skip = next.next_multiple_of(BUCKET_WORDS) - next;
@@ -208,13 +198,13 @@ fn new_segment(writer: &mut ArenaWriter, buckets: u32) -> Option<Offset> {
     Some(Offset(at.0 + skip as u32))
 }
 
-/// The number of buckets after this many splits.
+/// The number of buckets at the given split sequence number.
 #[inline]
 fn buckets(split_sequence: u32) -> u32 {
     FIRST_BUCKETS + split_sequence / 2
 }
 
-/// The bucket of a hash among `count`.
+/// The bucket number for a hash in a table of `count` buckets.
 #[inline]
 fn bucket_of(hash: u64, count: u32) -> u32 {
     let low = hash as u32;
@@ -223,7 +213,7 @@ fn bucket_of(hash: u64, count: u32) -> u32 {
     if wide < count { wide } else { low & ((1 << level) - 1) }
 }
 
-/// The segment of a bucket, and the bucket's place in it.
+/// The segment that contains a bucket, and the bucket's index within that segment.
 #[inline]
 fn place_of(bucket: u32) -> (usize, usize) {
     if bucket < FIRST_BUCKETS {
@@ -244,16 +234,16 @@ fn place(arena: &Arena, bucket: u32) -> Offset {
     Offset(records::segment(arena, segment).0 + (place * BUCKET_WORDS) as u32)
 }
 
-/// Slightly more keys than a processor can have misses under way.
+/// The keys per prefetch group: slightly more than a CPU core's outstanding cache misses.
 const WARM_UP_GROUP: usize = 16;
 const FIRST_BUCKETS: u32 = 8;
 const SEGMENT_BUCKETS_MAX: u32 = 1 << 16;
-/// Segments below the largest size.
+/// The number of segments that are smaller than the maximum segment size.
 const SEGMENTS_GROWING: u32 = SEGMENT_BUCKETS_MAX.ilog2() - FIRST_BUCKETS.ilog2() + 1;
-/// The buckets of all segments.
+/// The maximum number of buckets, with all segments allocated.
 const BUCKETS_MAX: u32 =
     (records::SEGMENTS_MAX as u32 - SEGMENTS_GROWING + 1) * SEGMENT_BUCKETS_MAX;
-/// Of the 11 that fit. A lower value takes more memory, a higher one makes longer chains.
+/// The target load, of 11 entries per bucket. Less wastes memory; more lengthens overflow chains.
 const KEYS_PER_BUCKET: u64 = 10;
 
 #[cfg(test)]

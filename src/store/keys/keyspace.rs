@@ -1,10 +1,8 @@
-//! All keys for their one writer: a tree for each part.
+//! The writer's view of the whole key space, with one [`Tree`] per shard.
 //!
-//! **In and out:** [`Keyspace::put`] and [`Keyspace::delete`] change a key at a revision.
-//! [`Keyspace::publish`] shows the revision to readers. [`Keyspace::replace`] puts compacted trees
-//! in the place of some neighbouring parts.
-//!
-//! **Left out:** which parts are compacted, which `image` knows.
+//! [`Keyspace::put`] and [`Keyspace::delete`] change a key at a revision, and [`Keyspace::publish`]
+//! makes the revision visible to readers. [`Keyspace::replace`] replaces adjacent shards with their
+//! compacted copies; `image` decides which shards to compact.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,30 +20,30 @@ use crate::proto::lease::LeaseId;
 use crate::proto::txn::{NewLease, NewValue};
 use crate::store::Error;
 
-/// The keys and their writer; see the module.
+/// The write handle for all shards.
 pub(crate) struct Keyspace {
-    /// One for each of the `parts`, in the same order.
+    /// One tree per shard, in the same order as `shards`.
     trees: Vec<Tree>,
     parts: Arc<Parts>,
-    /// The moment of the last change.
+    /// The ID of the last change.
     last: Moment,
-    /// The bytes of all trees.
+    /// The total size of all trees.
     bytes: u64,
-    /// The room in the fullest arena.
+    /// The usable free space in the fullest arena.
     room: u64,
 }
 
-/// The tree of a part, and the least key that belongs to it.
+/// A shard's inclusive lower key bound, and its tree.
 pub(crate) type NewPart = (Box<[u8]>, Tree);
 
 impl Keyspace {
-    /// Without keys, in one part.
+    /// Creates an empty key space with one shard.
     pub(crate) fn new(arena_bytes: u64, seed: u64, oldest: Revision) -> Result<Keyspace, Error> {
         let tree = Tree::new(arena_bytes, seed)?;
         Ok(Keyspace::of(vec![(Box::default(), tree)], oldest))
     }
 
-    /// These parts, in the order of their keys. All revisions from this one on are in them.
+    /// Creates a key space from shards in key order that hold all revisions since `retained_from`.
     pub(crate) fn of(parts: Vec<NewPart>, held_from: Revision) -> Keyspace {
         let (trees, parts) = split(parts);
         let parts = Arc::new(Parts::new(parts.into(), held_from));
@@ -70,13 +68,13 @@ impl Keyspace {
         Reader::new(Arc::clone(&self.parts))
     }
 
-    /// Bytes in use, dead versions included.
+    /// The memory used by all shards, including dead versions.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Bytes that can be added whatever their keys are: the room in the fullest arena, but for a
-    /// sixteenth that is kept free.
+    /// The bytes that can be added regardless of their keys: the free space in the fullest arena,
+    /// less 1/16 of its capacity as headroom.
     pub(crate) fn room(&self) -> u64 {
         self.room
     }
@@ -85,43 +83,43 @@ impl Keyspace {
         self.trees.iter().map(Tree::counts).fold(Counts::default(), Counts::plus)
     }
 
-    /// The sum of a number of each tree.
+    /// Sums a statistic over all trees.
     pub(crate) fn sum(&self, number: impl Fn(&Tree) -> u64) -> u64 {
         self.trees.iter().map(number).sum()
     }
 
-    /// Lets readers see all changes up to `revision`.
+    /// Makes all changes up to `revision` visible to readers.
     pub(crate) fn publish(&mut self, revision: Revision) {
         self.parts.publish(revision);
     }
 
-    /// Sets the oldest revision for readers.
+    /// Sets the oldest revision that readers may request.
     pub(crate) fn set_oldest(&mut self, revision: Revision) {
         self.parts.set_oldest(revision);
     }
 
-    /// Whether long values come into extents from now on.
+    /// Sets whether new long values are stored in extents.
     pub(crate) fn use_extents(&mut self, uses_extents: bool) {
         self.trees.iter_mut().for_each(|tree| tree.use_extents(uses_extents));
     }
 
-    /// The present length of the key's value; 0 if the key does not exist.
+    /// The length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
         self.trees[self.parts.number(key)].value_bytes(key)
     }
 
-    /// Whether the key exists now.
+    /// Whether the key currently exists.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
         self.trees[self.parts.number(key)].exists(key)
     }
 
-    /// Loads the data for writing these keys into the processor's caches.
+    /// Prefetches the data needed to write these keys into the CPU caches.
     pub(crate) fn warm_up<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
         let trees = &mut self.trees;
         self.parts.by_part(keys, |number, keys| trees[number].warm_up(keys));
     }
 
-    /// Writes `key`. Returns its old lease, if it existed, and its new one.
+    /// Writes `key`. Returns its previous lease (`None` if it did not exist) and its new lease.
     pub(crate) fn put(
         &mut self,
         revision: u64,
@@ -134,7 +132,7 @@ impl Keyspace {
         self.change(key, |tree| tree.put(at, key, value, lease))
     }
 
-    /// Removes `key`. Returns its lease if it existed.
+    /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
     pub(crate) fn delete(&mut self, revision: u64, key: &[u8]) -> Option<LeaseId> {
         let at = self.last.next(revision);
         let old = self.change(key, |tree| tree.delete(at, key))?;
@@ -142,7 +140,7 @@ impl Keyspace {
         Some(old)
     }
 
-    /// Adds a version that another store has made.
+    /// Adds a version imported from another store.
     pub(crate) fn add(&mut self, key: &[u8], header: VersionHeader, value: &[u8]) {
         self.last = self.last.next(header.revision);
         let count = self.last.count;
@@ -159,7 +157,7 @@ impl Keyspace {
         changed
     }
 
-    /// Freezes all bytes, for another thread.
+    /// Takes a point-in-time image of the shards for another thread to read.
     pub(crate) fn freeze(&mut self) -> Frozen {
         let all = self.trees.iter_mut().zip(self.parts.all());
         let frozen = all.filter(|(tree, _)| tree.counts().nodes > 0).map(|(tree, part)| {
@@ -174,8 +172,8 @@ impl Keyspace {
         Frozen { parts }
     }
 
-    /// Replaces some neighbouring parts by others with the same keys. Everything from `held_from`
-    /// on is in them. Returns the old arenas.
+    /// Replaces a range of adjacent shards with new ones that hold the same keys and all revisions
+    /// since `retained_from`. Returns the old arenas.
     pub(crate) fn replace(
         &mut self,
         run: Range<usize>,
@@ -195,7 +193,7 @@ impl Keyspace {
         old.all()[run].iter().map(|part| Arc::clone(&part.arena)).collect()
     }
 
-    /// Notes that revisions before this one are incomplete.
+    /// Records that the revisions before `revision` are not fully retained.
     pub(crate) fn hold_from(&mut self, revision: Revision) {
         self.replace(0..0, Vec::new(), revision);
     }
@@ -217,7 +215,7 @@ fn split(parts: Vec<NewPart>) -> (Vec<Tree>, Vec<Part>) {
         .unzip()
 }
 
-/// The room in a tree's arena, but for a sixteenth.
+/// The free space in a tree's arena, less 1/16 of its capacity as headroom.
 #[inline]
 fn room(tree: &Tree) -> u64 {
     let arena = tree.arena();

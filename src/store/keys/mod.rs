@@ -1,13 +1,13 @@
-//! The keys and their versions in memory, in arenas that any thread reads without a lock.
+//! The in-memory keys and versions, stored in arenas that any thread can read without locks.
 //!
-//! The keys are divided into parts, and each part has an arena. From the bottom up: `extents` (the
-//! memory of long values) and `arena` (all other memory), which have the `unsafe` code; `records`
-//! and `versions` (the content); `skiplist` (the order), and `index` with its `bucket`s (the hash
-//! table); `change_log`; `tree` (writes to a part).
+//! The key space is divided into shards, each with its own arena. From the bottom up: `extents`
+//! (memory for long values) and `arena` (all other memory) contain the `unsafe` code; `records` and
+//! `versions` define the layout; `skiplist` orders the keys; `index` and `bucket` form the hash
+//! table; `change_log` records the order of changes; and `tree` writes to one shard.
 //!
-//! Above them `parts` and `changes` show all parts as one, `reader` and `count` read them, and
-//! `keyspace` writes them. `prefetch` asks for memory early. `frozen` reads one revision while the
-//! writer goes on, and `saved` knows what has changed since the last snapshot.
+//! Above these, `shards` and `changes` present all shards as one, `reader` and `count` read them,
+//! and `keyspace` writes them. `prefetch` speeds up scans, `frozen` reads a point-in-time image
+//! during concurrent writes, and `baseline` tracks what has changed since the last snapshot.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;

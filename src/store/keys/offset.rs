@@ -1,11 +1,11 @@
-//! Places in the arena.
+//! Arena offsets.
 
-/// A place in the arena in units of 8 bytes; 0 is "nothing".
+/// An offset into an arena, in units of 8 bytes. Zero is the null offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Offset(pub(crate) u32);
 
 impl Offset {
-    /// No record.
+    /// The null offset, which refers to no record.
     pub(crate) const NULL: Offset = Offset(0);
 
     pub(crate) fn is_null(self) -> bool {
@@ -18,12 +18,12 @@ impl Offset {
     }
 }
 
-/// The word that holds these halves, in their order.
+/// Packs two half-words into a word, so that they appear in memory in the given order.
 #[inline]
 pub(crate) fn word_of(halves: [u32; 2]) -> u64 {
     let [low, high] = if cfg!(target_endian = "little") { halves } else { [halves[1], halves[0]] };
     u64::from(high) << 32 | u64::from(low)
 }
 
-/// The granularity of offsets.
+/// The size of an arena unit, which is the granularity of offsets.
 pub(crate) const UNIT_BYTES: usize = 8;

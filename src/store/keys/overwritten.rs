@@ -1,6 +1,6 @@
-//! The old content of words in a frozen image that the writer has changed.
+//! The old contents of the words that the writer has overwritten in a frozen arena image.
 //!
-//! **Left out:** reading the image (`frozen`).
+//! `frozen` uses them to reconstruct the image.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -16,29 +16,29 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
-/// The writer's half.
+/// The state shared between an arena's writer and the reader of its frozen image.
 pub(crate) struct Overwritten {
-    /// The image's length in units of the arena.
+    /// The length of the image in 8-byte units.
     pub(crate) units: u32,
-    /// Units from the beginning that were read.
+    /// The number of leading units that the reader has consumed.
     pub(crate) read: AtomicU32,
-    /// The old content of words that were stored to before they were read.
+    /// The old contents of the words that were overwritten before being read, by unit.
     words: Mutex<BTreeMap<u32, u64>>,
 }
 
 impl Overwritten {
-    /// For an image of so many units that are all unread.
+    /// Creates the state for an unread image of `units` units.
     pub(crate) fn new(units: u32) -> Overwritten {
         Overwritten { units, read: AtomicU32::new(0), words: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Whether the image was read, or is not wanted any more.
+    /// Whether the image has been fully read or abandoned.
     #[cfg_attr(model_check, expect(dead_code, reason = "the model's arena has one image"))]
     pub(crate) fn is_read(&self) -> bool {
         self.read.load(Ordering::Acquire) >= self.units
     }
 
-    /// The writer is about to store to this unit, which still `holds` the old word.
+    /// Saves the old contents of `unit` if the reader still needs them. Called before each store.
     #[inline]
     pub(crate) fn before_store(&self, unit: u32, holds: impl FnOnce() -> u64) {
         if unit < self.units && unit >= self.read.load(Ordering::Acquire) {
@@ -46,7 +46,7 @@ impl Overwritten {
         }
     }
 
-    /// A panic leaves nothing half done under the lock.
+    /// Locks the saved words. Poisoning is ignored, because a panic cannot leave them inconsistent.
     pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
         self.words.lock().unwrap_or_else(PoisonError::into_inner)
     }

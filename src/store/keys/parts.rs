@@ -1,14 +1,13 @@
-//! The parts of the keys, as readers see them.
+//! The readers' view of the shards.
 //!
-//! A part has all keys from its first one up to the first one of the next part, in an arena of its
-//! own. So a compaction needs memory for one part only. A small store has one part.
+//! A shard holds the keys from its lower bound up to the next shard's, in its own arena, so a
+//! memory compaction needs extra memory for only one shard. A small store has a single shard.
 //!
-//! **In and out:** [`Parts::arena`] finds the part of a key. [`Parts::seek`] and [`Parts::after`]
-//! walk through the nodes of all parts as through one list. The writer (`keyspace`) publishes
-//! revisions, and makes new `Parts` when it replaces an arena.
+//! [`Shards::arena`] finds the arena for a key. [`Shards::seek`] and [`Shards::after`] traverse the
+//! skiplists of all shards as one list.
 //!
-//! **Always:** readers keep the parts that they have. Nothing is published in them after they were
-//! replaced.
+//! The writer (`keyspace`) publishes revisions, and creates a new `Shards` whenever it replaces an
+//! arena. Existing readers keep the old `Shards`, in which no further revision is published.
 
 use std::sync::Arc;
 #[cfg(not(model_check))]
@@ -22,41 +21,41 @@ use super::records::Node;
 use super::skiplist;
 use crate::proto::command::Revision;
 
-/// A part of the keys.
+/// A contiguous key range and the arena that stores it.
 #[derive(Clone)]
 pub(crate) struct Part {
-    /// The least key that belongs to it.
+    /// The inclusive lower bound of the shard's key range.
     pub(crate) from: Box<[u8]>,
     pub(crate) arena: Arc<Arena>,
 }
 
-/// All parts, and the revisions that can be read in them.
+/// All shards, and the range of revisions that is readable in them.
 pub(crate) struct Parts {
-    /// In the order of their keys. To the first one belong all keys before the second one.
+    /// The shards in key order. The first shard covers all keys below the second.
     parts: Box<[Part]>,
     /// The newest revision that readers may see.
     published: AtomicU64,
-    /// The oldest revision that readers may ask for.
+    /// The oldest revision that readers may request.
     oldest: AtomicU64,
-    /// The oldest revision of which everything is still here.
+    /// The oldest revision whose data is still completely in memory.
     held_from: u64,
 }
 
 impl Parts {
     pub(crate) fn new(parts: Box<[Part]>, held_from: Revision) -> Parts {
-        assert!(!parts.is_empty(), "a store has at least one part");
+        assert!(!parts.is_empty(), "a store has at least one shard");
         let (published, oldest) = (AtomicU64::new(0), AtomicU64::new(held_from.0));
         Parts { parts, published, oldest, held_from: held_from.0 }
     }
 
-    /// The newest revision that readers may see; all that happened up to it is visible to the
-    /// caller.
+    /// The newest revision that readers may see. The acquire load makes all changes up to that
+    /// revision visible to the caller.
     #[inline]
     pub(crate) fn published(&self) -> u64 {
         self.published.load(Ordering::Acquire)
     }
 
-    /// The oldest revision that readers may ask for.
+    /// The oldest revision that readers may request.
     pub(crate) fn oldest(&self) -> u64 {
         self.oldest.load(Ordering::Acquire)
     }
@@ -65,22 +64,22 @@ impl Parts {
         self.held_from
     }
 
-    /// Lets readers see everything up to `revision`. Only for the writer.
+    /// Makes all changes up to `revision` visible to readers. Only the writer may call this.
     pub(crate) fn publish(&self, revision: Revision) {
         self.published.store(revision.0, Ordering::Release);
     }
 
-    /// Sets the oldest revision for readers, as far as it is here. Only for the writer.
+    /// Sets the oldest readable revision, at least `retained_from`. Only the writer may call this.
     pub(crate) fn set_oldest(&self, revision: Revision) {
         self.oldest.store(revision.0.max(self.held_from), Ordering::Release);
     }
 
-    /// All parts in the order of their keys.
+    /// All shards in key order.
     pub(crate) fn all(&self) -> &[Part] {
         &self.parts
     }
 
-    /// The number of the part that has this key, or would have it.
+    /// The index of the shard whose range contains `key`.
     #[inline]
     pub(crate) fn number(&self, key: &[u8]) -> usize {
         if self.parts.len() == 1 {
@@ -90,13 +89,13 @@ impl Parts {
         }
     }
 
-    /// The arena for this key.
+    /// The arena of the shard whose range contains `key`.
     #[inline]
     pub(crate) fn arena(&self, key: &[u8]) -> &Arena {
         &self.parts[self.number(key)].arena
     }
 
-    /// Passes on the keys of each part together, with its number.
+    /// Groups the keys by shard, and calls `each` with each shard's index and keys.
     pub(crate) fn by_part<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
@@ -121,40 +120,40 @@ impl Parts {
         self.last_before(self.parts.len())
     }
 
-    /// The first node with a key not below `key` (or above it, if `after`).
+    /// The first node whose key is `>= key`, or `> key` if `after` is set.
     pub(crate) fn seek(&self, key: &[u8], after: bool) -> Option<Node<'_>> {
         let number = self.number(key);
         let found = skiplist::seek(&self.parts[number].arena, key, after);
         found.or_else(|| self.first_from(number + 1))
     }
 
-    /// The last node with a key below `key` (or not above it, if `or_at`).
+    /// The last node whose key is `< key`, or `<= key` if `or_at` is set.
     pub(crate) fn seek_before(&self, key: &[u8], or_at: bool) -> Option<Node<'_>> {
         let number = self.number(key);
         let found = skiplist::seek_before(&self.parts[number].arena, key, or_at);
         found.or_else(|| self.last_before(number))
     }
 
-    /// The node after one of these.
+    /// The successor of `node` in key order, crossing shard boundaries.
     #[inline]
     pub(crate) fn after<'a>(&'a self, node: Node<'a>) -> Option<Node<'a>> {
         node.next().or_else(|| self.first_behind(node))
     }
 
-    /// The node before one of these.
+    /// The predecessor of `node` in key order, crossing shard boundaries.
     #[inline]
     pub(crate) fn before<'a>(&'a self, node: Node<'a>) -> Option<Node<'a>> {
         node.before().or_else(|| self.last_before(self.number_of(node)))
     }
 
-    /// The first node behind the part of this one.
+    /// The first node in the shards after the one that contains `node`.
     pub(crate) fn first_behind(&self, node: Node<'_>) -> Option<Node<'_>> {
         self.first_from(self.number_of(node) + 1)
     }
 
     fn number_of(&self, node: Node<'_>) -> usize {
         let found = self.parts.iter().position(|it| std::ptr::eq(&*it.arena, node.arena));
-        found.expect("the node is in one of the parts")
+        found.expect("the node belongs to one of the shards")
     }
 
     fn first_from(&self, number: usize) -> Option<Node<'_>> {

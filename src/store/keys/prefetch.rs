@@ -1,31 +1,27 @@
-//! Asks early for the memory that a scan will visit next.
+//! Prefetches the skiplist nodes that a forward scan will visit next.
 //!
-//! Keys that were written in no order have nodes anywhere in memory, and a walk from one to the
-//! next waits for each. The links of a higher level name nodes some way ahead. The nodes behind
-//! each of them are asked for in turn, so their waits overlap.
+//! Keys written in random order have their nodes scattered in memory, so each step of a scan misses
+//! the CPU caches. Higher skiplist levels point to nodes further ahead, and the stretches that
+//! start at those nodes are prefetched in an interleaved way to overlap their misses.
 //!
-//! **In and out:** [`Prefetch::pass`] sees each node of a forward scan.
-//!
-//! **Always:** only the caches change.
-//!
-//! **Left out:** nodes that lie in the order of their keys, as after a compaction. The
-//! processor detects that order itself.
+//! The scan calls [`Prefetch::visit`] for each node, which affects only the caches. Nodes that are
+//! laid out in key order, as after a memory compaction, are left to the hardware prefetcher.
 
 use super::arena::Offset;
 use super::records::Node;
 use super::skiplist;
 
-/// The place up to which a scan has looked ahead.
+/// The prefetch state of one scan.
 pub(crate) struct Prefetch {
     next: Look,
     lanes: usize,
 }
 
-/// The next time to look ahead.
+/// The point in the scan at which to prefetch again.
 enum Look {
-    /// After so many nodes.
+    /// After this many more nodes.
     After(u32),
-    /// At this node.
+    /// When the scan reaches the node at this offset.
     At(Offset),
 }
 
@@ -34,7 +30,7 @@ impl Prefetch {
         Prefetch { next: Look::After(PATIENCE), lanes: 2 }
     }
 
-    /// The scan has reached this node.
+    /// Records that the scan has reached `node`, and prefetches if that is due.
     #[inline]
     pub(crate) fn pass(&mut self, node: Node<'_>) {
         match &mut self.next {
@@ -56,14 +52,14 @@ impl Prefetch {
     }
 }
 
-/// Whether the next nodes follow closely in memory.
+/// Whether the successors of `node` closely follow it in memory.
 fn lies_in_order(node: Node<'_>) -> bool {
     let nodes = std::iter::successors(Some(node), |node| node.next());
     let next = nodes.clone().skip(1).take(2);
     nodes.zip(next).all(|(node, next)| next.at.0.wrapping_sub(node.at.0) < NEAR_UNITS)
 }
 
-/// Prefetches the nodes ahead, in so many lanes. Returns the node after them.
+/// Prefetches `lanes` stretches of nodes starting at `from`. Returns the first node after them.
 fn look(from: Node<'_>, lanes: usize) -> Offset {
     let arena = from.arena;
     let mut starts = [Offset::NULL; LANES_MAX + 1];
@@ -92,12 +88,12 @@ fn look(from: Node<'_>, lanes: usize) -> Offset {
     end
 }
 
-/// Rows of a scan that is too short to look ahead.
+/// The number of rows before the first prefetch, so that short scans do not prefetch.
 const PATIENCE: u32 = 4;
-/// Lanes begin at nodes of this level: one in sixteen.
+/// The skiplist level whose nodes (1 in 16) delimit the prefetched stretches.
 const LEVEL: usize = 2;
 const LANES_MAX: usize = 8;
-/// A KiB, the usual size of a key and its versions.
+/// The distance within which nodes count as adjacent: 1 KiB, typical for a key and its versions.
 const NEAR_UNITS: u32 = 1024 / 8;
-/// Nodes until the next look if they lie in order.
+/// The number of nodes between checks while the nodes are laid out in key order.
 const IN_ORDER: u32 = 64;

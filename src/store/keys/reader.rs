@@ -1,13 +1,13 @@
-//! Reads: from any thread, without a lock, each of one frozen revision.
+//! Lock-free reads of the store at a fixed revision, from any thread.
 //!
-//! **In and out:** a [`Reader`] is cheap to clone. [`Reader::get`] and [`Reader::scan`] lend keys
-//! and values right out of the arena.
+//! A [`Reader`] is cheap to clone. [`Reader::get`] and [`Reader::scan`] borrow keys and values
+//! directly from the arena.
 //!
-//! **Always:** a read sees the state at the revision `at`, whatever is written meanwhile. An `at`
-//! beyond [`Reader::latest`] means the latest. Revisions before [`Reader::oldest`] show only the
-//! versions that are left.
+//! A read sees the state at revision `at`, regardless of concurrent writes. An `at` beyond
+//! [`Reader::latest`] means the latest revision. Reads before [`Reader::oldest`] see only the
+//! versions that are still in memory.
 //!
-//! **Left out:** skipping over many deleted keys: they are walked one by one.
+//! A scan has no shortcut past deleted keys: it visits each of them.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -21,54 +21,54 @@ use super::versions::Version;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 
-/// A handle for reading the store. It keeps the memory that it reads.
+/// A handle for reading the store. It keeps the arenas that it reads alive.
 #[derive(Clone)]
 pub struct Reader {
     parts: Arc<Parts>,
 }
 
-/// A key's value with its history, as a reader sees it.
+/// A key's value and its metadata at some revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versioned<'a> {
     pub value: &'a [u8],
-    /// The revision that wrote it.
+    /// The revision that last modified the key.
     pub revision: Revision,
-    /// The revision that created the key, after its last deletion if there was one.
+    /// The revision that created the key, or re-created it after its last deletion.
     pub create_revision: Revision,
-    /// The number of writes since then; 1 for a new key.
+    /// The number of writes since the key was created; 1 for a new key.
     pub version: u64,
-    /// The key's lease; 0 for none.
+    /// The ID of the key's lease; 0 for none.
     pub lease: u64,
 }
 
-/// One key of a scan.
+/// A key with its value and metadata, as returned by a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<'a> {
     pub key: &'a [u8],
     pub value: &'a [u8],
-    /// The revision that wrote the value.
+    /// The revision that last modified the key.
     pub revision: Revision,
-    /// The revision that created the key, after its last deletion if there was one.
+    /// The revision that created the key, or re-created it after its last deletion.
     pub create_revision: Revision,
-    /// The number of writes since then; 1 for a new key.
+    /// The number of writes since the key was created; 1 for a new key.
     pub version: u64,
-    /// The key's lease; 0 for none.
+    /// The ID of the key's lease; 0 for none.
     pub lease: u64,
 }
 
-/// The keys of a scan, and their order. To continue after a row, exclude its key: in `from`, or in
-/// `to` when in reverse.
+/// The key range and direction of a scan. To resume after a row, exclude its key in `from`, or in
+/// `to` for a reverse scan.
 #[derive(Clone, Copy, Debug)]
 pub struct Range<'a> {
-    /// The lower end.
+    /// The lower bound.
     pub from: Bound<&'a [u8]>,
-    /// The upper end.
+    /// The upper bound.
     pub to: Bound<&'a [u8]>,
-    /// From the upper end down.
+    /// Whether to scan in descending key order.
     pub reverse: bool,
 }
 
-/// A running scan: rows live as long as the reader, the ends of the range are only needed here.
+/// An iterator over a key range. Rows borrow from the reader (`'a`), not from the bounds (`'k`).
 pub struct Scan<'a, 'k> {
     parts: &'a Parts,
     at: u64,
@@ -86,8 +86,8 @@ impl Reader {
         &self.parts
     }
 
-    /// A reader of the keys from `first` on and before `end`, up to the present revision. It lets
-    /// go of the memory of other parts.
+    /// Narrows the reader to the shards that overlap `first..end`, pinned at the current revision,
+    /// and releases the memory of the other shards.
     pub(crate) fn narrow(self, first: &[u8], end: Option<&[u8]>) -> Reader {
         let all = &self.parts.all()[self.parts.number(first)..];
         let more = all[1..].partition_point(|part| end.is_none_or(|end| *part.from < *end));
@@ -107,8 +107,8 @@ impl Reader {
         Revision(self.parts.oldest())
     }
 
-    /// The oldest revision whose keys are all in this memory. From there on a transaction can still
-    /// see its results, whatever was compacted since.
+    /// The oldest revision that is still completely in this reader's memory. Transaction results
+    /// remain available from this revision on, even if it has been compacted since.
     pub(crate) fn held_from(&self) -> Revision {
         Revision(self.parts.held_from())
     }
@@ -135,7 +135,7 @@ impl Reader {
         }
     }
 
-    /// The node of the first key of a range that ever existed, or one after the range.
+    /// The node at which to start visiting a key range. It may be a deleted key or past the range.
     pub(crate) fn first_node(&self, keys: &KeyRange<'_>) -> Option<Node<'_>> {
         match keys.to {
             End::One => self.node(keys.from),
@@ -143,8 +143,7 @@ impl Reader {
         }
     }
 
-    /// Loads the data that [`Reader::get`] needs for these keys into the processor's caches, all of
-    /// it at once.
+    /// Prefetches the data that [`Reader::get`] needs for a batch of keys into the CPU caches.
     pub fn warm_up<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.parts.by_part(keys, |number, keys| {
             let arena = &*self.parts.all()[number].arena;
@@ -154,8 +153,8 @@ impl Reader {
         });
     }
 
-    /// The keys of `range` at revision `at`, in order. The first row costs a search, each further
-    /// one a step.
+    /// Scans `range` at revision `at`. The first row costs a skiplist search, and each further row
+    /// one step.
     pub fn scan<'k>(&self, range: Range<'k>, at: Revision) -> Scan<'_, 'k> {
         let at = at.0.min(self.parts.published());
         let mut scan = Scan { parts: &self.parts, at, range, next: None, ahead: Prefetch::new() };
@@ -163,7 +162,7 @@ impl Reader {
         scan
     }
 
-    /// Whether these ranges have about so many keys together, deleted ones included.
+    /// Estimates whether the ranges contain at least `keys` keys in total, including deleted keys.
     pub fn has_many<'k>(
         &self,
         ranges: impl IntoIterator<Item = KeyRange<'k>>,
@@ -181,11 +180,11 @@ impl Reader {
 }
 
 impl<'a> Range<'a> {
-    /// Every key.
+    /// The range of all keys, ascending.
     pub const ALL: Range<'static> =
         Range { from: Bound::Unbounded, to: Bound::Unbounded, reverse: false };
 
-    /// The keys of a [`KeyRange`], from the first to the last.
+    /// Converts a [`KeyRange`] into an ascending range.
     pub fn of(keys: &KeyRange<'a>) -> Range<'a> {
         let to = match keys.to {
             End::One => Bound::Included(keys.from),
@@ -195,7 +194,7 @@ impl<'a> Range<'a> {
         Range { from: Bound::Included(keys.from), to, reverse: false }
     }
 
-    /// The first node above it.
+    /// The first skiplist node above the range.
     fn end<'n>(&self, parts: &'n Parts) -> Option<Node<'n>> {
         match self.to {
             Bound::Included(to) => parts.seek(to, true),
@@ -222,8 +221,8 @@ impl<'a> Range<'a> {
 }
 
 impl<'a> Scan<'a, '_> {
-    /// Continues at `key`. If it does not exist, continues at the next one in the scan's direction.
-    /// Never leaves the range.
+    /// Repositions the scan at `key`, or at the next key in scan direction if `key` does not exist.
+    /// The scan never leaves its range.
     pub fn seek(&mut self, key: &[u8]) {
         let inside = if self.range.reverse {
             self.range.is_below_to(key)
@@ -247,11 +246,11 @@ impl<'a> Scan<'a, '_> {
         }
     }
 
-    /// The next row, if it comes within `steps` keys, deleted ones included. Otherwise the error is
-    /// the last key that was visited, and a new scan can continue after it.
+    /// Returns the next row, visiting at most `steps` keys (including deleted ones) and deducting
+    /// them from `steps`.
     ///
     /// # Errors
-    /// The last key that was visited.
+    /// If the steps run out, the last visited key, after which a new scan can resume.
     pub fn next_within(&mut self, steps: &mut usize) -> Result<Option<Row<'a>>, &'a [u8]> {
         while let Some(node) = self.step() {
             *steps = steps.saturating_sub(1);
@@ -265,8 +264,8 @@ impl<'a> Scan<'a, '_> {
         Ok(None)
     }
 
-    /// The present node, if it is in the range, whether its key exists or not. Moves on to the next
-    /// one.
+    /// Advances the scan and returns the node it was at, if that node is in the range. The node's
+    /// key may be deleted.
     #[inline]
     fn step(&mut self) -> Option<Node<'a>> {
         let node = self.next.take()?;
@@ -287,7 +286,7 @@ impl<'a> Scan<'a, '_> {
     }
 }
 
-/// The first node from a lower end on.
+/// The first node that satisfies a lower bound.
 fn first_from<'a>(parts: &'a Parts, from: Bound<&[u8]>) -> Option<Node<'a>> {
     match from {
         Bound::Included(key) => parts.seek(key, false),
@@ -335,7 +334,7 @@ impl<'a> Row<'a> {
         Row { key: node.key(), value, revision, create_revision, version, lease }
     }
 
-    /// The value with its history.
+    /// The row's value and metadata, without its key.
     pub fn versioned(&self) -> Versioned<'a> {
         let Row { value, revision, create_revision, version, lease, .. } = *self;
         Versioned { value, revision, create_revision, version, lease }

@@ -1,45 +1,44 @@
-//! The records in the arena: what lies where, and typed views of it. Versions have a file of their
-//! own, `versions.rs`.
+//! The layout of the arena's root and skiplist nodes, and typed views of them. Version records are
+//! described in `versions.rs`.
 //!
-//! Little-endian, offsets in units of 8 bytes, every record on a unit. This is also the format of a
-//! snapshot's image (its version is the snapshot's).
+//! Integers are little-endian, offsets are in units of 8 bytes, and records are unit-aligned.
+//! Snapshots store arenas in this same format, so it is covered by the snapshot format version.
 //!
-//! Root, at unit 1:
+//! The root record, at unit 1:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 8 | seed of the key hashes |
 //! | 8 | 4 | twice the number of bucket splits, odd during one |
 //! | 12 | 4 | unused |
-//! | 16 | 16 x 8 | tower of the head: as in a node |
+//! | 16 | 16 x 8 | links of the skiplist head, laid out as in a node |
 //! | 144 | 1024 x 4 | offsets of the index's bucket segments |
-//! | 4240 | 4 | newest chunk of the log of changes (`changes.rs`) |
+//! | 4240 | 4 | newest change-log chunk (`change_log.rs`) |
 //! | 4244 | 4 | unused |
 //!
-//! Node, one for each key that ever existed:
+//! A skiplist node, one for each live or deleted key:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
-//! | 0 | 4 | newest version; 0 before the first |
-//! | 4 | 4 | next node of the chain of its bucket, if it is in one (`bucket.rs`) |
-//! | 8 | 4 | node before this one in key order; 0 for the first |
+//! | 0 | 4 | newest version; 0 if there is none yet |
+//! | 4 | 4 | next node in the bucket's overflow chain, if any (`bucket.rs`) |
+//! | 8 | 4 | previous node in key order; 0 for the first |
 //! | 12 | 4 | key length (low 16 bits), height (next 8) |
-//! | 16 | height x 8 | tower: the next node at each level (low 4 bytes) and the first 4 bytes of its key (high, big-endian) |
+//! | 16 | height x 8 | links: the next node at each level (low 4 bytes) and the first 4 bytes of its key (high, big-endian) |
 //! | 16 + 8 x height | | key |
 
 use super::arena::{Arena, ArenaWriter, Offset, word_of};
 use super::hash;
 use crate::proto::limits::KEY_BYTES_MAX;
 
-/// The place of the root record.
+/// The offset of the root record.
 pub(crate) const ROOT: Offset = Offset(1);
-/// Levels of the skiplist: with one node in four reaching the next level, enough for four thousand
-/// million keys.
+/// The maximum skiplist height. With a branching factor of 4, it is enough for 4 billion keys.
 pub(crate) const HEIGHT_MAX: usize = 16;
-/// Entries of the index's directory.
+/// The maximum number of bucket segments in the hash index.
 pub(crate) const SEGMENTS_MAX: usize = 1024;
 
-/// A node, seen in its arena.
+/// A read-only view of a skiplist node in an arena.
 #[derive(Clone, Copy)]
 pub(crate) struct Node<'a> {
     pub(crate) arena: &'a Arena,
@@ -56,12 +55,12 @@ impl<'a> Node<'a> {
     #[inline]
     pub(crate) fn key(self) -> &'a [u8] {
         let (len, height) = ((self.meta() & 0xffff) as usize, self.height());
-        // SAFETY: `new_node` allocated `NODE_WORDS + height` words and `len` bytes; offsets of
-        // nodes only come from acquiring loads of links, or from the writer itself.
+        // SAFETY: `new_node` allocated `NODE_WORDS + height` words and `len` bytes, and node
+        // offsets come only from acquire loads of links or from the writer itself.
         unsafe { self.arena.payload(self.at, NODE_WORDS + height, len) }
     }
 
-    /// The number of levels on which it has links.
+    /// The number of skiplist levels on which the node is linked.
     #[inline]
     pub(crate) fn height(self) -> usize {
         (self.meta() >> 16) as usize
@@ -72,7 +71,7 @@ impl<'a> Node<'a> {
         self.arena.half(self.at, NODE_META_HALF)
     }
 
-    /// Prefetches the node, with the beginning of its key.
+    /// Prefetches the node and the start of its key.
     #[inline]
     pub(crate) fn prefetch(self) {
         self.arena.prefetch(self.at, 0);
@@ -94,15 +93,15 @@ impl<'a> Node<'a> {
         Node::at(self.arena, Offset(self.arena.half(self.at, NODE_BUCKET_HALF)))
     }
 
-    /// The place of the newest version; [`Offset::NULL`] before the first.
+    /// The offset of the key's newest version; [`Offset::NULL`] if it has none yet.
     #[inline]
     pub(crate) fn newest_offset(self) -> Offset {
         Offset(self.arena.half(self.at, NODE_NEWEST_HALF))
     }
 }
 
-/// A link of a tower: the next node, and the beginning of its key. Most steps of a search need not
-/// visit that node.
+/// A skiplist link: the next node's offset and key prefix. The prefix lets most search steps avoid
+/// reading that node.
 #[derive(Clone, Copy)]
 pub(crate) struct Link {
     pub(crate) to: Offset,
@@ -110,19 +109,19 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// The link of the node (or [`ROOT`]) at `at` on `level`.
+    /// Loads the link on `level` of the node (or [`ROOT`]) at `at`.
     #[inline]
     pub(crate) fn load(arena: &Arena, at: Offset, level: usize) -> Link {
         let word = arena.word(at, NODE_WORDS + level);
         Link { to: Offset(word as u32), prefix: (word >> 32) as u32 }
     }
 
-    /// The place in a node of the link of a level, in words.
+    /// The word index of the link on `level` within a node.
     pub(crate) fn at_level(level: usize) -> usize {
         NODE_WORDS + level
     }
 
-    /// Stores it as the link of the node (or [`ROOT`]) at `at` on `level`.
+    /// Stores this link on `level` of the node (or [`ROOT`]) at `at`.
     #[inline]
     pub(crate) fn store(self, writer: &mut ArenaWriter, at: Offset, level: usize) {
         writer.set_word(at, NODE_WORDS + level, self.word());
@@ -134,19 +133,19 @@ impl Link {
     }
 }
 
-/// The first 4 bytes of a key as a number with the same order.
+/// The first 4 bytes of a key as an order-preserving integer.
 #[inline]
 pub(crate) fn prefix(key: &[u8]) -> u32 {
     u32::from_be_bytes(first_bytes(key))
 }
 
-/// The first 8 bytes of a key as a number with the same order.
+/// The first 8 bytes of a key as an order-preserving integer.
 #[inline]
 pub(crate) fn long_prefix(key: &[u8]) -> u64 {
     u64::from_be_bytes(first_bytes(key))
 }
 
-/// The first bytes, filled up with zeros for a shorter key.
+/// The first `N` bytes of a key, zero-padded if the key is shorter.
 #[inline]
 fn first_bytes<const N: usize>(key: &[u8]) -> [u8; N] {
     key.first_chunk().copied().unwrap_or_else(|| {
@@ -156,19 +155,19 @@ fn first_bytes<const N: usize>(key: &[u8]) -> [u8; N] {
     })
 }
 
-/// Makes the root record, which must be the first of the arena.
+/// Allocates the root record, which must be the arena's first record.
 pub(crate) fn new_root(writer: &mut ArenaWriter, seed: u64) {
-    let at = writer.alloc_zeros(ROOT_WORDS).expect("the smallest arena has room for the root");
-    assert_eq!(at, ROOT, "the root comes first");
+    let at = writer.alloc_zeros(ROOT_WORDS).expect("the root fits in the smallest arena");
+    assert_eq!(at, ROOT, "the root is the first record");
     writer.set_word(ROOT, 0, seed);
 }
 
-/// The seed of the key hashes of this arena.
+/// The arena's seed for key hashes.
 pub(crate) fn seed(arena: &Arena) -> u64 {
     arena.word(ROOT, 0)
 }
 
-/// A key and its hash in an arena, computed once.
+/// A key together with its precomputed hash under an arena's seed.
 #[derive(Clone, Copy)]
 pub(crate) struct Key<'k> {
     pub(crate) bytes: &'k [u8],
@@ -182,8 +181,8 @@ impl<'k> Key<'k> {
     }
 }
 
-/// Allocates a node that has no links to it yet. Its place is behind the nodes in `before`, the
-/// last ones (or the root) on each of its levels. `None` if the arena is full.
+/// Allocates a skiplist node without linking it in. `before` holds its predecessor (or the root) on
+/// each of its levels. Returns `None` if the arena is full.
 pub(crate) fn new_node(writer: &mut ArenaWriter, key: &[u8], before: &[Offset]) -> Option<Offset> {
     let (height, len) = (before.len(), key.len());
     assert!((1..=HEIGHT_MAX).contains(&height), "height {height}");
@@ -202,56 +201,53 @@ pub(crate) fn set_newest(writer: &mut ArenaWriter, at: Offset, version: Offset) 
     writer.set_half(at, NODE_NEWEST_HALF, version.0);
 }
 
-/// Sets the node before `at` in key order.
+/// Sets the key-order predecessor of the node at `at`.
 pub(crate) fn set_before(writer: &mut ArenaWriter, at: Offset, before: Offset) {
     writer.set_half(at, NODE_BEFORE_HALF, before.0);
 }
 
-/// Sets the node after `at` in the chain of its bucket.
+/// Sets the successor of the node at `at` in its bucket's overflow chain.
 pub(crate) fn set_next_in_bucket(writer: &mut ArenaWriter, at: Offset, next: Offset) {
     writer.set_half(at, NODE_BUCKET_HALF, next.0);
 }
 
-/// The number of splits so far, doubled; odd during one.
+/// The hash index's split sequence number: twice the number of splits, odd during a split.
 pub(crate) fn split_sequence(arena: &Arena) -> u32 {
     arena.half(ROOT, ROOT_SPLITS_HALF)
 }
 
-/// Sets the value of [`split_sequence`].
 pub(crate) fn set_split_sequence(writer: &mut ArenaWriter, sequence: u32) {
     writer.set_half(ROOT, ROOT_SPLITS_HALF, sequence);
 }
 
-/// The offset of a segment of buckets.
+/// The offset of a segment of hash buckets.
 pub(crate) fn segment(arena: &Arena, segment: usize) -> Offset {
     Offset(arena.half(ROOT, ROOT_SEGMENTS_HALF + segment))
 }
 
-/// Sets the value of [`segment`].
 pub(crate) fn set_segment(writer: &mut ArenaWriter, segment: usize, at: Offset) {
     assert!(segment < SEGMENTS_MAX, "segment {segment}");
     writer.set_half(ROOT, ROOT_SEGMENTS_HALF + segment, at.0);
 }
 
-/// The newest chunk of the log of changes.
+/// The offset of the newest change-log chunk.
 pub(crate) fn newest_changes(arena: &Arena) -> Offset {
     Offset(arena.half(ROOT, ROOT_CHANGES_HALF))
 }
 
-/// Sets the value of [`newest_changes`].
 pub(crate) fn set_newest_changes(writer: &mut ArenaWriter, at: Offset) {
     writer.set_half(ROOT, ROOT_CHANGES_HALF, at.0);
 }
 
-/// Words of a root or node before its tower. The same for both, so that a search need not
-/// distinguish them.
+/// The number of words before the skiplist links. It is the same for the root and for nodes, so a
+/// search need not distinguish them.
 const NODE_WORDS: usize = 2;
 const NODE_NEWEST_HALF: usize = 0;
 const NODE_BUCKET_HALF: usize = 1;
 const NODE_BEFORE_HALF: usize = 2;
 const NODE_META_HALF: usize = 3;
 const _: () =
-    assert!(NODE_BEFORE_HALF == 2 && NODE_META_HALF == 3, "the halves of the second word");
+    assert!(NODE_BEFORE_HALF == 2 && NODE_META_HALF == 3, "both fields are in the second word");
 const ROOT_SPLITS_HALF: usize = 2;
 const ROOT_SEGMENTS_HALF: usize = (NODE_WORDS + HEIGHT_MAX) * 2;
 const ROOT_CHANGES_HALF: usize = ROOT_SEGMENTS_HALF + SEGMENTS_MAX;

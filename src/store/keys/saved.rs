@@ -1,27 +1,25 @@
-//! What snapshots have saved of an arena, and which of its lines have changed since.
+//! Tracks which 64-byte lines of an arena have changed since they were last written to a snapshot,
+//! so that the next snapshot reads and writes only those lines.
 //!
-//! So a snapshot writes what has changed, and does not read the rest.
+//! The arena's writer records each store in a [`Lines`] set and hands the set over when the arena
+//! is frozen. The checkpoint thread merges it into the [`Baseline`]. The files themselves are
+//! written by `image::shared::chunks`.
 //!
-//! **In and out:** the arena's writer marks each store in its [`Lines`], and hands them over when
-//! the arena is frozen. The checkpoint's thread adds them to [`Saved`], and keeps that up to date.
-//!
-//! **Always:** a line of the frozen arena equals that in its piece's base, unless it is among the
-//! changed ones or lies behind the base's end.
-//!
-//! **Left out:** the files (`image::shared::pieces`).
+//! Each line of the frozen arena equals the same line in its chunk's base file, unless it is marked
+//! as changed or is past the end of the base.
 
 use std::ops::Range;
 
-/// The saved state of an arena, which is cut into pieces of equal length.
+/// What earlier snapshots have stored of an arena, which they divide into equal-sized chunks.
 #[derive(Default)]
 pub(crate) struct Saved {
-    /// For each piece the length and the hash of its base: all of it, at some earlier time.
+    /// The length and hash of each chunk's base file, a full copy of the chunk at an earlier time.
     pub(crate) bases: Vec<(u32, [u8; 32])>,
-    /// The lines that were stored to since then.
+    /// The lines that have been modified since their chunk's base file was written.
     pub(crate) changed: Lines,
 }
 
-/// A set of an arena's lines. It takes memory only where there are some: a bit for each line.
+/// A sparse bitmap over the 64-byte lines of an arena.
 #[derive(Default)]
 pub(crate) struct Lines {
     chunks: Vec<Option<Box<[u64; CHUNK_WORDS]>>>,
@@ -34,7 +32,7 @@ impl Lines {
         self.chunk(word / CHUNK_WORDS)[word % CHUNK_WORDS] |= 1 << (line % 64);
     }
 
-    /// Inserts all of `other`.
+    /// Adds all lines of `other` to the set.
     pub(crate) fn add(&mut self, other: &Lines) {
         for (number, from) in other.chunks.iter().enumerate() {
             let Some(from) = from else { continue };
@@ -42,7 +40,7 @@ impl Lines {
         }
     }
 
-    /// Those among these lines, ascending.
+    /// The members of the set within the given range, ascending.
     pub(crate) fn within(&self, lines: Range<u32>) -> Vec<u32> {
         let mut found = Vec::new();
         for word in lines.start as usize / 64..(lines.end as usize).div_ceil(64) {
@@ -57,7 +55,7 @@ impl Lines {
         found
     }
 
-    /// Removes these lines.
+    /// Removes the given range of lines from the set.
     pub(crate) fn remove(&mut self, lines: Range<u32>) {
         for line in self.within(lines) {
             let word = line as usize / 64;
@@ -74,10 +72,10 @@ impl Lines {
     }
 }
 
-/// The length of a line. A put changes one, and a new key about four.
+/// The granularity of change tracking. An overwrite changes one line, and a new key about four.
 pub(crate) const LINE_BYTES: usize = 64;
 pub(crate) const LINE_UNITS: u32 = (LINE_BYTES / super::offset::UNIT_BYTES) as u32;
-/// The bits for 2 MiB of an arena.
+/// The size in words of one bitmap allocation, which covers 2 MiB of the arena.
 const CHUNK_WORDS: usize = 512;
 
 #[cfg(all(test, not(model_check)))]

@@ -1,14 +1,14 @@
-//! The order of the keys: a skiplist in the arena.
+//! The skiplist that orders the keys of an arena.
 //!
-//! New keys, scans and seeks use it. All else goes through the hash index.
+//! It is used to insert new keys, scan and seek; all other operations use the hash index. [`seek`]
+//! and [`seek_before`] run on any thread. The writer uses [`Tail`] and [`insert`].
 //!
-//! **In and out:** [`seek`] and [`seek_before`] run on any thread. The writer uses [`Tail`] and
-//! [`insert`].
+//! # Invariants
 //!
-//! **Always:** a node is complete before anything links to it, and is linked from the bottom up. It
-//! is never moved or unlinked. Heights come from the key's hash, so the list's shape depends on its
-//! keys alone. The link back to the node before may lag for nodes that no published revision knows
-//! yet.
+//! - A node is fully written before it is linked, from the bottom level up. It is never moved or
+//!   unlinked.
+//! - Node heights are derived from key hashes, so the list's shape depends only on its keys.
+//! - Backward links may temporarily skip nodes that belong to no published revision yet.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -16,13 +16,13 @@ use std::collections::VecDeque;
 use super::arena::{Arena, ArenaWriter, Offset};
 use super::records::{self, HEIGHT_MAX, Key, Link, Node, ROOT};
 
-/// The first node with a key not below `key` (or above it, if `after`).
+/// The first node whose key is `>= key`, or `> key` if `after` is set.
 pub(crate) fn seek<'a>(arena: &'a Arena, key: &[u8], after: bool) -> Option<Node<'a>> {
     let last = Target::new(key, after).descend(arena, |_, _| ());
     Node::at(arena, Link::load(arena, last, 0).to)
 }
 
-/// The last node with a key below `key` (or not above it, if `or_at`).
+/// The last node whose key is `< key`, or `<= key` if `or_at` is set.
 pub(crate) fn seek_before<'a>(arena: &'a Arena, key: &[u8], or_at: bool) -> Option<Node<'a>> {
     let last = Target::new(key, or_at).descend(arena, |_, _| ());
     Node::at(arena, last).filter(|node| node.at != ROOT)
@@ -37,7 +37,7 @@ pub(crate) fn last(arena: &Arena) -> Option<Node<'_>> {
     Node::at(arena, tail.nodes[0]).filter(|node| node.at != ROOT)
 }
 
-/// The next node that reaches this level.
+/// The first node after `node` that is linked on `level`.
 pub(crate) fn next_on(mut node: Node<'_>, level: usize) -> Option<Node<'_>> {
     loop {
         let highest = level.min(node.height() - 1);
@@ -48,15 +48,15 @@ pub(crate) fn next_on(mut node: Node<'_>, level: usize) -> Option<Node<'_>> {
     }
 }
 
-/// The last node (or the root) on each level, so that keys in ascending order need no search.
+/// The last node (or the root) on each level, so that ascending keys are inserted without a search.
 pub(crate) struct Tail {
     nodes: [Offset; HEIGHT_MAX],
-    /// The beginning of the last key, which almost always decides a comparison with it.
+    /// The first 8 bytes of the last key, which decide almost every comparison with it.
     prefix: u64,
 }
 
 impl Tail {
-    /// Walks to the end.
+    /// Finds the tail by walking the skiplist.
     pub(crate) fn find(arena: &Arena) -> Tail {
         let mut nodes = [ROOT; HEIGHT_MAX];
         let mut at = ROOT;
@@ -74,7 +74,7 @@ impl Tail {
         Tail { nodes, prefix }
     }
 
-    /// Whether all nodes lie before `key`.
+    /// Whether `key` sorts after every key in the skiplist.
     #[inline]
     pub(crate) fn is_below(&self, arena: &Arena, key: &[u8]) -> bool {
         match self.prefix.cmp(&records::long_prefix(key)) {
@@ -86,18 +86,18 @@ impl Tail {
     }
 }
 
-/// The known position of a new key.
+/// What is already known about a new key's position in the skiplist.
 pub(crate) enum Hint {
-    /// Behind all nodes: [`Tail::is_below`].
+    /// The key belongs at the end ([`Tail::is_below`]).
     Last,
-    /// The result of a search for it.
+    /// The position found by an earlier search.
     Place(Place),
-    /// Unknown.
+    /// The position is unknown.
     None,
 }
 
-/// Links a new node whose key is not in the list. `None` if the arena is full, and then nothing has
-/// changed.
+/// Inserts a node for a key that is not in the skiplist yet. Returns `None`, and changes nothing,
+/// if the arena is full.
 pub(crate) fn insert(
     writer: &mut ArenaWriter,
     tail: &mut Tail,
@@ -125,7 +125,7 @@ pub(crate) fn insert(
     Some(node)
 }
 
-/// Links a node behind its predecessors on each of its levels.
+/// Links a node after its predecessor on each of its levels.
 fn link(
     writer: &mut ArenaWriter,
     tail: &mut Tail,
@@ -147,7 +147,7 @@ fn link(
     }
 }
 
-/// The target of a search: the last node below a key, or not above it if `or_at`.
+/// A search for the last node whose key is `< key`, or `<= key` if `or_at` is set.
 struct Target<'k> {
     key: &'k [u8],
     prefix: u32,
@@ -159,8 +159,8 @@ impl<'k> Target<'k> {
         Target { key, prefix: records::prefix(key), or_at }
     }
 
-    /// Searches it from the root, and passes the last node of each level to `visit`. Returns the
-    /// root if there is none.
+    /// Searches down from the root, passing the predecessor on each level to `visit`. Returns the
+    /// predecessor on the bottom level, or the root if there is none.
     fn descend(&self, arena: &Arena, mut visit: impl FnMut(usize, Offset)) -> Offset {
         let mut at = ROOT;
         for level in (0..HEIGHT_MAX).rev() {
@@ -170,7 +170,7 @@ impl<'k> Target<'k> {
         at
     }
 
-    /// The last node on this level that is not behind the target, beginning at such a node.
+    /// Advances from `at` along `level` to the last node that does not pass the target.
     fn walk(&self, arena: &Arena, mut at: Offset, level: usize) -> Offset {
         loop {
             let link = Link::load(arena, at, level);
@@ -186,15 +186,15 @@ impl<'k> Target<'k> {
         }
     }
 
-    /// Whether `node` is the target's key or behind it.
+    /// Whether the key of `node` is below the target key, or equal to it if `or_at` is set.
     fn is_at_or_behind(&self, arena: &Arena, node: Offset) -> bool {
         let order = Node { arena, at: node }.key().cmp(self.key);
         order == Ordering::Less || (order == Ordering::Equal && self.or_at)
     }
 }
 
-/// Searches for the positions of new keys in turns, so that their cache misses overlap. Leaves out
-/// keys that belong behind all nodes.
+/// Finds the insert positions of new keys, interleaving the searches to overlap their cache misses.
+/// Skips keys that belong at the end of the skiplist.
 pub(crate) fn search<'k>(
     arena: &Arena,
     tail: &Tail,
@@ -211,34 +211,34 @@ pub(crate) fn search<'k>(
     found.extend(searches.into_iter().map(|search| search.place));
 }
 
-/// The position of a new key.
+/// The insert position of a new key in the skiplist.
 #[derive(Clone, Copy)]
 pub(crate) struct Place {
     hash: u64,
-    /// The last nodes below it (or the root) on the lowest levels, at the time of the search.
+    /// The key's predecessors (or the root) on the lowest levels, at the time of the search.
     before: [Offset; PLACE_LEVELS],
 }
 
 impl Place {
-    /// Whether it is the position of a key with this hash.
+    /// Whether this position was found for a key with the same hash as `key`.
     pub(crate) fn is_of(&self, key: Key<'_>) -> bool {
         self.hash == key.hash
     }
 
-    /// Whether the target can be reached from it. It can, unless two keys have the same hash.
+    /// Whether the position precedes the target, which holds unless two keys have the same hash.
     fn is_below(&self, arena: &Arena, target: &Target<'_>) -> bool {
         self.before.iter().all(|&at| at == ROOT || target.is_at_or_behind(arena, at))
     }
 }
 
-/// A search under way.
+/// The state of one interleaved skiplist search.
 struct Search<'k> {
     target: Target<'k>,
     place: Place,
     at: Offset,
-    /// One above the present level; 0 at the end.
+    /// The current level plus one; 0 when the search is finished.
     levels: usize,
-    /// Whether the next node's whole key must be compared, and is being prefetched.
+    /// Whether the next node is being prefetched because its full key must be compared.
     waits_for_key: bool,
 }
 
@@ -249,7 +249,7 @@ impl<'k> Search<'k> {
         Search { target, place, at: ROOT, levels: top + 1, waits_for_key: false }
     }
 
-    /// Goes on until it needs data that may not be in the caches; `None` at the end.
+    /// Advances the search until the next likely cache miss. Returns `None` when it is finished.
     fn step(&mut self, arena: &Arena) -> Option<()> {
         while let Some(level) = self.levels.checked_sub(1) {
             let link = Link::load(arena, self.at, level);
@@ -277,12 +277,12 @@ impl<'k> Search<'k> {
     }
 }
 
-/// One node in four reaches each further level.
+/// Derives a node's height from its key hash. Each level has 1/4 of the nodes of the level below.
 fn height(hash: u64) -> usize {
-    // The low bits choose the bucket; these are the high ones.
+    // Use the high bits, because the low bits select the hash bucket.
     let zeros = hash.leading_zeros() as usize;
     (1 + zeros / 2).min(HEIGHT_MAX)
 }
 
-/// Levels for which a position is stored. Few nodes have more.
+/// The number of levels stored in a [`Position`]. Few nodes are taller.
 const PLACE_LEVELS: usize = 4;

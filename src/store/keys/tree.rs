@@ -1,11 +1,8 @@
-//! The keys of one part as their one writer sees them: arena, skiplist and hash index together.
+//! The writer's view of one shard: its arena, skiplist and hash index.
 //!
-//! **In and out:** [`Tree::put`] and [`Tree::delete`] change a key at a revision. Readers share the
-//! arena. `filling` makes the tree of an image.
-//!
-//! **Always:** revisions of one key ascend.
-//!
-//! **Left out:** limits and sessions, which are the store's.
+//! [`Tree::put`] and [`Tree::delete`] change a key at a revision, while readers share the arena.
+//! The revisions of each key must be ascending. `build` constructs a tree during a memory
+//! compaction or a snapshot load. Limits and sessions are enforced by the store.
 
 mod filling;
 
@@ -27,37 +24,37 @@ use crate::proto::lease::LeaseId;
 use crate::proto::txn::{NewLease, NewValue};
 use crate::store::Error;
 
-/// The keys for their writer; see the module.
+/// The write handle for one shard.
 pub(crate) struct Tree {
     writer: ArenaWriter,
     values: ValueWriter,
     tail: Tail,
     next_split: NextSplit,
-    /// The positions of the new keys of the last [`Tree::warm_up`], in its order.
+    /// The insert positions that the last [`Tree::warm_up`] found for new keys, in batch order.
     places: VecDeque<Place>,
     counts: Counts,
-    /// Bytes of the versions that newer ones have replaced, and of removed keys.
+    /// The bytes of superseded versions and deleted keys.
     reclaimable_bytes: u64,
     changes: Log,
-    /// Only the thread of checkpoints uses it.
+    /// What earlier snapshots have stored of this arena. Only the checkpoint thread uses it.
     saved: Arc<Mutex<Saved>>,
-    /// Whether long values lie in extents.
+    /// Whether new long values are stored in extents.
     uses_extents: bool,
-    /// Its size when it could not be divided.
+    /// The shard's size when an attempt to split it last failed.
     pub(crate) undivided_bytes: u64,
-    /// The number of the compaction that has made it, or could free too little of it.
+    /// The sequence number of the memory compaction that created this tree or was declined for it.
     pub(crate) compaction: u64,
 }
 
-/// The state of a key before a change.
+/// The state of a key before it is written.
 enum Before {
-    /// The key's node, and its newest version, unless the key is deleted.
+    /// The key has a skiplist node. `live` is its newest version, or `None` if the key is deleted.
     Node { node: Offset, live: Option<Live> },
-    /// No node.
+    /// The key has no skiplist node.
     Nothing { belongs_last: bool },
 }
 
-/// The present version of a key that exists.
+/// The metadata of a live key's current version.
 #[derive(Clone, Copy, Default)]
 struct Live {
     create_revision: u64,
@@ -76,7 +73,7 @@ impl Before {
 }
 
 impl Tree {
-    /// A tree without keys.
+    /// Creates an empty tree in a new arena.
     pub(crate) fn new(arena_bytes: u64, hash_seed: u64) -> Result<Tree, Error> {
         Ok(Tree::in_arena(Arena::reserve(arena_bytes)?, hash_seed))
     }
@@ -107,22 +104,22 @@ impl Tree {
         }
     }
 
-    /// Whether it has more than so many bytes, and has grown since it could not be divided.
+    /// Whether the shard exceeds `bytes_max` and has doubled since the last failed split.
     pub(crate) fn is_large(&self, bytes_max: u64) -> bool {
         self.bytes() > bytes_max.max(self.undivided_bytes.saturating_mul(2))
     }
 
-    /// Whether long values come into extents from now on.
+    /// Sets whether new long values are stored in extents.
     pub(crate) fn use_extents(&mut self, uses_extents: bool) {
         self.uses_extents = uses_extents;
     }
 
-    /// Bytes in use, dead versions included.
+    /// The memory used by the arena and the extents, including dead versions.
     pub(crate) fn bytes(&self) -> u64 {
         self.arena().used_bytes() + self.values.bytes()
     }
 
-    /// The long values.
+    /// The writer for the shard's long values, which also keeps their size statistics.
     pub(crate) fn values(&self) -> &ValueWriter {
         &self.values
     }
@@ -136,7 +133,7 @@ impl Tree {
         self.writer.image()
     }
 
-    /// Freezes all its bytes, for another thread.
+    /// Takes a point-in-time image of the shard for another thread to read.
     pub(crate) fn freeze(&mut self) -> FrozenPart {
         self.changes.end_chunk(&mut self.writer);
         let bytes = (self.values.spread_bytes(), self.compactable_bytes());
@@ -147,41 +144,41 @@ impl Tree {
         self.counts
     }
 
-    /// At least how many bytes a compaction would free if the history ended now.
+    /// A lower bound on the bytes that a memory compaction would free if history were discarded.
     pub(crate) fn reclaimable_bytes(&self) -> u64 {
         self.reclaimable_bytes
     }
 
-    /// About how many bytes are needed only for older revisions, or not at all, without those that
-    /// a compaction would leave.
+    /// Estimates the bytes that the current revision does not need, excluding those that a memory
+    /// compaction would not free.
     pub(crate) fn dead_bytes(&self) -> u64 {
         let others = self.counts.keys * KEY_OVERHEAD_BYTES + self.values.spread_bytes();
         self.bytes().saturating_sub(self.counts.live_bytes + others)
     }
 
-    /// About how many bytes a compaction would free if the history ended now. For many small keys
-    /// that is a better estimate than [`Tree::dead_bytes`].
+    /// Estimates the bytes that a memory compaction would free if all history were discarded. More
+    /// accurate than [`Tree::dead_bytes`] for many small keys.
     pub(crate) fn compactable_bytes(&self) -> u64 {
         self.reclaimable_bytes.max(self.dead_bytes()) + self.changes.count() * CHANGE_BYTES
     }
 
-    /// The number of changes that were made in this arena.
+    /// The number of changes appended since the arena was created, compacted or loaded.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.count()
     }
 
-    /// The present length of the key's value; 0 if the key does not exist.
+    /// The length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
         self.before(self.key(key)).live().map_or(0, |live| live.value_bytes)
     }
 
-    /// Whether the key exists now.
+    /// Whether the key currently exists.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
         self.before(self.key(key)).live().is_some()
     }
 
-    /// Loads the data for writing these keys into the processor's caches, and finds the positions
-    /// of new ones.
+    /// Prefetches the data needed to write these keys into the CPU caches, and finds the insert
+    /// positions of the new keys.
     pub(crate) fn warm_up<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
         self.places.clear();
         let arena = self.writer.arena();
@@ -200,7 +197,7 @@ impl Tree {
         });
     }
 
-    /// Writes `key`. Returns its old lease, if it existed, and its new one.
+    /// Writes `key`. Returns its previous lease (`None` if it did not exist) and its new lease.
     pub(crate) fn put(
         &mut self,
         at: Moment,
@@ -216,7 +213,7 @@ impl Tree {
         }
     }
 
-    /// Sets the value of `key` to the old one with `more` after it.
+    /// Appends `more` to the value of `key`.
     fn extend(
         &mut self,
         at: Moment,
@@ -232,7 +229,7 @@ impl Tree {
         self.set(at, key, [old, more], lease)
     }
 
-    /// Removes `key`. Returns its lease if it existed.
+    /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
     pub(crate) fn delete(&mut self, at: Moment, key: &[u8]) -> Option<LeaseId> {
         let key = self.key(key);
         let before = self.before(key);
@@ -271,8 +268,8 @@ impl Tree {
         (old, new)
     }
 
-    /// Adds a version that is newer than all others. Of the changes of its revision it is the one
-    /// with this count.
+    /// Adds the newest version of a key, and appends it to the change log with the sub-revision
+    /// `sub`.
     fn change(
         &mut self,
         before: Before,
@@ -287,7 +284,7 @@ impl Tree {
         }
     }
 
-    /// Links a version to the key's node, creates a missing node, and updates the counts.
+    /// Links a version to the key's node, creating the node if needed, and updates the statistics.
     fn push(
         &mut self,
         before: Before,
@@ -323,7 +320,7 @@ impl Tree {
         ChangeAt { node, version }
     }
 
-    /// Puts a long value into an extent. It stays one of the arena if the system gives no memory.
+    /// Moves a long value into an extent. If that allocation fails, the value goes into the arena.
     fn place<'a>(&mut self, content: Content<'a>) -> Content<'a> {
         let at = match content {
             Content::Bytes(value) if self.uses_extents && content.len() >= LONG_BYTES_MIN => {
@@ -359,15 +356,15 @@ impl Tree {
         node
     }
 
-    /// The position of a new key, if it was searched for.
+    /// The insert position that [`Tree::warm_up`] found for a new key, if any.
     fn hint(&mut self, key: Key<'_>) -> Hint {
         let skipped = self.places.iter().position(|place| place.is_of(key));
         let place = skipped.and_then(|skipped| self.places.drain(..=skipped).next_back());
         place.map_or(Hint::None, Hint::Place)
     }
 
-    /// The leader refuses growth long before, so this is a bug or a reservation that differs
-    /// between nodes.
+    /// Panics because the arena is full. The leader rejects writes long before that, so this
+    /// indicates a bug or arena sizes that differ between nodes.
     fn exhausted(&self) -> ! {
         let arena = self.writer.arena();
         panic!(
@@ -379,13 +376,13 @@ impl Tree {
     }
 }
 
-/// The length from which on a value is long.
+/// The minimum length of a long value, which is stored in an extent.
 const LONG_BYTES_MIN: usize = if cfg!(test) { 16 } else { 96 };
-/// The most memory that a key takes beside itself and its value: node, tower, version, its place in
-/// the index.
+/// An upper bound on the overhead per key: its skiplist node and links, its version header and its
+/// hash index entry.
 const KEY_OVERHEAD_BYTES: u64 = 96;
-/// A place in the log of changes.
+/// The size of a change-log slot.
 const CHANGE_BYTES: u64 = 8;
-/// The least memory of a version beside its value, and of a node beside its key.
+/// The minimum overhead of a version record. `NODE_BYTES_MIN` is the same for a skiplist node.
 const VERSION_BYTES_MIN: u64 = 16;
 const NODE_BYTES_MIN: u64 = 24;

@@ -1,43 +1,43 @@
-//! The versions of a key in the arena, from the newest back, and their typed view.
+//! The layout and typed view of key versions, which form a linked list from newest to oldest.
 //!
-//! Version:
+//! A version record:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 8 | revision |
-//! | 8 | 4 | the version before it |
-//! | 12 | 4 | value length (low 27 bits), bit 31 tombstone, bit 30 first (of this life of the key), bit 29 lease, bit 28 jump, bit 27 apart |
-//! | 16 | 4 | a version further back; only there with the bit jump, which all versions but the oldest have |
-//! | 20 | 4 | how many versions lie before this one; only there with the bit jump |
-//! | +0 | 8 | revision that created the key; not there if tombstone or first |
-//! | +8 | 8 | number of this version, from 1; not there if tombstone or first |
-//! | +0 | 8 | lease; only there with the bit lease |
-//! | +0 | 8 | place of the value: offset in its extent (low 4 bytes), and the extent's number; only there with the bit apart |
-//! | | | value; not there with the bit apart |
+//! | 8 | 4 | previous version |
+//! | 12 | 4 | value length (low 27 bits), bit 31 tombstone, bit 30 first (the version that created the key), bit 29 lease, bit 28 jump, bit 27 in extent |
+//! | 16 | 4 | jump pointer to an older version; only with the jump bit, which is set in all versions but the oldest |
+//! | 20 | 4 | number of older versions; only with the jump bit |
+//! | +0 | 8 | create revision; omitted if tombstone or first |
+//! | +8 | 8 | version number, from 1; omitted if tombstone or first |
+//! | +0 | 8 | lease ID; only with the lease bit |
+//! | +0 | 8 | value location: offset in the extent (low 4 bytes) and extent number (high); only with the in-extent bit |
+//! | | | value; omitted with the in-extent bit |
 //!
-//! The jumps follow Myers, *An applicative random-access stack* (1983). A version's jump follows
-//! from the jumps of the version before it alone. A walk takes each jump that does not go too far.
-//! It finds any version of a chain of n in some 2 log n steps.
+//! The jump pointers follow Myers, *An applicative random-access stack* (1983). A version's jump is
+//! derived from the previous version's jumps alone. A search takes every jump that does not
+//! overshoot, and finds any of n versions in about 2 log n steps.
 
 use super::arena::{Arena, ArenaWriter, Offset, UNIT_BYTES, word_of};
 use super::extents::ValueAt;
 use super::records::{self, Node};
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
-/// A version, seen in its arena.
+/// A read-only view of a key version in an arena.
 #[derive(Clone, Copy)]
 pub(crate) struct Version<'a> {
     pub(crate) arena: &'a Arena,
     pub(crate) at: Offset,
 }
 
-/// The properties of a new version beside its value.
+/// The metadata of a key version.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct VersionHeader {
     pub(crate) revision: u64,
     pub(crate) create_revision: u64,
     pub(crate) version: u64,
-    /// The key's lease; 0 for none.
+    /// The ID of the key's lease; 0 for none.
     pub(crate) lease: u64,
     pub(crate) tombstone: bool,
 }
@@ -45,9 +45,9 @@ pub(crate) struct VersionHeader {
 /// The value of a new version.
 #[derive(Clone, Copy)]
 pub(crate) enum Content<'a> {
-    /// These parts, one after the other.
+    /// The concatenation of two slices.
     Bytes([&'a [u8]; 2]),
-    /// A value of this length that is in an extent of the arena already.
+    /// The location and length of a value that is already stored in one of the arena's extents.
     Apart(ValueAt, usize),
 }
 
@@ -67,7 +67,7 @@ impl<'a> Node<'a> {
         (!at.is_null()).then_some(Version { arena: self.arena, at })
     }
 
-    /// The newest version at `revision` or before it, tombstones included.
+    /// The newest version at or before `revision`, which may be a tombstone.
     #[inline]
     pub(crate) fn version_at(self, revision: u64) -> Option<Version<'a>> {
         let mut version = self.newest()?;
@@ -80,7 +80,7 @@ impl<'a> Node<'a> {
         Some(version)
     }
 
-    /// The version that a reader at `revision` sees as the key's value.
+    /// The key's version at `revision`, or `None` if the key did not exist then.
     #[inline]
     pub(crate) fn live_at(self, revision: u64) -> Option<Version<'a>> {
         self.version_at(revision).filter(|version| !version.is_tombstone())
@@ -99,33 +99,32 @@ impl<'a> Version<'a> {
         (!at.is_null()).then_some(Version { arena: self.arena, at })
     }
 
-    /// A version further back; `None` from the oldest.
+    /// The older version that the jump pointer refers to; `None` for the oldest version.
     #[inline]
     fn jump(self) -> Option<Version<'a>> {
-        // Without a jump the value lies there, or the next record, which may be in the making.
+        // Check the flag first: without a jump, these bytes are payload or an unfinished record.
         let at = self.has_jump().then(|| self.arena.half(self.at, VERSION_JUMP_HALF))?;
         Some(Version { arena: self.arena, at: Offset(at) })
     }
 
-    /// The number of versions before this one.
+    /// The number of older versions of the same key in this arena.
     #[inline]
     fn depth(self) -> u32 {
         if self.has_jump() { self.arena.half(self.at, VERSION_DEPTH_HALF) } else { 0 }
     }
 
-    /// The target of the jump of the next version. In two cases of three no other version must be
-    /// read for it, which would miss every cache.
+    /// The jump target for the version that will follow this one. In two of three cases, this needs
+    /// no read of another version, which would be a cache miss.
     fn jump_of_next(self) -> Version<'a> {
         if jump_length(self.depth() + 1) == 1 {
             return self;
         }
-        let jump =
-            self.jump().expect("only the first version has none, and the jump after it is short");
+        let jump = self.jump().expect("a version that precedes a long jump has a jump of its own");
         jump.jump().unwrap_or(jump)
     }
 
-    /// Prefetches the data for adding a version after this one: its head, and the versions that
-    /// [`Version::jump_of_next`] reads.
+    /// Prefetches what is needed to add a version after this one: this version's header, and the
+    /// version that [`Version::jump_of_next`] reads.
     pub(crate) fn prefetch_head_and_jump(self) {
         self.arena.prefetch(self.at, self.head_words() + self.long_words() - 1);
         if jump_length(self.depth() + 1) != 1
@@ -136,7 +135,6 @@ impl<'a> Version<'a> {
         }
     }
 
-    /// Its properties beside the value.
     pub(crate) fn header(self) -> VersionHeader {
         VersionHeader {
             revision: self.revision(),
@@ -160,7 +158,7 @@ impl<'a> Version<'a> {
         if self.is_short() { 1 } else { self.arena.word(self.at, self.head_words() + 1) }
     }
 
-    /// The key's lease; 0 for none.
+    /// The ID of the key's lease; 0 for none.
     pub(crate) fn lease(self) -> u64 {
         let at = self.head_words() + self.long_words();
         if self.has_lease() { self.arena.word(self.at, at) } else { 0 }
@@ -176,19 +174,19 @@ impl<'a> Version<'a> {
         if let Some(at) = self.value_at() {
             return self.arena.extents().value(at, self.value_bytes());
         }
-        // SAFETY: `push` allocated these words and that many bytes; offsets of versions only come
-        // from acquiring loads of links, or from the writer itself.
+        // SAFETY: `push` allocated this many words and payload bytes, and version offsets come only
+        // from acquire loads of links or from the writer itself.
         unsafe { self.arena.payload(self.at, self.words(), self.value_bytes()) }
     }
 
-    /// The place of its value, if that lies in an extent.
+    /// The location of the value, if it is stored in an extent.
     #[inline]
     pub(crate) fn value_at(self) -> Option<ValueAt> {
         let is_apart = self.meta() & APART != 0;
         is_apart.then(|| ValueAt::of_word(self.arena.word(self.at, self.words())))
     }
 
-    /// Prefetches the value, up to the length from which on the processor does so itself.
+    /// Prefetches the start of the value. The hardware prefetcher loads the rest.
     pub(crate) fn prefetch_value(self) {
         if let Some(at) = self.value_at() {
             return self.arena.extents().prefetch(at, self.value_bytes());
@@ -214,19 +212,19 @@ impl<'a> Version<'a> {
         self.meta() & LEASE != 0
     }
 
-    /// Words before the value, or before its place.
+    /// The number of words before the value or its extent location.
     #[inline]
     fn words(self) -> usize {
         self.head_words() + self.long_words() + usize::from(self.has_lease())
     }
 
-    /// Words that only long versions have.
+    /// The number of words for the create revision and version: 0 in first versions and tombstones.
     #[inline]
     fn long_words(self) -> usize {
         if self.is_short() { 0 } else { VERSION_WORDS_LONG }
     }
 
-    /// Words before those that only long versions have.
+    /// The number of words before the optional create revision.
     #[inline]
     fn head_words(self) -> usize {
         VERSION_WORDS + usize::from(self.has_jump())
@@ -238,10 +236,10 @@ impl<'a> Version<'a> {
     }
 }
 
-/// The length of the jump of a version with `depth` versions before it. It is the last weight of
-/// that number in the skew-binary system, whose weights are 1, 3, 7, 15 and so on (Myers, "An
-/// applicative random-access stack", 1983). So any version is reached in a logarithmic number of
-/// steps.
+/// The jump length for a version with `depth` older versions: the smallest weight in the
+/// skew-binary representation of `depth`, whose weights are 1, 3, 7, 15 and so on (Myers, "An
+/// applicative random-access stack", 1983). This makes any version reachable in a logarithmic
+/// number of steps.
 fn jump_length(depth: u32) -> u32 {
     let mut rest = depth;
     loop {
@@ -253,15 +251,15 @@ fn jump_length(depth: u32) -> u32 {
     }
 }
 
-/// Links a new version to a node and returns its place. `None` if the arena is full, and then
-/// nothing has changed.
+/// Adds a new version to a node and returns its offset. Returns `None`, and changes nothing, if the
+/// arena is full.
 pub(crate) fn push(
     writer: &mut ArenaWriter,
     node: Offset,
     header: VersionHeader,
     content: Content<'_>,
 ) -> Option<Offset> {
-    let len = u32::try_from(content.len()).expect("values are checked before");
+    let len = u32::try_from(content.len()).expect("the value length was validated");
     assert!(len as usize <= VALUE_BYTES_CEILING, "value of {len} bytes");
     let first = header.version == 1 && header.create_revision == header.revision;
     let short = header.tombstone || first;
@@ -305,12 +303,12 @@ pub(crate) fn push(
     Some(at)
 }
 
-/// A line of most processors' caches.
+/// The cache line size of most CPUs, in words.
 const LINE_WORDS: usize = 8;
-/// The length that is prefetched.
+/// The maximum number of words of a value to prefetch.
 const PREFETCH_WORDS: usize = 8 * LINE_WORDS;
 const VERSION_WORDS: usize = 2;
-/// Additional words of versions that are neither first nor tombstones.
+/// The extra words in versions that are neither a key's first version nor a tombstone.
 const VERSION_WORDS_LONG: usize = 2;
 const VERSION_BEFORE_HALF: usize = 2;
 const VERSION_META_HALF: usize = 3;
@@ -331,7 +329,7 @@ mod tests {
 
     #[test]
     fn jumps_are_those_of_the_stack_with_random_access() {
-        // The rule by its definition: two successive jumps of the same length become one over both.
+        // Reference definition: two consecutive jumps of equal length merge into one longer jump.
         let mut jumps = vec![0_u32, 0];
         for depth in 2..100_000 {
             let before = depth - 1;

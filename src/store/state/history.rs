@@ -1,11 +1,10 @@
-//! The oldest readable revision, and the newest revision at past times.
+//! Tracks the oldest readable revision and maps past times to revisions.
 //!
-//! **In and out:** `Compact` commands move [`History::oldest`], and `Clock` commands tell the time.
-//! [`History::at_time`] answers the leader, which decides how long history is kept.
+//! `Compact` commands advance [`History::oldest`], and `Clock` commands record timestamps. The
+//! leader uses [`History::at_time`] to decide how much history to keep.
 //!
-//! **Always:** all of it follows from the log, so every node refuses the same revisions.
-//!
-//! **Left out:** the removal of compacted versions, which compactions leave behind.
+//! This state is derived only from the Raft log, so every node rejects reads at the same revisions.
+//! Compacted versions stay in memory until a memory compaction drops them.
 
 use std::collections::VecDeque;
 
@@ -13,26 +12,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::proto::command::Revision;
 
-/// The readable history; see the module.
+/// The oldest readable revision, and a sampled mapping from time to revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
-    /// A snapshot has it in its header.
+    /// The oldest readable revision. Snapshots store it in their header.
     #[serde(skip)]
     oldest: Revision,
-    /// Times in milliseconds since 1970, each with its revision, both ascending. At most one lies
-    /// before `oldest`.
+    /// Pairs of a time (Unix milliseconds) and the revision current at that time, ascending in
+    /// both. At most one mark is older than `oldest`.
     marks: VecDeque<(u64, Revision)>,
-    /// The least distance between marks in milliseconds. It grows when there would be too many.
+    /// The minimum interval between marks. It grows to keep the number of marks bounded.
     spacing_ms: u64,
 }
 
 impl History {
-    /// The oldest revision that can be read.
+    /// The oldest revision that has not been compacted.
     pub(crate) fn oldest(&self) -> Revision {
         self.oldest
     }
 
-    /// The history in a snapshot of the revision `newest`, which says that it begins at `oldest`.
+    /// Decodes and validates the history of a snapshot with the revisions `oldest..=newest`.
     pub(crate) fn decode(bytes: &[u8], newest: Revision, oldest: Revision) -> Option<History> {
         let (mut history, rest) = postcard::take_from_bytes::<History>(bytes).ok()?;
         history.compact(newest, oldest);
@@ -40,7 +39,7 @@ impl History {
         (is_sound && history.oldest == oldest).then_some(history)
     }
 
-    /// Makes revisions below `below` unreadable, but not `newest`.
+    /// Makes the revisions before `below` unreadable. The `newest` revision always stays readable.
     pub(crate) fn compact(&mut self, newest: Revision, below: Revision) {
         self.oldest = self.oldest.max(below.min(newest));
         while self.marks.get(1).is_some_and(|mark| mark.1 <= self.oldest) {
@@ -48,14 +47,14 @@ impl History {
         }
     }
 
-    /// Whether a clock command at this time would tell something new about `newest`.
+    /// Whether a `Clock` command at `now_ms` would add a mark for the revision `newest`.
     pub(crate) fn lacks_mark(&self, newest: Revision, now_ms: u64) -> bool {
         self.marks.back().is_none_or(|&(time_ms, revision)| {
             revision != newest && time_ms.saturating_add(self.spacing_ms) < now_ms
         })
     }
 
-    /// The time is `now_ms`, and `newest` the newest revision.
+    /// Records that `newest` is the current revision at `now_ms`, thinning the marks if needed.
     pub(crate) fn clock(&mut self, newest: Revision, now_ms: u64) {
         if !self.lacks_mark(newest, now_ms) {
             return;
@@ -74,20 +73,20 @@ impl History {
         self.marks.push_back((now_ms, newest));
     }
 
-    /// The newest revision that is known to be from `time_ms` or before; the first one if there is
+    /// The newest revision known to have existed at `time_ms`, or the first revision if there is
     /// none.
     pub(crate) fn at_time(&self, time_ms: u64) -> Revision {
         let after = self.marks.partition_point(|mark| mark.0 <= time_ms);
         after.checked_sub(1).map_or(Revision::default(), |place| self.marks[place].1)
     }
 
-    /// The first moment whose newest revision can be read. `None` if no clock command came since.
+    /// The time of the earliest mark whose revision is still readable, if there is one.
     pub(crate) fn begins_ms(&self) -> Option<u64> {
         let mut marks = self.marks.iter();
         marks.find(|mark| mark.1 >= self.oldest).map(|mark| mark.0)
     }
 
-    /// Whether it is valid for a snapshot of the revision `newest`.
+    /// Whether the history is consistent with a snapshot taken at revision `newest`.
     pub(crate) fn is_sound(&self, newest: Revision) -> bool {
         let pairs = self.marks.iter().zip(self.marks.iter().skip(1));
         let ascending = pairs.into_iter().all(|(a, b)| a.0 < b.0 && a.1 < b.1);
@@ -96,9 +95,9 @@ impl History {
     }
 }
 
-/// Clock commands that are remembered; one comes each second.
+/// The maximum number of marks. `Clock` commands arrive once per second.
 const MARKS_MAX: usize = 8192;
-/// Twice the time between two of them.
+/// The smallest mark spacing after thinning: twice the interval between `Clock` commands.
 const SPACING_MS_MIN: u64 = 2000;
 
 #[cfg(test)]
@@ -134,7 +133,7 @@ mod tests {
         history.compact(Revision(2000), Revision(500));
         assert_eq!(history.begins_ms(), Some(50_000));
         history.compact(Revision(2000), Revision(501));
-        assert_eq!(history.begins_ms(), Some(51_000), "at 50 s the newest one was 500");
+        assert_eq!(history.begins_ms(), Some(51_000), "the revision at 50 s was 500");
         history.compact(Revision(2000), Revision(1001));
         assert_eq!(history.begins_ms(), None);
         assert!(history.lacks_mark(Revision(2000), 200_000));

@@ -1,12 +1,10 @@
-//! A store that begins with the history of another database.
+//! Builds a store from the history of another database.
 //!
-//! **In and out:** an [`Import`] takes leases, then changes in the order in which they were made.
-//! [`Import::finish`] gives the [`Store`].
+//! An [`Import`] receives the leases first and then the changes in their original order.
+//! [`Import::finish`] returns the [`Store`], which has no sessions or timestamps.
 //!
-//! **Always:** revisions, versions and leases are the same as in the other database. A change that
-//! no store could have made is refused with its reason. So the input may be anything.
-//!
-//! **Left out:** sessions and times: the store has none.
+//! Revisions, versions and leases are preserved exactly. The input need not be trusted: a change
+//! that no store could have produced is rejected with an [`ImportError`].
 
 use std::sync::Arc;
 
@@ -23,18 +21,18 @@ use crate::store::keys::reader::{Range, Row};
 use crate::store::keys::versions::VersionHeader;
 use crate::store::{Error, Options, Store};
 
-/// A store in the making; see the module.
+/// A builder for a store with imported data.
 pub struct Import {
     space: Keyspace,
     leases: Leases,
-    /// The revision of the last change.
+    /// The revision of the last imported change.
     newest: Revision,
     options: Options,
 }
 
 impl Import {
-    /// Begins without keys. `options` must be the same wherever the same data is imported, or the
-    /// snapshots differ.
+    /// Starts an empty import. Nodes that import the same data must use the same `options` to
+    /// produce identical snapshots.
     ///
     /// # Errors
     /// [`Error::Reserve`].
@@ -44,10 +42,10 @@ impl Import {
         Ok(Import { space, leases, newest, options })
     }
 
-    /// Adds a lease. Its times are brought within the limits.
+    /// Adds a lease, clamping its TTL and remaining time to the allowed range.
     ///
     /// # Errors
-    /// The reason why there can be no such lease.
+    /// If the ID is zero or already in use, or there are too many leases.
     pub fn lease(&mut self, id: LeaseId, ttl_s: u64, left_ms: Option<u64>) -> Result<(), Misfit> {
         match self.leases.grant(id, ttl_s) {
             Outcome::LeaseGranted { ttl_s } => {
@@ -56,24 +54,24 @@ impl Import {
                 Ok(())
             }
             Outcome::LeasesFull => Err(Misfit("there are too many leases")),
-            _ => Err(Misfit("a lease has no id of its own")),
+            _ => Err(Misfit("a lease ID is zero or duplicated")),
         }
     }
 
-    /// Adds a change that wrote a key. It keeps the id of a lease that has ended, so that whoever
-    /// copies an old version knows that the key had one.
+    /// Adds a put. The lease ID is kept even if that lease has expired, so that code that copies an
+    /// old version can see that the key had a lease.
     ///
     /// # Errors
-    /// The reason why no store can have made this change after the earlier ones.
+    /// If the change is invalid, is inconsistent with earlier changes, or does not fit in memory.
     pub fn put(&mut self, row: &Row<'_>) -> Result<(), Misfit> {
         let Row { key, value, revision, create_revision, version, lease } = *row;
         if value.len() > VALUE_BYTES_CEILING {
             return Err(Misfit("a value is longer than 64 MiB"));
         }
         if create_revision > revision || create_revision.0 == 0 || version == 0 {
-            return Err(Misfit("a key is older than its first version"));
+            return Err(Misfit("a key has an invalid create revision or version"));
         }
-        // The next write adds one.
+        // Bounding the version keeps the next write, which increments it, from overflowing.
         if version > revision.0 {
             return Err(Misfit("a key has more versions than there are revisions"));
         }
@@ -82,7 +80,7 @@ impl Import {
         self.add(key, header, value)
     }
 
-    /// Adds a change that removed a key.
+    /// Adds a deletion.
     ///
     /// # Errors
     /// As [`Import::put`].
@@ -93,10 +91,10 @@ impl Import {
         self.add(key, header, &[])
     }
 
-    /// Leaves out the revisions before this one. It changes no key itself.
+    /// Advances to `revision` without changing any key.
     ///
     /// # Errors
-    /// If there is a later one already.
+    /// If the import has already passed `revision`, or `revision` is out of range.
     pub fn skip_to(&mut self, revision: Revision) -> Result<(), Misfit> {
         if revision < self.newest || revision.0 >= INDEX_MAX {
             return Err(Misfit("the revisions are not in order"));
@@ -120,22 +118,22 @@ impl Import {
         }
         let needed = (key.len() + value.len()) as u64 + CHANGE_BYTES_MAX;
         if needed > self.space.room() {
-            return Err(Misfit("the data does not fit into the memory of a store"));
+            return Err(Misfit("the data exceeds the store's memory limit"));
         }
         self.newest = revision;
         self.space.add(key, header, value);
         Ok(())
     }
 
-    /// The store at the revision of the last change, or at `oldest` if that is later. Revisions
-    /// before `oldest` cannot be read.
+    /// Returns the store at the last imported revision, or at `oldest` if that is later. Revisions
+    /// before `oldest` are marked as compacted.
     ///
     /// # Panics
-    /// If `oldest` is beyond all revisions.
+    /// If `oldest` is not below `INDEX_MAX`.
     pub fn finish(self, oldest: Revision) -> Store {
         let Import { mut space, mut leases, newest, options } = self;
         let revision = newest.max(oldest);
-        assert!(revision.0 < INDEX_MAX, "no cluster has reached the revision {revision}");
+        assert!(revision.0 < INDEX_MAX, "revision {revision} is out of range");
         let mut history = History::default();
         history.compact(revision, oldest);
         space.hold_from(history.oldest());
@@ -155,7 +153,7 @@ impl Import {
             leases,
             history,
             level: Level::FIRST,
-            // As if each revision had been an entry.
+            // Treat each imported revision as one log entry.
             applied: Index(revision.0),
             revision,
             state_hash: 0,
@@ -166,11 +164,11 @@ impl Import {
     }
 }
 
-/// Why something cannot be imported.
+/// The reason why a lease or change cannot be imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Misfit(pub &'static str);
 
-/// The most memory of a change beside its key and value: node, version, a chunk of the log of
-/// changes, and a segment of the index.
+/// The worst-case memory for one change, excluding its key and value: a skiplist node, a version, a
+/// change-log chunk and a hash-index segment.
 const CHANGE_BYTES_MAX: u64 = 5 << 20;

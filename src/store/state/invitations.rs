@@ -1,9 +1,9 @@
-//! The tokens of machines and programs that may come.
+//! The replicated table of join tokens, with which nodes and clients enroll.
 
 use crate::proto::limits::{INVITATION_MS, INVITATIONS_MAX};
 use crate::proto::users::{Invitation, Invitations, Newcomer, UsersRefusal};
 
-/// Adds a token by the digest of its secret, and forgets those that have ended.
+/// Adds a join token, identified by the digest of its secret, and removes expired tokens.
 ///
 /// # Errors
 /// [`UsersRefusal::Full`].
@@ -21,10 +21,10 @@ pub(super) fn add(
     Ok(())
 }
 
-/// A newcomer shows a token. It counts once, and again for the same newcomer.
+/// Redeems a join token. A token is single-use, but the same joiner may retry.
 ///
 /// # Errors
-/// If the token does not count, or if another newcomer has just got the name.
+/// If the token is unknown, expired or used, or another joiner has just claimed the name.
 pub(super) fn take(
     all: &mut Invitations,
     digest: &[u8; 32],
@@ -70,17 +70,17 @@ mod tests {
             (1, new(1, "n1"), 6, Ok(())),
             (1, new(2, "n1"), 6, Err(UsersRefusal::InvitationTaken)),
             (1, new(1, "n2"), 6, Err(UsersRefusal::InvitationTaken)),
-            // At the same moment two machines may choose one name.
+            // Two joining machines may pick the same name concurrently.
             (2, new(2, "n1"), 6, Err(UsersRefusal::NameTaken)),
             (2, new(2, "n2"), INVITATION_MS + 5, Err(UsersRefusal::InvitationUnknown)),
             (2, new(2, "n2"), 7, Ok(())),
-            // The operator means the machine that takes the place of the first one.
+            // A token issued for an existing name lets a replacement machine take that name.
             (3, new(3, "n1"), 7, Ok(())),
         ] {
             let taken = take(&mut all, &[token; 32], &newcomer, now_ms);
             assert_eq!(taken, outcome, "{token} {newcomer:?}");
         }
         assert_eq!(add(&mut all, [4; 32], &invite(None, 2 * INVITATION_MS + 5)), Ok(()));
-        assert_eq!(all.len(), 1, "the others have ended");
+        assert_eq!(all.len(), 1, "the other tokens have expired");
     }
 }

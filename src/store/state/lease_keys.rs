@@ -1,7 +1,7 @@
-//! The keys of a lease, in order.
+//! The ordered set of keys attached to a lease.
 //!
-//! Most leases have one key. It takes no room beside its own bytes, so a hundred thousand leases of
-//! locks and services stay small.
+//! Most leases have exactly one key, which is stored without a tree, so that 100,000 leases for
+//! locks and service registrations use little memory.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -11,7 +11,7 @@ use serde_bytes::{ByteBuf, Bytes};
 
 type Key = Box<[u8]>;
 
-/// Keys that end together; see the module.
+/// The keys attached to one lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys(Few);
 
@@ -20,12 +20,11 @@ enum Few {
     #[default]
     None,
     One(Key),
-    /// At least two.
+    /// Two or more keys.
     Many(BTreeSet<Key>),
 }
 
 impl Keys {
-    /// Their number.
     pub fn len(&self) -> usize {
         match &self.0 {
             Few::None => 0,
@@ -34,18 +33,17 @@ impl Keys {
         }
     }
 
-    /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All of them.
+    /// Iterates over the keys in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        // No key is empty.
+        // Keys are never empty, so all of them sort after the empty string.
         self.after(&[])
     }
 
-    /// Those after this one.
+    /// Iterates over the keys greater than `key`, in ascending order.
     pub fn after<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let (one, many) = match &self.0 {
             Few::None => (None, None),
@@ -55,7 +53,7 @@ impl Keys {
         one.into_iter().chain(many.into_iter().flatten()).map(|key| &**key)
     }
 
-    /// Adds a key that is not among them.
+    /// Adds a key, which must not be in the set yet.
     pub(crate) fn insert(&mut self, key: &[u8]) {
         self.0 = match std::mem::take(&mut self.0) {
             Few::None => Few::One(key.into()),
@@ -67,7 +65,7 @@ impl Keys {
         };
     }
 
-    /// Removes a key. Returns whether it was there.
+    /// Removes a key and returns whether it was in the set.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         match &mut self.0 {
             Few::One(one) if **one == *key => self.0 = Few::None,
@@ -84,7 +82,7 @@ impl Keys {
     }
 }
 
-/// As byte strings: postcard would encode each byte on its own.
+/// Serializes the keys as byte strings, because postcard would otherwise encode them byte by byte.
 impl Serialize for Keys {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let mut all = Vec::with_capacity(self.len());

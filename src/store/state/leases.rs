@@ -1,13 +1,12 @@
-//! Leases: which keys end together, and how much time each gets.
+//! The replicated lease table: the TTL and the attached keys of each lease.
 //!
-//! **In and out:** commands grant, revoke and expire leases, and every write of a key moves it from
-//! its old lease to its new one. [`Leases::take_changed`] names the leases whose time began anew or
-//! ended, for the leader, which counts the time.
+//! Commands grant, revoke and expire leases, and each write moves its key from the old lease to the
+//! new one, so a key is always attached to the lease of its newest version.
 //!
-//! **Always:** a key has the lease of its newest version, and each lease knows its keys.
-//!
-//! **Left out:** clocks. The time that a lease has left is written down only now and then
-//! ([`Leases::age`]). If it is not, the lease may have all its time left.
+//! This module reads no clock. The leader times the leases, and learns from
+//! [`Leases::take_changed`] which ones were granted, renewed or removed. A lease's remaining time
+//! is replicated only occasionally ([`Leases::age`]); without such a record, the lease is assumed
+//! to have its full TTL left.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,42 +18,42 @@ use crate::proto::command::Outcome;
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_MAX};
 
-/// All leases; see the module.
+/// The table of all leases.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
-    /// Shared with checkpoints, which copy the table.
+    /// The leases by ID. Checkpoints clone the map and share the leases copy-on-write.
     all: BTreeMap<LeaseId, Arc<Lease>>,
-    /// The number and bytes of all keys with a lease.
+    /// The number of keys attached to any lease; `key_bytes` is their total length.
     keys: u64,
     key_bytes: u64,
     changed: Vec<LeaseId>,
-    /// Those that end with their last key, and have just lost it. None between two commands.
+    /// Implicit leases that lost their last key during the current command. Empty between commands.
     abandoned: Vec<LeaseId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// The time that each sign of life gives it, in seconds.
+    /// The TTL in seconds. Each keep-alive resets the remaining time to this value.
     pub ttl_s: u64,
-    /// The time that was left when it was written down, in milliseconds. `None` if the lease was
-    /// kept alive since.
+    /// The last replicated remaining time in milliseconds, or `None` if none was recorded since the
+    /// lease was granted or renewed.
     pub left_ms: Option<u64>,
     pub keys: Keys,
-    /// It was made for its keys, and ends with the last one. Such leases are listed in a section
-    /// of their own.
+    /// Whether the lease was created implicitly by a put and is removed with its last key.
+    /// Snapshots list implicit leases in a separate section.
     #[serde(skip)]
     pub is_own: bool,
 }
 
 impl Lease {
-    /// The time that it has left at most, in milliseconds.
+    /// An upper bound on the lease's remaining time, in milliseconds.
     pub fn left_ms(&self) -> u64 {
         self.left_ms.unwrap_or(self.ttl_s * 1000)
     }
 }
 
 impl Leases {
-    /// Makes a lease, whose time is brought within the limits.
+    /// Creates a lease, clamping its TTL to the allowed range.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: u64) -> Outcome {
         match self.check_new(id) {
             Ok(()) => Outcome::LeaseGranted { ttl_s: self.insert(id, ttl_s, false) },
@@ -62,7 +61,7 @@ impl Leases {
         }
     }
 
-    /// Why there can be no new lease with this id, if there can be none.
+    /// Checks that a lease with this ID can be created.
     pub(crate) fn check_new(&self, id: LeaseId) -> Result<(), Outcome> {
         match id {
             LeaseId::NONE => Err(Outcome::LeaseUnknown),
@@ -72,8 +71,8 @@ impl Leases {
         }
     }
 
-    /// Makes a lease for keys, unless an earlier step of the transaction has made it. So one
-    /// transaction may pass the limit by its own steps.
+    /// Creates an implicit lease, unless an earlier step of the transaction already did. The lease
+    /// limit is checked before the first step, so one transaction may exceed it.
     pub(crate) fn grant_own(&mut self, id: LeaseId, ttl_s: u64) {
         if !self.all.contains_key(&id) {
             self.insert(id, ttl_s, true);
@@ -88,7 +87,7 @@ impl Leases {
         ttl_s
     }
 
-    /// Ends a lease, and returns its keys in order.
+    /// Removes a lease and returns its keys.
     pub(crate) fn end(&mut self, id: LeaseId) -> Option<Keys> {
         let lease = self.all.remove(&id)?;
         self.changed.push(id);
@@ -97,14 +96,14 @@ impl Leases {
         Some(Arc::unwrap_or_clone(lease).keys)
     }
 
-    /// Writes down how much time the lease has left.
+    /// Records the lease's remaining time.
     pub(crate) fn age(&mut self, id: LeaseId, left_ms: u64) {
         if let Some(lease) = self.all.get_mut(&id) {
             Arc::make_mut(lease).left_ms = Some(left_ms);
         }
     }
 
-    /// The lease begins its time anew.
+    /// Resets the lease's remaining time to its full TTL.
     pub(crate) fn renew(&mut self, id: LeaseId) -> Outcome {
         let Some(lease) = self.all.get_mut(&id) else { return Outcome::LeaseUnknown };
         let lease = Arc::make_mut(lease);
@@ -113,13 +112,13 @@ impl Leases {
         Outcome::LeaseGranted { ttl_s: lease.ttl_s }
     }
 
-    /// A write gave the key this lease in place of another one.
+    /// Detaches `key` from the lease `from` and attaches it to the lease `to`.
     #[inline]
     pub(crate) fn move_key(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
         if from == to {
             return;
         }
-        // The old lease may have ended: its keys are removed after it.
+        // The old lease may be gone already, because a lease is removed before its keys are.
         if let Some(lease) = self.all.get_mut(&from)
             && Arc::make_mut(lease).keys.remove(key)
         {
@@ -130,14 +129,14 @@ impl Leases {
             }
         }
         if to.is_some() {
-            let lease = self.all.get_mut(&to).expect("a key gets only a lease that exists");
+            let lease = self.all.get_mut(&to).expect("keys are attached only to existing leases");
             Arc::make_mut(lease).keys.insert(key);
             self.keys += 1;
             self.key_bytes += key.len() as u64;
         }
     }
 
-    /// A command is over: ends the leases that were made for keys and have none any more.
+    /// Removes the implicit leases that have no keys left. Called at the end of a command.
     #[inline]
     pub(crate) fn end_abandoned(&mut self) {
         while let Some(id) = self.abandoned.pop() {
@@ -151,7 +150,7 @@ impl Leases {
         self.all.get(&id).map(|lease| &**lease)
     }
 
-    /// The leases after this one, in order.
+    /// Iterates over the leases with IDs greater than `id`, in ID order.
     pub(crate) fn after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         use std::ops::Bound::{Excluded, Unbounded};
         self.all.range((Excluded(id), Unbounded)).map(|(id, lease)| (*id, &**lease))
@@ -161,32 +160,32 @@ impl Leases {
         self.all.len()
     }
 
-    /// An upper estimate of its memory.
+    /// An upper bound on the memory used by the lease table.
     pub(crate) fn bytes(&self) -> u64 {
         self.all.len() as u64 * LEASE_BYTES + self.keys * KEY_BYTES + self.key_bytes
     }
 
-    /// The leases that were granted, renewed or ended since the last call.
+    /// Returns the leases that were granted, renewed or removed since the last call.
     pub(crate) fn take_changed(&mut self) -> Vec<LeaseId> {
         std::mem::take(&mut self.changed)
     }
 
-    /// Bytes for a snapshot: the same on every node at the same index.
+    /// Encodes the leases for a snapshot. All nodes produce the same bytes at the same index.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let all: Vec<(LeaseId, &Lease)> = self.after(LeaseId::NONE).collect();
-        postcard::to_allocvec(&all).expect("writing to memory does not fail for such types")
+        postcard::to_allocvec(&all).expect("serializing to memory cannot fail")
     }
 
-    /// The leases that end with their last key, for a section of their own; `None` without any.
+    /// Encodes the IDs of the implicit leases for their snapshot section; `None` if there are none.
     pub(crate) fn encode_own(&self) -> Option<Vec<u8>> {
         let own = self.after(LeaseId::NONE).filter(|(_, lease)| lease.is_own);
         let own: Vec<LeaseId> = own.map(|(id, _)| id).collect();
-        let encode = || postcard::to_allocvec(&own).expect("numbers are written to memory");
+        let encode = || postcard::to_allocvec(&own).expect("serializing to memory cannot fail");
         (!own.is_empty()).then(encode)
     }
 
-    /// Decodes the bytes that [`Leases::encode`] and [`Leases::encode_own`] wrote; `None` for any
-    /// other bytes.
+    /// Decodes the output of [`Leases::encode`] and [`Leases::encode_implicit`]. Returns `None` if
+    /// the input is invalid.
     pub(crate) fn decode(bytes: &[u8], own: Option<&[u8]>) -> Option<Leases> {
         let mut leases = Leases::decode_all(bytes)?;
         if let Some(own) = own {
@@ -220,8 +219,8 @@ fn bytes_of(keys: &Keys) -> u64 {
     keys.iter().map(|key| key.len() as u64).sum()
 }
 
-/// The most memory of a lease without its keys: its places in the tables of the store, and in those
-/// of the node that leads.
+/// An upper bound on the memory per lease, excluding its keys: its entries in the store's tables
+/// and in the leader's.
 const LEASE_BYTES: u64 = 224;
-/// The most memory of a key beside its bytes: its place in the lease's set.
+/// An upper bound on the overhead of one key in a lease's key set.
 const KEY_BYTES: u64 = 48;

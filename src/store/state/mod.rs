@@ -1,9 +1,9 @@
-//! What a command does: `write` applies it to keys and leases, and `txn` finds the way through a
-//! transaction.
+//! Command execution: `write` applies operations to keys and leases, and `txn` evaluates
+//! transactions.
 //!
-//! Beside the keys, the replicated state has `users`, `leases`, the `history` of times and
-//! revisions, and what makes a repeated write apply once: `session`, and `once` for writes without
-//! a session. `import` begins with the history of another database.
+//! Besides the keys, the replicated state consists of `users`, `leases`, the revision `history`,
+//! and the tables that deduplicate retried writes (`session`, and `once` for sessionless writes).
+//! `import` builds a store from the history of another database.
 
 pub(super) mod history;
 pub(super) mod import;

@@ -1,4 +1,4 @@
-//! Whose certificates count: those that were revoked do not, and a token brings another one.
+//! Replicated enrollment state: certificate revocations and join tokens.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::{invitations, revocations};
 use crate::proto::users::{Invitations, Revocations, UsersOp, UsersRefusal};
 
-/// The replicated state behind certificates.
+/// The certificate revocations and join tokens of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Newcomers {
-    /// The certificates that count no more.
+    /// The revoked certificates, by owner.
     pub revocations: Arc<Revocations>,
-    /// The tokens of the last hour.
+    /// The join tokens issued within the last hour.
     pub invitations: Invitations,
 }
 
@@ -20,7 +20,7 @@ impl Newcomers {
     pub(super) fn change(&mut self, op: &UsersOp) -> Result<(), UsersRefusal> {
         match op {
             UsersOp::RevokeCertificates { owner, revocation } => {
-                // A token would bring another certificate.
+                // Drop the owner's join tokens, which could be used to obtain a new certificate.
                 self.invitations.retain(|_, it| {
                     let newcomer = it.newcomer.as_ref().map(|newcomer| &newcomer.name);
                     let is_for = |name: Option<&String>| name == Some(&owner.name);

@@ -1,19 +1,19 @@
-//! Writes without a session: each is applied once, however often it is sent.
+//! Deduplication of sessionless writes, so that a retried write is applied at most once.
 //!
-//! They serve clients that write once and go. A session would cost such a client two more entries
-//! and two more rounds.
+//! Sessionless writes suit clients that write once and disconnect, for which a session would cost
+//! two more log entries and two more round trips.
 //!
-//! **In and out:** [`Once::begin`] distinguishes a new write, an applied one, and one whose fate is
-//! unknown. [`Once::keep`] remembers the outcome, and [`Once::clock`] forgets it a minute later by
-//! the log's time.
+//! [`Once::begin`] classifies a write as new, already applied, or of unknown outcome.
+//! [`Once::record`] caches the outcome, and [`Once::clock`] expires it after one minute of
+//! replicated time.
 //!
-//! **Always:** a client names an index that some node had applied before the write was sent for the
-//! first time. So the entry that applies the write has a higher index. The horizon is the highest
-//! index of all entries whose writes are forgotten. A write from before the horizon may be one of
-//! them, and is refused. It stays refused, since the horizon never goes back. When the table is
-//! full, new writes are refused, and no outcome is forgotten early.
+//! # Invariants
 //!
-//! **Left out:** sessions, which remember their own writes.
+//! - Each write carries an index that some node had applied before the write was first sent, so the
+//!   entry that applies the write has a higher index.
+//! - The horizon is the highest index of any write whose outcome has expired. A write that carries
+//!   a lower index may be a duplicate and is rejected. The horizon never decreases.
+//! - When the table is full, new writes are rejected; no outcome is evicted early.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,18 +22,18 @@ use serde::{Deserialize, Serialize};
 use crate::proto::command::{Outcome, Principal};
 use crate::proto::limits::{ONCE_KEPT_MS, ONCE_MAX, ONCE_PER_PRINCIPAL_MAX};
 
-/// The remembered writes; see the module.
+/// The cached outcomes of recent sessionless writes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Once {
-    /// In the order of their entries.
+    /// The cached writes, in log order.
     kept: VecDeque<Kept>,
     outcomes: BTreeMap<(Principal, u64), Outcome>,
-    /// The number of writes of each principal.
+    /// The number of cached writes per principal.
     counts: BTreeMap<Principal, usize>,
     horizon: u64,
 }
 
-/// A write that was applied.
+/// The identity, log index and time of an applied sessionless write.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Kept {
     index: u64,
@@ -43,8 +43,8 @@ struct Kept {
 }
 
 impl Once {
-    /// Looks up a write that was sent for the first time after the index `born` was applied. `None`
-    /// if it is to be applied now, otherwise its outcome.
+    /// Looks up a write that was first sent after the index `born` had been applied. Returns `None`
+    /// if the write should be applied now, and otherwise the outcome to respond with.
     pub(crate) fn begin(&self, owner: Principal, id: u64, born: u64) -> Option<Outcome> {
         if let Some(&outcome) = self.outcomes.get(&(owner, id)) {
             return Some(outcome);
@@ -53,13 +53,13 @@ impl Once {
             return Some(Outcome::SessionUnknown);
         }
         let own = self.counts.get(&owner).copied().unwrap_or(0);
-        // If there are too many in all, only principals with less than their share may add one.
+        // When the table is full, only principals below their fair share may add a write.
         let has_share = own * self.counts.len().max(1) >= ONCE_MAX;
         let is_full = own >= ONCE_PER_PRINCIPAL_MAX || (self.kept.len() >= ONCE_MAX && has_share);
         is_full.then_some(Outcome::SessionFull)
     }
 
-    /// Remembers the outcome of a write that the entry at `index` applied.
+    /// Caches the outcome of the write applied by the entry at `index`.
     pub(crate) fn keep(
         &mut self,
         index: u64,
@@ -73,16 +73,17 @@ impl Once {
         *self.counts.entry(owner).or_default() += 1;
     }
 
-    /// The time is `now_ms`: old outcomes are forgotten.
+    /// Advances the time to `now_ms` and expires old outcomes.
     pub(crate) fn clock(&mut self, now_ms: u64) {
-        // They are from before the first clock entry, and not from 1970.
+        // Writes applied before the first `Clock` command have no time yet: date them now.
         let timeless = self.kept.iter_mut().take_while(|kept| kept.time_ms == 0);
         timeless.for_each(|kept| kept.time_ms = now_ms);
         let is_old = |kept: &mut Kept| now_ms.saturating_sub(kept.time_ms) >= ONCE_KEPT_MS;
         while let Some(Kept { index, owner, id, .. }) = self.kept.pop_front_if(is_old) {
             self.horizon = index;
             self.outcomes.remove(&(owner, id));
-            let count = self.counts.get_mut(&owner).expect("who has a write is counted");
+            let count =
+                self.counts.get_mut(&owner).expect("the owner of a cached write has a count");
             *count -= 1;
             if *count == 0 {
                 self.counts.remove(&owner);
@@ -90,28 +91,27 @@ impl Once {
         }
     }
 
-    /// The number of remembered writes.
+    /// The number of cached writes.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.kept.len()
     }
 
-    /// An upper estimate of its memory.
+    /// An upper bound on the memory used by the cached outcomes.
     pub(crate) fn bytes(&self) -> u64 {
         self.kept.len() as u64 * BYTES_PER_WRITE
     }
 
-    /// Bytes for a snapshot: the same on every node at the same index.
+    /// Encodes the table for a snapshot. All nodes produce the same bytes at the same index.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let outcome = |kept: &Kept| self.outcomes[&(kept.owner, kept.id)];
         let all: Vec<(Kept, Outcome)> =
             self.kept.iter().map(|kept| (*kept, outcome(kept))).collect();
-        postcard::to_allocvec(&(self.horizon, all))
-            .expect("writing to memory fails only for types that these are not")
+        postcard::to_allocvec(&(self.horizon, all)).expect("serializing to memory cannot fail")
     }
 
-    /// Decodes the bytes that [`Once::encode`] wrote after the entry at `index`; `None` for any
-    /// other bytes.
+    /// Decodes the output of [`Once::encode`] from a snapshot at `index`. Returns `None` if the
+    /// input is invalid.
     pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<Once> {
         let ((horizon, all), rest) =
             postcard::take_from_bytes::<(u64, Vec<(Kept, Outcome)>)>(bytes).ok()?;
@@ -128,5 +128,5 @@ impl Once {
     }
 }
 
-/// The places of a write in a queue and a tree, which may be half empty.
+/// The memory per cached write: one queue slot and one B-tree slot, in half-empty containers.
 const BYTES_PER_WRITE: u64 = 192;

@@ -1,36 +1,34 @@
-//! Each principal's share of the sessions: their number, their order by use, and their unanswered
-//! outcomes.
+//! Per-principal session accounting: session counts, LRU order and unacknowledged outcomes.
 //!
-//! `session` uses it, so that a limit affects the principal that has most, and no other.
+//! `session` uses it so that reaching a limit affects only the principal that uses the most.
 //!
-//! **Always:** a principal is here as long as it has a session. Counters are kept up to date and
-//! never counted anew. All of it follows from the commands, and the principals' numbers decide
-//! ties.
+//! A principal has an entry for as long as it has a session. The counters are maintained
+//! incrementally and depend only on the applied commands; ties are broken by principal ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::proto::command::{Principal, SessionId};
 use crate::proto::limits::{OUTCOMES_MAX, OUTCOMES_PER_PRINCIPAL_MAX};
 
-/// All principals with sessions; see the module.
+/// The accounting for all principals that have sessions.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Owners {
     owners: BTreeMap<Principal, Owner>,
-    /// The number of sessions of each.
+    /// The principals, ordered by their number of sessions.
     by_sessions: BTreeSet<(usize, Principal)>,
-    /// The outcomes of all principals.
+    /// The number of cached outcomes across all principals.
     outcomes: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Owner {
-    /// Its sessions, by the index of an earlier use or of the last, as `session` queues them.
+    /// The principal's sessions in LRU order, keyed by the log index at which each was last queued.
     by_use: BTreeMap<u64, SessionId>,
-    /// The outcomes in them.
+    /// The number of cached outcomes in the principal's sessions.
     outcomes: usize,
 }
 
-/// The outcomes of one principal, for counting.
+/// A handle for updating one principal's outcome count together with the global count.
 pub(crate) struct Share<'a> {
     own: &'a mut usize,
     all: &'a mut usize,
@@ -38,28 +36,27 @@ pub(crate) struct Share<'a> {
 }
 
 impl Owners {
-    /// Outcomes of all principals.
+    /// The number of cached outcomes across all principals.
     pub(crate) fn outcomes(&self) -> u64 {
         self.outcomes as u64
     }
 
-    /// The number of a principal's sessions.
     pub(crate) fn sessions_of(&self, owner: Principal) -> usize {
         self.owners.get(&owner).map_or(0, |owner| owner.by_use.len())
     }
 
-    /// The principal with most sessions.
+    /// The principal with the most sessions.
     pub(crate) fn most(&self) -> Option<Principal> {
         self.by_sessions.last().map(|&(_, owner)| owner)
     }
 
-    /// The session at the front of a principal's queue, with its place.
+    /// The queue key and the ID of the session at the front of a principal's LRU queue.
     pub(crate) fn oldest(&self, owner: Principal) -> Option<(u64, SessionId)> {
         let (&place, &id) = self.owners.get(&owner)?.by_use.first_key_value()?;
         Some((place, id))
     }
 
-    /// A session was opened.
+    /// Registers a newly opened session.
     pub(crate) fn add(&mut self, owner: Principal, place: u64, id: SessionId) {
         let queue = &mut self.owners.entry(owner).or_default().by_use;
         self.by_sessions.remove(&(queue.len(), owner));
@@ -67,20 +64,20 @@ impl Owners {
         self.by_sessions.insert((queue.len(), owner));
     }
 
-    /// A session has ended. Its outcomes were subtracted before.
+    /// Unregisters a session. Its outcomes must already have been subtracted.
     pub(crate) fn remove(&mut self, owner: Principal, place: u64) {
         let Some(Owner { by_use, outcomes }) = self.owners.get_mut(&owner) else { return };
         self.by_sessions.remove(&(by_use.len(), owner));
         by_use.remove(&place);
         if by_use.is_empty() {
-            assert_eq!(*outcomes, 0, "{owner:?} has outcomes and no session");
+            assert_eq!(*outcomes, 0, "{owner:?} has outcomes but no session");
             self.owners.remove(&owner);
         } else {
             self.by_sessions.insert((by_use.len(), owner));
         }
     }
 
-    /// A session goes back in at a later use.
+    /// Moves a session within its principal's LRU queue, from the key `from` to the key `to`.
     pub(crate) fn requeue(&mut self, owner: Principal, from: u64, to: u64) {
         if let Some(Owner { by_use, .. }) = self.owners.get_mut(&owner)
             && let Some(id) = by_use.remove(&from)
@@ -89,32 +86,30 @@ impl Owners {
         }
     }
 
-    /// The outcomes of a principal that has a session.
+    /// Returns a handle to a principal's outcome count.
     ///
     /// # Panics
-    /// If it has no session.
+    /// If the principal has no session.
     pub(crate) fn share(&mut self, owner: Principal) -> Share<'_> {
         let owners = self.owners.len();
-        let own = self.owners.get_mut(&owner).expect("the owner of a session is counted");
+        let own = self.owners.get_mut(&owner).expect("every session owner has an entry");
         Share { own: &mut own.outcomes, all: &mut self.outcomes, owners }
     }
 }
 
 impl Share<'_> {
-    /// Adds so many outcomes.
     pub(crate) fn add(&mut self, count: usize) {
         *self.own += count;
         *self.all += count;
     }
 
-    /// Subtracts so many outcomes.
     pub(crate) fn remove(&mut self, count: usize) {
         *self.own -= count;
         *self.all -= count;
     }
 
-    /// Whether the principal may have no further outcome. If all principals together have too many,
-    /// those with less than their share may still add some.
+    /// Whether the principal has reached its limit of cached outcomes. Once the global limit is
+    /// reached, only principals below their fair share may add more.
     pub(crate) fn is_full(&self) -> bool {
         let has_share = *self.own * self.owners >= OUTCOMES_MAX;
         *self.own >= OUTCOMES_PER_PRINCIPAL_MAX || (*self.all >= OUTCOMES_MAX && has_share)

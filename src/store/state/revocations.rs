@@ -1,10 +1,10 @@
-//! The certificates that count no more.
+//! The replicated table of certificate revocations.
 
 use crate::proto::limits::REVOCATIONS_MAX;
 use crate::proto::users::{CertificateOwner, Revocation, Revocations, UsersRefusal};
 
-/// Adds a revocation, and forgets those that are over. Of two for one owner, the later moments
-/// count.
+/// Adds a revocation and removes expired ones. Two revocations for the same owner are merged by
+/// keeping the later timestamps.
 ///
 /// # Errors
 /// [`UsersRefusal::Full`].
@@ -36,7 +36,7 @@ mod tests {
         for (name, before_ms, until_ms, names) in [
             ("a", 10, 100, vec!["a"]),
             ("b", 20, 200, vec!["a", "b"]),
-            // A repeated one is no step back.
+            // Repeating a revocation with earlier timestamps does not weaken it.
             ("b", 15, 150, vec!["a", "b"]),
             ("c", 100, 300, vec!["b", "c"]),
         ] {
@@ -49,6 +49,6 @@ mod tests {
             assert_eq!(add(&mut all, &owner(&format!("x{number}")), late), Ok(()));
         }
         assert_eq!(add(&mut all, &owner("one-more"), late), Err(UsersRefusal::Full));
-        assert_eq!(add(&mut all, &owner("c"), late), Ok(()), "it has a place already");
+        assert_eq!(add(&mut all, &owner("c"), late), Ok(()), "the owner already has an entry");
     }
 }

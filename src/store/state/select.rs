@@ -1,4 +1,4 @@
-//! Chooses rows by more than their keys: filters, orders and limits them, and counts the others.
+//! Evaluates range queries: filtering, sorting, limits and counts.
 
 use std::cmp::Ordering;
 
@@ -11,16 +11,16 @@ use crate::store::keys::reader::{Range, Reader, Row};
 /// The result of a [`Select`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rows<'a> {
-    /// The rows in their order; none if only their number was wanted.
+    /// The matching rows in the requested order; empty for a count-only query.
     pub rows: Vec<Row<'a>>,
-    /// The number of keys in the range, whatever the limit and the filter.
+    /// The number of keys in the range, ignoring the limit and the filter.
     pub count: u64,
-    /// Whether the limit left rows out.
+    /// Whether the limit truncated the result.
     pub more: bool,
 }
 
 impl Row<'_> {
-    /// The order of two rows by a property.
+    /// Compares two rows by the given sort field.
     pub fn order(&self, other: &Row<'_>, sort: Sort) -> Ordering {
         match sort {
             Sort::Key => self.key.cmp(other.key),
@@ -33,13 +33,13 @@ impl Row<'_> {
 }
 
 impl Reader {
-    /// The rows of a [`Select`] at a revision; its own is not looked at.
+    /// Evaluates a [`Select`] at revision `at`, ignoring the revision in the `Select` itself.
     pub fn select(&self, select: &Select<'_>, at: Revision) -> Rows<'_> {
         let mut room = usize::MAX;
         self.select_within(select, at, &mut room).unwrap_or_default()
     }
 
-    /// The rows of a [`Select`], if they take less than `room` bytes, which they use up.
+    /// Evaluates a [`Select`], deducting the result's size from `budget`; `None` if that runs out.
     pub(crate) fn select_within(
         &self,
         select: &Select<'_>,
@@ -56,8 +56,8 @@ impl Reader {
 }
 
 impl<'a> Rows<'a> {
-    /// Chooses from rows that come in the order of their keys. `None` if those that are chosen take
-    /// `room` bytes or more.
+    /// Evaluates `select` over rows in ascending key order. Returns `None` if the result would take
+    /// `budget` bytes or more.
     pub(crate) fn of(
         rows: impl Iterator<Item = Row<'a>>,
         select: &Select<'_>,
@@ -66,7 +66,7 @@ impl<'a> Rows<'a> {
         Rows::of_ordered(rows, select, false, room)
     }
 
-    /// `is_reversed`: they come in the reverse order.
+    /// Like [`Rows::of`], but the rows are in descending key order if `is_reversed`.
     fn of_ordered(
         mut rows: impl Iterator<Item = Row<'a>>,
         select: &Select<'_>,
@@ -74,7 +74,7 @@ impl<'a> Rows<'a> {
         room: &mut usize,
     ) -> Option<Rows<'a>> {
         let limit = usize::try_from(select.limit).unwrap_or(usize::MAX);
-        // In their order already, so that rows behind the limit are only counted.
+        // If the input is already in the requested order, rows past the limit are only counted.
         let is_ordered = select.sort == Sort::Key && select.reverse == is_reversed;
         let visited = match select.mode {
             ScanMode::Count => 0,
@@ -99,7 +99,7 @@ impl<'a> Rows<'a> {
                 return None;
             }
         }
-        // Nobody reads the others.
+        // Count the remaining rows without materializing them.
         let others = rows.count();
         chosen.count += others as u64;
         chosen.more |= others > 0 && select.mode != ScanMode::Count;
@@ -112,10 +112,10 @@ impl<'a> Rows<'a> {
         take_room(&chosen.rows, room).then_some(chosen)
     }
 
-    /// Orders the rows, and removes those behind the limit.
+    /// Sorts the rows and truncates them to the limit.
     fn order(&mut self, select: &Select<'_>, limit: usize) {
-        // The key decides between equal rows, so it does not matter how often they are ordered. It
-        // does so the same way in the reverse order, like in etcd.
+        // Ties are broken by key, so repeated sorting gives the same result. As in etcd, the
+        // tie-break is ascending even when the sort order is reversed.
         self.rows.sort_unstable_by(|a, b| {
             let order = a.order(b, select.sort);
             let order = if select.reverse { order.reverse() } else { order };
@@ -126,7 +126,7 @@ impl<'a> Rows<'a> {
     }
 }
 
-/// Whether the rows, with their keys and values, take less than `room`, which they use up.
+/// Deducts the size of the rows, keys and values from `budget`. Returns whether any budget is left.
 pub(crate) fn take_room(rows: &[Row<'_>], room: &mut usize) -> bool {
     let bytes: usize = rows.iter().map(|row| ROW_BYTES + row.key.len() + row.value.len()).sum();
     let left = room.checked_sub(bytes).filter(|&left| left > 0);
@@ -134,7 +134,7 @@ pub(crate) fn take_room(rows: &[Row<'_>], room: &mut usize) -> bool {
     left.is_some()
 }
 
-/// The least memory of a row in a result.
+/// The memory of one result row, excluding its key and value.
 pub(crate) const ROW_BYTES: usize = size_of::<Row<'static>>();
-/// Rows that are ordered at once. With a limit, no more than twice that many are held.
+/// The minimum batch size for sorting. A limited query buffers this many rows, or twice its limit.
 const SORTED_MIN: usize = 1024;

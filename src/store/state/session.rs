@@ -1,19 +1,19 @@
-//! Client sessions: they make a retried write apply once (thesis 6.3).
+//! Client sessions, which give retried writes exactly-once semantics (Raft thesis 6.3).
 //!
-//! **In and out:** [`Sessions::begin`] distinguishes a new write from an applied one. The outcome
-//! of a new one goes into [`Pending::finish`], and is remembered as long as the client may send the
-//! write again. [`Sessions::clock`] ends sessions by log time, [`Sessions::open`] by their number.
+//! [`Sessions::begin`] distinguishes a new write from a duplicate. [`PendingWrite::finish`] caches
+//! the outcome of a new write for as long as the client may retry it. [`Sessions::clock`] expires
+//! idle sessions by replicated time, and [`Sessions::open`] evicts a session when there are too
+//! many. Per-principal accounting is in `owners`.
 //!
-//! **Always:**
-//! - Everything follows from the commands, their owners and their indexes alone. A snapshot that is
-//!   loaded between changes nothing that a client can observe.
-//! - A session belongs to its owner: requests of another principal for it change nothing.
-//! - Sequence numbers below a session's floor are forgotten, and the floor never goes back. Numbers
-//!   may arrive in any order.
-//! - Sessions and outcomes are bounded for each principal and in all (`proto::limits`). A principal
-//!   never ends a session of another one that has fewer.
+//! # Invariants
 //!
-//! **More:** `owners` counts each principal's sessions.
+//! - The state depends only on the commands, their owners and their indexes. Restarting from a
+//!   snapshot changes nothing that a client can observe.
+//! - Only a session's owner can use it; requests from other principals have no effect.
+//! - Outcomes below a session's floor are discarded, and the floor never decreases. Sequence
+//!   numbers may arrive in any order.
+//! - Sessions and outcomes are limited per principal and in total (`proto::limits`). A principal
+//!   never evicts a session of a principal that has fewer sessions.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -25,35 +25,35 @@ use crate::proto::limits::{
     SESSION_IDLE_MS_MAX, SESSION_IN_FLIGHT_MAX, SESSIONS_MAX, SESSIONS_PER_PRINCIPAL_MAX,
 };
 
-/// All open sessions, and the store's time.
+/// All open sessions, and the replicated time.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Sessions {
     time_ms: u64,
     open: BTreeMap<SessionId, Session>,
-    /// By [`Session::queued`], with the time of that use. A session's place is renewed only when it
-    /// comes to the front, not at each use. A session that was used since goes back in at its last
-    /// use, so the front is always the longest idle.
+    /// The LRU queue, keyed by [`Session::queued`], with the time of that use. It is updated
+    /// lazily: a session that reaches the front but has been used since is requeued at its last
+    /// use, so eviction always finds the session that has been idle the longest.
     by_use: BTreeMap<u64, (SessionId, u64)>,
-    /// The places of each owner's sessions, and their counts.
+    /// The per-principal LRU queues and counters.
     owners: Owners,
 }
 
 #[derive(Clone, Debug)]
 struct Session {
     owner: Principal,
-    /// Numbers below are answered and forgotten.
+    /// Sequence numbers below this were acknowledged by the client, and their outcomes discarded.
     floor: u64,
-    /// Index and time of the owner's last command that named the session.
+    /// The log index and time of the session's last use.
     used: (u64, u64),
-    /// Its key in [`Sessions::by_use`]: the index of an earlier use, or of the last.
+    /// The session's key in [`Sessions::by_use`]: the log index of its last or an earlier use.
     queued: u64,
-    /// Outcomes by sequence number, ascending; all at or above the floor.
+    /// The cached outcomes, ascending by sequence number, all at or above the floor.
     outcomes: Outcomes,
 }
 
 type Outcomes = VecDeque<(u64, Outcome)>;
 
-/// The number of a write, and its session.
+/// The session and sequence number that identify a write.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Numbered {
     pub(crate) owner: Principal,
@@ -62,7 +62,7 @@ pub(crate) struct Numbered {
     pub(crate) answered_below: u64,
 }
 
-/// A write that is to be applied now.
+/// A new write whose outcome is yet to be cached in its session.
 pub(crate) struct Pending<'a> {
     outcomes: &'a mut Outcomes,
     share: Share<'a>,
@@ -70,7 +70,7 @@ pub(crate) struct Pending<'a> {
     seq: u64,
 }
 
-/// A session in a snapshot.
+/// A session as it is written to a snapshot.
 #[derive(Serialize)]
 struct Saved<'a> {
     id: SessionId,
@@ -80,7 +80,7 @@ struct Saved<'a> {
     outcomes: &'a Outcomes,
 }
 
-/// A session that is read from a snapshot.
+/// A session as it is read from a snapshot.
 #[derive(Deserialize)]
 struct Loaded {
     id: SessionId,
@@ -91,7 +91,7 @@ struct Loaded {
 }
 
 impl Sessions {
-    /// The store's time, in milliseconds since 1970; 0 before the first clock command.
+    /// The replicated time in Unix milliseconds; 0 before the first `Clock` command.
     pub(crate) fn time_ms(&self) -> u64 {
         self.time_ms
     }
@@ -101,12 +101,12 @@ impl Sessions {
         self.open.len()
     }
 
-    /// An upper estimate of the memory of sessions and outcomes.
+    /// An upper bound on the memory used by the sessions and their cached outcomes.
     pub(crate) fn bytes(&self) -> u64 {
         self.open.len() as u64 * SESSION_BYTES + self.owners.outcomes() * OUTCOME_BYTES
     }
 
-    /// Moves the time on and ends sessions that were idle too long.
+    /// Advances the replicated time and expires the sessions that have been idle too long.
     pub(crate) fn clock(&mut self, now_ms: u64) {
         if self.time_ms == 0 {
             self.begin_time(now_ms);
@@ -122,9 +122,9 @@ impl Sessions {
         }
     }
 
-    /// Opens a session by the entry at `index`. If there are too many, the session with the longest
-    /// idle time ends. It is one of the same owner if that one has too many, else one of the owner
-    /// with most.
+    /// Opens a session whose ID is the log index `index`. If `owner` is at its limit, its least
+    /// recently used session is evicted. If the global limit is reached, the least recently used
+    /// session of the principal with the most sessions is evicted.
     pub(crate) fn open(&mut self, index: u64, owner: Principal) -> SessionId {
         if self.owners.sessions_of(owner) >= SESSIONS_PER_PRINCIPAL_MAX {
             self.end_oldest_of(owner);
@@ -142,13 +142,13 @@ impl Sessions {
         id
     }
 
-    /// The first clock entry: earlier sessions count as used now, and not in 1970.
+    /// Handles the first `Clock` command: existing sessions are treated as used now, not at time 0.
     fn begin_time(&mut self, now_ms: u64) {
         self.open.values_mut().for_each(|session| session.used.1 = now_ms);
         self.by_use.values_mut().for_each(|(_, used_ms)| *used_ms = now_ms);
     }
 
-    /// Ends a session for its owner. Without such a session nothing happens.
+    /// Closes a session on behalf of its owner. Closing an unknown session is a no-op.
     pub(crate) fn close(&mut self, id: SessionId, owner: Principal) -> Outcome {
         if self.open.get(&id).is_some_and(|session| session.owner != owner) {
             return Outcome::SessionUnknown;
@@ -157,8 +157,8 @@ impl Sessions {
         Outcome::Done
     }
 
-    /// Looks up a write of the entry at `index`: it is to be applied now, or answered with the
-    /// given outcome.
+    /// Looks up the write in the entry at `index`. Returns `Ok` if it should be applied now, or
+    /// `Err` with the outcome to respond with if it is a duplicate or is rejected.
     pub(crate) fn begin(
         &mut self,
         index: u64,
@@ -189,7 +189,7 @@ impl Sessions {
         Ok(Pending { outcomes, share, place, seq })
     }
 
-    /// Bytes for a snapshot: the same on every node at the same index.
+    /// Encodes the sessions for a snapshot. All nodes produce the same bytes at the same index.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let saved: Vec<Saved<'_>> = self
             .open
@@ -202,12 +202,11 @@ impl Sessions {
                 outcomes: &session.outcomes,
             })
             .collect();
-        postcard::to_allocvec(&(self.time_ms, saved))
-            .expect("writing to memory fails only for types that these are not")
+        postcard::to_allocvec(&(self.time_ms, saved)).expect("serializing to memory cannot fail")
     }
 
-    /// Decodes the bytes that [`Sessions::encode`] wrote after the entry at `index`; `None` for any
-    /// other bytes.
+    /// Decodes the output of [`Sessions::encode`] from a snapshot at `index`. Returns `None` if the
+    /// input is invalid.
     pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<Sessions> {
         let ((time_ms, loaded), rest) =
             postcard::take_from_bytes::<(u64, Vec<Loaded>)>(bytes).ok()?;
@@ -227,7 +226,11 @@ impl Sessions {
 
     /// Inserts a session and queues it at its last use.
     fn insert(&mut self, id: SessionId, session: Session) {
-        assert_eq!(session.queued, session.used.0, "session {} is queued elsewhere", id.0);
+        assert_eq!(
+            session.queued, session.used.0,
+            "session {} is not queued at its last use",
+            id.0
+        );
         self.by_use.insert(session.queued, (id, session.used.1));
         self.owners.add(session.owner, session.queued, id);
         self.owners.share(session.owner).add(session.outcomes.len());
@@ -243,7 +246,7 @@ impl Sessions {
         }
     }
 
-    /// Ends the session of `owner` with the longest idle time.
+    /// Evicts the least recently used session of `owner`.
     fn end_oldest_of(&mut self, owner: Principal) {
         while let Some((place, id)) = self.owners.oldest(owner) {
             if self.is_settled(place, id) {
@@ -252,10 +255,10 @@ impl Sessions {
         }
     }
 
-    /// Whether the place of a session at the front of a queue is its last use. If not, the session
-    /// is moved to that place.
+    /// Returns whether the session at the front of an LRU queue is queued at its last use. If it is
+    /// not, requeues it there.
     fn is_settled(&mut self, place: u64, id: SessionId) -> bool {
-        let session = self.open.get_mut(&id).expect("the end of a session removes it everywhere");
+        let session = self.open.get_mut(&id).expect("every queued session is open");
         if session.used.0 == place {
             return true;
         }
@@ -268,7 +271,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// Forgets outcomes below `answered_below`, and returns their number.
+    /// Discards the outcomes that the client has acknowledged, and returns how many there were.
     fn forget_below(&mut self, answered_below: u64) -> usize {
         if answered_below <= self.floor {
             return 0;
@@ -285,7 +288,7 @@ impl Session {
 }
 
 impl Pending<'_> {
-    /// Remembers the outcome.
+    /// Caches the write's outcome in its session.
     pub(crate) fn finish(mut self, outcome: Outcome) {
         self.share.add(1);
         if self.place == self.outcomes.len() {
@@ -296,13 +299,13 @@ impl Pending<'_> {
     }
 }
 
-/// A session keeps memory for so many outcomes.
+/// The outcome capacity that a session retains when it shrinks its buffer.
 const OUTCOMES_KEPT: usize = 16;
-/// A session frees memory if it uses less than this share of it.
+/// A session shrinks its outcome buffer when the capacity exceeds the length by this factor.
 const ROOM_PER_OUTCOME: usize = 4;
 const BYTES_PER_OUTCOME: usize = size_of::<(u64, Outcome)>();
-/// The most memory that an outcome takes.
+/// An upper bound on the memory per cached outcome, including spare capacity.
 const OUTCOME_BYTES: u64 = (ROOM_PER_OUTCOME * BYTES_PER_OUTCOME) as u64;
-/// The most memory of a session beside its outcomes: itself, its places in four trees, which may be
-/// half empty, and the memory that it keeps.
+/// An upper bound on the memory per session, excluding its outcomes: the struct, its slots in four
+/// half-empty B-trees, and its retained outcome capacity.
 const SESSION_BYTES: u64 = (256 + OUTCOMES_KEPT * BYTES_PER_OUTCOME) as u64;

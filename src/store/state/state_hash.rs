@@ -1,12 +1,12 @@
-//! The hash of the whole state: it covers every command and its outcome.
+//! The running state hash, which covers every applied command and its outcome.
 
 use crate::proto;
 use crate::proto::command::{Command, Op, Outcome, Principal};
 use crate::raft::Index;
 use crate::store::keys::hash;
 
-/// A number for the kind of an operation, and the hash of its content. The number four above is the
-/// number of the same operation without a session.
+/// Returns a tag for the operation's kind and a hash of its contents. A sessionless write uses the
+/// tag plus 4.
 fn op_hash(op: &Op<'_>) -> (u64, u64) {
     let (tag, key, value): (u64, &[u8], &[u8]) = match *op {
         Op::Put { key, value } => (4, key, value),
@@ -17,14 +17,14 @@ fn op_hash(op: &Op<'_>) -> (u64, u64) {
     (tag, hash::hash64(hash::hash64(tag, key), value))
 }
 
-/// The hash of an encoding. It lies in logs, so it never changes.
+/// Hashes a value's encoding, which is stable because it is also stored in the Raft log.
 fn encoded_hash(it: &impl serde::Serialize) -> u64 {
     let mut bytes = Vec::new();
     proto::encode(it, &mut bytes);
     hash::hash64(0, &bytes)
 }
 
-/// The state hash after one more command.
+/// Returns the state hash after applying one more command.
 pub(crate) fn next(
     state: u64,
     index: Index,

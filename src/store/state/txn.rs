@@ -1,10 +1,9 @@
-//! The way through a transaction, and its results.
+//! Transaction evaluation: which steps run, and what they return.
 //!
-//! **In and out:** [`Taken::find`] compares and chooses the steps. The store applies them.
-//! [`Reader::results`] then reads the results, on any thread, from the revision that the
-//! transaction made and the one before it. So the replicated outcome stays small.
-//!
-//! **Always:** the results are from the moment of the transaction, whenever they are read.
+//! [`TxnPath::find`] evaluates the comparisons and selects the steps, which the store applies.
+//! [`Reader::results`] later computes the results on any thread, from the revisions just before and
+//! after the transaction. This keeps the replicated outcome small, and the results reflect the
+//! state at the time of the transaction no matter when they are read.
 
 use std::cmp::Ordering;
 
@@ -14,47 +13,47 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Compare, Operand, Relation, Select, Step, Txn};
 use crate::store::keys::reader::{Range, Reader, Row, Versioned};
 
-/// The steps of a transaction that are done.
+/// The steps of a transaction that its comparisons select.
 pub struct Taken {
-    /// Their places in the list, in order.
+    /// The indexes of the selected steps, in execution order.
     pub steps: Vec<usize>,
-    /// Whether the comparisons of the first step held; true if that compares nothing.
+    /// Whether the first step's comparisons held; true if the first step is not a [`Step::If`].
     pub succeeded: bool,
-    /// Of each [`Step::If`] among them, whether its comparisons held.
+    /// For each selected [`Step::If`], whether its comparisons held.
     held: Vec<bool>,
 }
 
-/// The outcome of a transaction, as the store has answered it.
+/// The replicated outcome of an applied transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transacted {
-    /// The new revision, or the newest one if nothing was changed.
+    /// The revision that the transaction created, or the current revision if it changed nothing.
     pub revision: Revision,
-    /// Whether it made the revision.
+    /// Whether the transaction changed a key and so created a revision.
     pub has_changed: bool,
 }
 
 impl Transacted {
-    /// The revision before the transaction.
+    /// The revision just before the transaction.
     pub fn before(self) -> Revision {
         Revision(self.revision.0 - u64::from(self.has_changed))
     }
 }
 
-/// The result of a step that was done.
+/// The result of one executed transaction step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepResult<'a> {
-    /// Whether the comparisons held. The results of the chosen run follow.
+    /// Whether the comparisons held. The results of the selected branch follow this one.
     If(bool),
-    /// The key's old value, if it was asked for and the key existed.
+    /// The key's previous value, if it was requested and the key existed.
     Put(Option<Row<'a>>),
-    /// The number of removed keys, and their old values, if they were asked for.
+    /// The number of deleted keys, and their previous values if they were requested.
     Deleted(u64, Vec<Row<'a>>),
-    /// Rows that were read.
+    /// The result of a range query.
     Rows(Rows<'a>),
 }
 
 impl Taken {
-    /// Compares with the state at `before`, and chooses the steps. The transaction is checked.
+    /// Evaluates the comparisons at revision `before` and selects the steps. `txn` must be valid.
     pub(crate) fn find(txn: &Txn<'_>, reader: &Reader, before: Revision) -> Taken {
         let mut taken = Taken { steps: Vec::new(), succeeded: true, held: Vec::new() };
         taken.walk(txn, 0..txn.steps.len(), reader, before);
@@ -105,7 +104,7 @@ fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> bool {
     let order = match compare.operand {
         Operand::Value(value) => match found {
             Some(found) => found.value.cmp(value),
-            // A missing key has no value, so no relation holds.
+            // A missing key has no value, so every value comparison fails.
             None => return false,
         },
         Operand::Version(version) => number(|found| found.version).cmp(&version),
@@ -122,18 +121,18 @@ fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> bool {
 }
 
 impl Reader {
-    /// The way that a transaction would take at this revision. The transaction is checked.
+    /// The steps that a transaction would execute at revision `at`. `txn` must be valid.
     pub fn choose(&self, txn: &Txn<'_>, at: Revision) -> Taken {
         Taken::find(txn, self, at)
     }
 
-    /// The results of a transaction that was applied with this outcome. `None` if its revisions are
-    /// compacted, and not in this memory any more. The transaction is checked.
+    /// Computes the results of a valid transaction that was applied with the given outcome. Returns
+    /// `None` if the revisions it needs were compacted and are no longer in memory.
     pub fn results<'a>(&'a self, txn: &Txn<'_>, done: Transacted) -> Option<Vec<StepResult<'a>>> {
         self.results_within(txn, done, usize::MAX)
     }
 
-    /// The results of [`Reader::results`]. Also `None` if all rows take `room` bytes or more.
+    /// Like [`Reader::results`], but also `None` if the rows would take `budget` bytes or more.
     pub fn results_within<'a>(
         &'a self,
         txn: &Txn<'_>,
@@ -150,7 +149,9 @@ impl Reader {
         let mut results = Vec::with_capacity(taken.steps.len());
         for step in taken.steps.iter().map(|&at| &txn.steps[at]) {
             results.push(match step {
-                Step::If { .. } => StepResult::If(*held.next().expect("each has its verdict")),
+                Step::If { .. } => {
+                    StepResult::If(*held.next().expect("each `If` step has a result"))
+                }
                 Step::Put { key, previous, .. } => {
                     let old = previous.then(|| self.row(key, before)).flatten();
                     if !take_room(old.as_slice(), &mut earlier.room) {
@@ -171,14 +172,14 @@ impl Reader {
     }
 }
 
-/// The state in the middle of a transaction: of the keys that its earlier steps wrote the new one,
-/// of all others the old one.
+/// A view of the state in the middle of a transaction: keys written by earlier steps are read at
+/// the new revision, and all other keys at the old one.
 struct Earlier<'a, 't> {
     reader: &'a Reader,
     before: Revision,
     after: Revision,
     writes: Vec<KeyRange<'t>>,
-    /// Bytes that further rows may take.
+    /// The remaining byte budget for result rows.
     room: usize,
 }
 
@@ -187,7 +188,7 @@ impl<'a> Earlier<'a, '_> {
         self.writes.iter().any(|range| range.contains(key))
     }
 
-    /// `None` if the rows have no room.
+    /// The result of a delete step, or `None` if its rows exceed the budget.
     fn removed_by(&mut self, keys: &KeyRange<'_>, previous: bool) -> Option<StepResult<'a>> {
         let (mut count, mut rows) = (0, Vec::new());
         for row in self.reader.scan(Range::of(keys), self.before) {
@@ -202,7 +203,7 @@ impl<'a> Earlier<'a, '_> {
         take_room(&rows, &mut self.room).then_some(StepResult::Deleted(count, rows))
     }
 
-    /// `None` if the wanted revision is not here any more, or the rows have no room.
+    /// The result of a range query, or `None` if its revision is gone or it exceeds the budget.
     fn select(&mut self, select: &Select<'_>) -> Option<Rows<'a>> {
         let reader = self.reader;
         if let Some(at) = select.revision {
@@ -214,8 +215,8 @@ impl<'a> Earlier<'a, '_> {
         if self.writes.is_empty() {
             return reader.select_within(select, self.before, &mut self.room);
         }
-        // Both states in one order of keys. A key that is in both is the same in both, unless an
-        // earlier step has written it.
+        // Merge the two revisions in key order, taking the keys that earlier steps wrote from the
+        // new revision and all other keys from the old one.
         let (range, mut room) = (Range::of(&select.keys), self.room);
         let old = reader.scan(range, self.before).filter(|row| !self.is_written(row.key));
         let new = reader.scan(range, self.after).filter(|row| self.is_written(row.key));

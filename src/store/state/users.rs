@@ -1,13 +1,13 @@
-//! Users, roles and tokens: who may do what, the same on every node.
+//! Replicated etcd authentication state: users, roles, permissions and auth tokens.
 //!
-//! **In and out:** [`Users::apply`] makes a change. Each change gives a new [`Users`] to readers,
-//! who share it without a lock.
+//! [`Users::apply`] changes a copy-on-write [`Users`], which readers share without a lock.
+//! Passwords and token expiry are checked by the frontends.
 //!
-//! **Always:** [`Users::revision`] goes up with each change of a right, so that a door knows
-//! whether what it has judged is still valid. While users are needed, one can log in who may do
-//! everything.
+//! # Invariants
 //!
-//! **Left out:** passwords and the age of tokens, which the doors judge.
+//! - Every permission change increments [`Users::revision`], so a frontend can detect that an
+//!   earlier authorization is stale.
+//! - While authentication is enabled, the root user exists and has the root role.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,44 +22,42 @@ use crate::proto::limits::{
 };
 use crate::proto::users::{Alarm, Permission, ROOT, Secret, UsersOp, UsersRefusal};
 
-/// All users and roles; see the module.
+/// The users, roles and auth tokens, and other small cluster-wide tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Users {
-    /// Whether requests need a user.
+    /// Whether authentication is enabled.
     pub is_enabled: bool,
-    /// The number of changes of rights, from 1.
+    /// The auth revision. It starts at 1 and is incremented by each permission change.
     pub revision: u64,
-    /// By name.
+    /// The users by name.
     pub users: BTreeMap<String, User>,
-    /// The rights of each role, in the order of their keys.
+    /// The permissions of each role, sorted by key range.
     pub roles: BTreeMap<String, Vec<Permission>>,
     /// The alarms that clients have raised.
     pub alarms: BTreeSet<Alarm>,
-    /// Where the members serve clients of etcd, by their numbers in [`UsersOp::SetUrl`].
+    /// Each member's etcd client URL, keyed by the member ID given in [`UsersOp::SetUrl`].
     pub urls: BTreeMap<u64, String>,
-    /// By the first byte of their digests. So a login copies only a few of them, and shares the
-    /// others with those who read the state before.
+    /// The auth tokens, bucketed by the first byte of their digest. A login copies only one bucket
+    /// and shares the rest with readers of the previous state.
     tokens: BTreeMap<u8, Arc<Tokens>>,
     next_token: u64,
-    /// A section of its own in a snapshot.
+    /// The join tokens and revocations, which snapshots store in a separate section.
     #[serde(skip)]
     pub newcomers: Newcomers,
 }
 
-/// The user of each token, by the digest of the token, with the place in the order in which they
-/// were made.
+/// Maps an auth token's digest to its user and its creation sequence number.
 type Tokens = BTreeMap<[u8; 32], (String, u64)>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// The hash of the password; `None` for a user who shows a certificate.
+    /// The password hash; `None` for a user who authenticates with a certificate.
     pub password: Option<Secret>,
-    /// The user's roles.
     pub roles: BTreeSet<String>,
 }
 
 impl User {
-    /// As in etcd, a user who shows a certificate gets no second way in.
+    /// Changes the password. As in etcd, a certificate-only user cannot be given one.
     fn change_password(&mut self, password: &Secret) {
         if let Some(old) = &mut self.password {
             old.clone_from(password);
@@ -84,14 +82,14 @@ impl Default for Users {
 }
 
 impl Users {
-    /// The users in a snapshot, from both sections. There is none without content.
+    /// Decodes the user and enrollment sections of a snapshot. A missing section means empty state.
     pub(crate) fn decode(users: Option<&[u8]>, newcomers: Option<&[u8]>) -> Option<Users> {
         let users: Users = users.map_or(Some(Users::default()), whole)?;
         let newcomers = newcomers.map_or(Some(Newcomers::default()), whole)?;
         Some(Users { newcomers, ..users })
     }
 
-    /// Makes a change.
+    /// Applies an operation, and increments the auth revision if permissions changed.
     pub(crate) fn apply(&mut self, op: &UsersOp) -> Outcome {
         match self.change(op) {
             Ok(has_changed) => {
@@ -102,23 +100,23 @@ impl Users {
         }
     }
 
-    /// The user with this token, if the node that made it is to be believed.
+    /// The user that an auth token was issued to, as reported by the issuing node.
     pub fn user_of(&self, digest: &[u8; 32]) -> Option<&str> {
         self.tokens.get(&digest[0])?.get(digest).map(|(user, _)| &**user)
     }
 
-    /// Whether the user may do everything.
+    /// Whether the user has the root role.
     pub fn is_root(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
 
-    /// All rights of a user.
+    /// The permissions of all of the user's roles.
     pub fn permissions_of(&self, user: &str) -> impl Iterator<Item = &Permission> {
         let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
         roles.filter_map(|role| self.roles.get(role)).flatten()
     }
 
-    /// Returns whether a right has changed.
+    /// Applies an operation and returns whether any permission changed.
     fn change(&mut self, op: &UsersOp) -> Result<bool, UsersRefusal> {
         match op {
             UsersOp::Enable => {
@@ -226,12 +224,12 @@ impl Users {
         Ok(())
     }
 
-    /// While requests need a user, somebody must be able to do everything.
+    /// Rejects removing the root user or root role while authentication is enabled.
     fn check_lockout(&self, is_root: bool) -> Result<(), UsersRefusal> {
         if self.is_enabled && is_root { Err(UsersRefusal::Invalid) } else { Ok(()) }
     }
 
-    /// If there are too many tokens like this one, the oldest of them ends: its user logs in again.
+    /// Adds an auth token. A full bucket evicts its oldest token, whose user must log in again.
     fn add_token(&mut self, user: &str, digest: [u8; 32]) -> Result<(), UsersRefusal> {
         if !self.is_enabled {
             return Err(UsersRefusal::Disabled);
@@ -265,7 +263,7 @@ impl Users {
     }
 }
 
-/// The value that takes all these bytes.
+/// Decodes a value that occupies all of `bytes`.
 fn whole<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
     rest.is_empty().then_some(value)
@@ -275,7 +273,7 @@ fn check_room(len: usize, max: usize) -> Result<(), UsersRefusal> {
     if len < max { Ok(()) } else { Err(UsersRefusal::Full) }
 }
 
-/// Adds `it` if the name is free and there is room.
+/// Inserts an entry, unless the name is taken or the capacity check has failed.
 fn add<T>(
     all: &mut BTreeMap<String, T>,
     name: &str,
@@ -314,7 +312,7 @@ mod tests {
         assert_eq!(users.apply(&UsersOp::Enable), refused(UsersRefusal::RootUserMissing));
         assert_eq!(users.apply(&add_user(ROOT)), Outcome::Done);
         assert_eq!(users.apply(&UsersOp::Enable), refused(UsersRefusal::RootRoleMissing));
-        assert_eq!(users.apply(&grant(ROOT, ROOT)), Outcome::Done, "this role needs no making");
+        assert_eq!(users.apply(&grant(ROOT, ROOT)), Outcome::Done, "the root role is built in");
         assert_eq!(users.apply(&UsersOp::Enable), Outcome::Done);
         let name = ROOT.to_owned();
         for op in [
@@ -348,7 +346,7 @@ mod tests {
             assert_eq!(users.apply(&op), Outcome::Done, "{op:?}");
             assert_eq!(users.revision, revision, "{op:?}");
         }
-        assert_eq!(users.user_of(&[7; 32]), None, "tokens end with the need for users");
+        assert_eq!(users.user_of(&[7; 32]), None, "disabling authentication revokes tokens");
     }
 
     #[test]
@@ -360,7 +358,7 @@ mod tests {
             assert_eq!(users.apply(&set(member, URL_BYTES_MAX)), Outcome::Done);
         }
         assert_eq!(users.apply(&set(URLS_MAX as u64, 1)), refused(UsersRefusal::Full));
-        assert_eq!(users.apply(&set(0, 1)), Outcome::Done, "it has a place already");
+        assert_eq!(users.apply(&set(0, 1)), Outcome::Done, "the member already has an entry");
     }
 
     #[test]
@@ -389,7 +387,7 @@ mod tests {
         let (name, password) = ("eve".to_owned(), Secret("hash".to_owned()));
         users.apply(&UsersOp::ChangePassword { name, password });
         assert_eq!((users.user_of(&[1; 32]), users.user_of(&[2; 32])), (Some(ROOT), None));
-        // She shows a certificate, and gets no other way in.
+        // A certificate-only user cannot be given a password.
         assert_eq!(users.users["eve"].password, None);
     }
 }

@@ -1,8 +1,8 @@
-//! Applies one write to the keys and leases: a single key, a transaction, or the end of a lease.
+//! Applies one write to the keys and leases: a single-key write, a transaction or a lease removal.
 //!
-//! **Always:** a write that changes a key makes the next revision, which all its changes carry. One
-//! that changes nothing, or is refused, makes none. A transaction is refused before its first
-//! change, or done whole.
+//! A write that changes keys creates exactly one revision, shared by all its changes. A write that
+//! changes nothing or is rejected creates none. A transaction is atomic: it is either rejected
+//! before its first change or applied completely.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Range, Reader};
 
-/// The state that writes change.
+/// Mutable references to the state that a write can change.
 pub(crate) struct Writing<'s> {
     pub(crate) space: &'s mut Keyspace,
     pub(crate) leases: &'s mut Leases,
@@ -28,7 +28,7 @@ pub(crate) struct Writing<'s> {
 }
 
 impl Writing<'_> {
-    /// Applies `op`, and publishes the revision that it makes.
+    /// Applies `op` and publishes the resulting revision.
     pub(crate) fn apply(&mut self, op: &Op<'_>) -> Outcome {
         match *op {
             Op::Put { key, value } => self.put(key, NewValue::Set(value), NewLease::None),
@@ -60,7 +60,7 @@ impl Writing<'_> {
         }
     }
 
-    /// Ends a lease and removes its keys. False if there is no such lease.
+    /// Removes a lease and deletes its keys. Returns false if the lease does not exist.
     pub(crate) fn end_lease(&mut self, id: LeaseId) -> bool {
         let Some(keys) = self.leases.end(id) else { return false };
         for key in keys.iter() {
@@ -70,7 +70,6 @@ impl Writing<'_> {
         true
     }
 
-    /// Writes one key.
     fn put(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> Outcome {
         if let Err(refused) = self.check_put(key, value, lease) {
             return refused;
@@ -80,7 +79,7 @@ impl Writing<'_> {
         Outcome::Written { revision: self.revision.0, existed }
     }
 
-    /// Why a put cannot be applied, if it cannot.
+    /// Checks that a put can be applied, and returns the rejection otherwise.
     fn check_put(&self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> Result<(), Outcome> {
         if !key_is_valid(key) {
             return Err(Outcome::KeyInvalid);
@@ -96,7 +95,7 @@ impl Writing<'_> {
         }
         match lease {
             NewLease::Attach(id) if self.leases.get(id).is_none() => Err(Outcome::LeaseUnknown),
-            // Who sets a value and keeps the lease means a key that exists.
+            // Setting a value while keeping the lease requires an existing key.
             NewLease::Keep if matches!(value, NewValue::Set(_)) && !self.space.exists(key) => {
                 Err(Outcome::KeyMissing)
             }
@@ -105,7 +104,7 @@ impl Writing<'_> {
         }
     }
 
-    /// Sets a key at the next revision. Returns whether it existed.
+    /// Sets a key at the next revision and returns whether the key existed.
     fn set(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> bool {
         if let NewLease::Own { id, ttl_s } = lease {
             self.leases.grant_own(id, ttl_s);
@@ -115,15 +114,15 @@ impl Writing<'_> {
         old.is_some()
     }
 
-    /// Removes a key at the next revision. Returns whether it existed.
+    /// Deletes a key at the next revision and returns whether the key existed.
     fn delete(&mut self, key: &[u8]) -> bool {
         let old = self.space.delete(self.revision.next().0, key);
         self.leases.move_key(key, old.unwrap_or_default(), LeaseId::NONE);
         old.is_some()
     }
 
-    /// Publishes the next revision, if something has changed. Only now do leases end that have
-    /// lost their last key: a later step may have given them another one.
+    /// Publishes the next revision if anything changed. Implicit leases without keys are removed
+    /// only here, because a later transaction step may attach another key to them.
     fn finish(&mut self, has_changed: bool) {
         self.leases.end_abandoned();
         if has_changed {
@@ -139,7 +138,7 @@ impl Writing<'_> {
         let reader = self.space.reader();
         let taken = Taken::find(txn, &reader, *self.revision);
         let steps = || taken.steps.iter().map(|&at| &txn.steps[at]);
-        // Of several mistakes, a put's is named first, as in etcd.
+        // As in etcd, an invalid put is reported before errors in other steps.
         let is_put = |step: &&Step<'_>| matches!(step, Step::Put { .. });
         let mut checked = steps().filter(is_put).chain(steps().filter(|step| !is_put(step)));
         if let Err(refused) = checked.try_for_each(|step| self.check_step(step)) {
@@ -161,14 +160,14 @@ impl Writing<'_> {
         Outcome::Transacted { revision, succeeded: taken.succeeded, has_changed }
     }
 
-    /// Removes the keys that existed before the transaction. Returns whether there were any.
+    /// Deletes the keys in a range that predate the transaction. Returns whether any was deleted.
     fn delete_range(&mut self, reader: &Reader, keys: &KeyRange<'_>) -> bool {
         let rows = reader.scan(Range::of(keys), *self.revision);
-        // An earlier step of the transaction may have removed some.
+        // An earlier step of the transaction may already have deleted some of these keys.
         rows.fold(false, |removed, row| self.delete(row.key) | removed)
     }
 
-    /// Why a step of a transaction cannot be done, if it cannot.
+    /// Checks that a transaction step can be applied, and returns the rejection otherwise.
     fn check_step(&self, step: &Step<'_>) -> Result<(), Outcome> {
         match *step {
             Step::Put { key, value, lease, .. } => self.check_put(key, value, lease),
@@ -184,8 +183,8 @@ impl Writing<'_> {
         }
     }
 
-    /// Makes older revisions unreadable. What is compacted already cannot be compacted again, but
-    /// for a store that never was.
+    /// Makes the revisions before `at` unreadable. Fails if the history is already compacted up to
+    /// `at`, except in a store that has never been compacted.
     fn compact(&mut self, at: Revision) -> Outcome {
         let (oldest, newest) = (self.history.oldest(), *self.revision);
         if at > newest {

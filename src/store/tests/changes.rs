@@ -1,5 +1,5 @@
-//! The log of changes compared with a list, from each readable revision on, in fresh arenas and in
-//! images.
+//! Compares the change log with a reference list from every readable revision, before and after
+//! memory compactions and restarts.
 
 use super::history::{compact, compacted, dir, save, whole};
 use super::{Client, OPTIONS, Random};
@@ -9,7 +9,7 @@ use crate::store::keys::changes::Changes;
 use crate::store::keys::versions::VersionHeader;
 use crate::store::{Adoption, Range, Reader, Store};
 
-/// Revision, key, new value, old value.
+/// An expected change: revision, key, new value and previous value.
 type Made = (u64, Vec<u8>, Option<Vec<u8>>, Option<Vec<u8>>);
 
 fn made(changes: Changes<'_>) -> Vec<Made> {
@@ -55,7 +55,7 @@ fn check(reader: &Reader, log: &[Made], random: &mut Random) {
     for first in some.into_iter().chain([oldest, newest, newest.next(), newest.plus(100)]) {
         let mut expected: Vec<Made> =
             log.iter().filter(|made| made.0 >= first.0).cloned().collect();
-        // A value from before the oldest revision is not told, also while it is still there.
+        // A value from before the oldest revision is hidden, even while it is still in memory.
         if let Some(made) = expected.first_mut().filter(|made| made.0 == oldest.0) {
             made.3 = None;
         }
@@ -74,7 +74,7 @@ fn check(reader: &Reader, log: &[Made], random: &mut Random) {
     }
 }
 
-/// The revisions of some keys, found by their versions, are those of the log.
+/// Checks that searching the keys' versions finds the same revisions as the change log.
 fn check_revisions(
     reader: &Reader,
     (first, newest): (Revision, Revision),

@@ -1,5 +1,5 @@
-//! Power cuts and kills at every change of a file. They leave the old state or the new one, never
-//! another, and never none.
+//! Simulates a power failure at every disk operation while a snapshot is written. Recovery must
+//! always find either the old state or the new one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ fn save(store: &mut Store, dir: &Dir) -> Result<(), Error> {
     store.checkpoint().write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
 }
 
-/// A disk with a snapshot, and a store with later writes.
+/// Returns a disk with a snapshot, a store with later writes, and the snapshot's state hash.
 fn begin() -> (MemDisk, Client, u64) {
     let (disk, mut client) = (MemDisk::new(), Client::new());
     dir(&disk).create().unwrap();
@@ -36,10 +36,10 @@ fn begin() -> (MemDisk, Client, u64) {
     (disk, client, old)
 }
 
-/// Decides the fate of a sector.
+/// Decides what happens to an unsynced sector in a crash.
 type Choice = fn(&Path, usize) -> Fate;
 
-/// The fates of unsynced sectors, and whether unsynced names survive.
+/// The crash modes: whether unsynced directory entries survive, and what happens to each sector.
 const FATES: [(bool, Choice); 4] = [
     (false, |_, _| Fate::Lost),
     (true, |_, _| Fate::Lost),
@@ -47,8 +47,8 @@ const FATES: [(bool, Choice); 4] = [
     (false, |_, sector| if sector.is_multiple_of(2) { Fate::Torn(100) } else { Fate::Kept }),
 ];
 
-/// Cuts the power at each change that `work` makes, until it succeeds. Each time the old state or
-/// the new one must be there.
+/// Cuts the power at each successive disk operation of `work` until it succeeds, and checks each
+/// time that the old or the new state is recovered.
 fn cut_everywhere(work: impl Fn(&Dir, &mut Client) -> Result<(), Error>) {
     for (keep_names, fate) in FATES {
         for changes in 0.. {
@@ -59,12 +59,12 @@ fn cut_everywhere(work: impl Fn(&Dir, &mut Client) -> Result<(), Error>) {
             disk.crash_with(keep_names, fate);
             let recovery = dir(&disk).load_newest(OPTIONS).unwrap();
             assert!(recovery.damaged.is_empty(), "after {changes}: {:?}", recovery.damaged);
-            let found = recovery.loaded.expect("there always is one").0.state_hash();
+            let found = recovery.loaded.expect("a snapshot always survives").0.state_hash();
             assert!(found == new || found == old && !done, "after {changes} changes");
             if done {
                 break;
             }
-            assert!(changes < 1000, "it never gets through");
+            assert!(changes < 1000, "the operation never succeeds");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Checkpoints whose store is written to before their files are complete.
+//! Tests of checkpoints whose store is modified while the snapshot is being written.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,8 +8,8 @@ use crate::proto::command::Op;
 use crate::store::image::snapshot::Dir;
 use crate::store::{Checkpoint, Error, Pace, Store};
 
-/// A store of some megabytes in several parts, and a checkpoint of it. The last one is the file
-/// that must come out.
+/// Returns a multi-shard store of a few megabytes, its model, a checkpoint, and the snapshot bytes
+/// that the checkpoint must produce.
 fn begin(random: &mut Random) -> (Client, Model, Checkpoint, Vec<u8>) {
     let (dir, mut client, mut model) = (dir(), Client::new(), Model::new());
     for number in (0..KEYS).chain(0..KEYS / 2) {
@@ -32,7 +32,7 @@ fn write(checkpoint: Checkpoint, dir: &Dir, meanwhile: &mut dyn FnMut()) -> Resu
     checkpoint.write(dir, &meta, &Pace::default(), meanwhile).map(drop)
 }
 
-/// Overwrites, removes and adds keys all over the image.
+/// Overwrites, deletes and adds random keys throughout the key space.
 fn disturb(client: &mut Client, model: &mut Model, random: &mut Random, count: usize) {
     for _ in 0..count {
         let mut key = random.below(KEYS).to_be_bytes().to_vec();
@@ -144,5 +144,5 @@ fn a_restart_forgets_nothing_of_what_is_dead() {
     assert_eq!(rows(&client.store.reader(), now), model);
 }
 
-/// With their values some blocks.
+/// Enough keys for a snapshot of several blocks.
 const KEYS: u64 = 10_000;

@@ -1,11 +1,10 @@
-//! The golden snapshots: files of the present format versions. They can be read, and writing them
-//! again gives the same bytes.
+//! Golden snapshots in the current format versions: they must stay readable, and writing the same
+//! store must reproduce them byte for byte.
 //!
-//! The first one is `tests/golden/snapshot-v5/000000000000001f.snap`, and was made once.
-//! `UPDATE_GOLDENFILES=1` makes it if it is missing, and never changes it. From feature level 4 on
-//! long values have sections of their own, as in `snapshot-v5-extents`. From level 5 on they have
-//! files of their own, as in `snapshot-v6`. From level 7 on the keys have, too, as in
-//! `snapshot-v6-pieces`.
+//! The first is `tests/golden/snapshot-v5/000000000000001f.snap`. `UPDATE_GOLDENFILES=1` creates
+//! missing golden files but never changes existing ones. `snapshot-v5-extents` has separate
+//! sections for long values (feature level 4), `snapshot-v6` has shared files for them (level 5),
+//! and `snapshot-v6-pieces` also has shared files for the keys (level 7).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +19,7 @@ use crate::raft::{Index, Term};
 use crate::store::image::snapshot::{Dir, SnapshotMeta, name};
 use crate::store::{Outgoing, Pace, Range, Store};
 
-/// A store with something of everything: sessions, clocks, keys, history, deleted keys, compacted
+/// Builds a store that covers sessions, clock commands, history, deleted keys and compacted
 /// revisions.
 fn store(level: Level) -> Store {
     let mut store = Store::new(OPTIONS).unwrap();
@@ -73,7 +72,7 @@ fn dir(path: &Path) -> Dir {
     Dir::new(Arc::new(OsDisk), path.to_owned()).sharing_files()
 }
 
-/// The directory of the file at this feature level.
+/// The directory of the golden snapshot for a feature level.
 fn golden(level: Level) -> PathBuf {
     let name = match level {
         level if level >= PIECES => "snapshot-v6-pieces",
@@ -84,7 +83,7 @@ fn golden(level: Level) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-/// The files of a directory.
+/// Reads all files in a directory.
 fn content(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     let name = |file: &fs::DirEntry| file.file_name().into_string().unwrap();
@@ -107,7 +106,7 @@ fn is_written_as_ever(level: Level) {
         store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap();
     };
     save(&mut store);
-    // A later one has a patch.
+    // Write further snapshots, so that the last one contains a patch file.
     if level >= PIECES {
         add_keys(&mut store);
         save(&mut store);
@@ -123,7 +122,7 @@ fn is_written_as_ever(level: Level) {
     }
     assert!(
         written == content(&golden),
-        "this version writes other bytes: raise the format version"
+        "the snapshot encoding has changed: bump the format version"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Older revisions: reads before and after a compaction, and the swap to the compacted image.
+//! Tests of reads at older revisions, and of switching the store to compacted shards.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) fn meta(index: Index) -> SnapshotMeta {
     SnapshotMeta { cluster: [7; 16], index, term: Term(1), membership: Vec::new() }
 }
 
-/// All parts, to be compacted into one.
+/// Plans a memory compaction that merges all shards into one.
 pub(super) fn whole(store: &Store) -> Compaction {
     store.compaction(0..store.parts(), None)
 }
@@ -33,7 +33,7 @@ pub(super) fn compacted(compaction: Compaction) -> Compacted {
     compaction.run(&Pace::default()).unwrap()
 }
 
-/// The compactions of one round, as a node has them.
+/// Runs one round of memory compactions, as a node would.
 pub(super) fn tidy(store: &mut Store) {
     let before = store.compactions();
     for _ in 0..store.parts() {
@@ -56,10 +56,10 @@ pub(super) fn rows(reader: &Reader, at: Revision) -> Model {
     reader.scan(Range::ALL, at).map(|row| (row.key.to_vec(), row.value.to_vec())).collect()
 }
 
-/// A store whose keys are never divided.
+/// Options under which the store is never split into shards.
 const ONE_PART: Options = Options::new(64 << 20, 7);
 
-/// The bytes of the newest snapshot.
+/// The contents of the newest snapshot file.
 pub(super) fn newest_file(dir: &Dir) -> Vec<u8> {
     let file = dir.disk.open(&dir.list().unwrap()[0].1).unwrap();
     let mut bytes = vec![0; file.bytes().unwrap() as usize];
@@ -70,11 +70,11 @@ pub(super) fn newest_file(dir: &Dir) -> Vec<u8> {
 fn behind(adoption: Adoption) -> CatchUp {
     match adoption {
         Adoption::Behind(catch_up) => *catch_up,
-        Adoption::Adopted | Adoption::Declined => panic!("the image lacks much"),
+        Adoption::Adopted | Adoption::Declined => panic!("expected the copy to be behind"),
     }
 }
 
-/// Writes at random, and records the state of each revision.
+/// Applies random writes, and returns the expected state at each revision.
 fn work(
     client: &mut Client,
     model: &mut Model,
@@ -114,7 +114,7 @@ fn every_revision_from_the_oldest_on_outlives_swaps_and_restarts() {
         let image = compacted(compaction);
         let adoption = match client.store.adopt(image) {
             Adoption::Behind(catch_up) => {
-                assert!(round % 2 == 1, "few changes are copied at once");
+                assert!(round % 2 == 1, "a small backlog is replayed inline");
                 history.extend(work(&mut client, &mut model, &mut random, 5));
                 client.store.adopt(catch_up.run())
             }
@@ -147,8 +147,8 @@ fn an_image_that_lags_catches_up_beside_the_writer() {
     let now = client.store.revision();
     compact(&mut client.store, now);
     let image = compacted(whole(&client.store));
-    // Changes from before this checkpoint are in the image.
-    let Adoption::Adopted = client.store.adopt(image) else { panic!("there is nothing to add") };
+    // The copy already contains every change, so it needs no catch-up.
+    let Adoption::Adopted = client.store.adopt(image) else { panic!("no catch-up is needed") };
     work(&mut client, &mut model, &mut random, 5000);
     let now = client.store.revision();
     compact(&mut client.store, now);
@@ -177,11 +177,11 @@ fn an_image_catches_up_with_a_writer_that_never_rests() {
         match client.store.adopt(image) {
             Adoption::Behind(catch_up) => image = catch_up.run(),
             Adoption::Adopted => break,
-            Adoption::Declined => panic!("it gave up after {rounds} rounds"),
+            Adoption::Declined => panic!("declined after {rounds} rounds"),
         }
         rounds += 1;
     }
-    assert_eq!(rounds, 3, "what is copied at once doubles with each round");
+    assert_eq!(rounds, 3, "the inline replay limit doubles with each round");
     assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
 }
 
@@ -263,7 +263,7 @@ fn an_image_in_the_memory_of_an_older_arena_is_the_same_to_the_byte() {
         spare = Some((memory, place));
         let place = client.store.space.trees()[0].image().as_ptr();
         assert!(expected.is_none_or(|expected| expected == place), "round {round}");
-        // The store works in reused memory as in any other.
+        // The store behaves the same in a recycled arena.
         for (at, model) in &history[1000..] {
             assert_eq!(rows(&client.store.reader(), *at), *model, "round {round}, at {at}");
         }
@@ -298,7 +298,7 @@ fn a_key_with_a_million_versions_is_read_at_each_of_them_in_few_steps() {
     }
     client.put(b"z", b"last");
     let reader = client.store.reader();
-    // A walk through half a million versions for each of these would take minutes.
+    // Without jump pointers, each read would walk 500,000 versions and the test would take minutes.
     for count in (0..1_000_000_u32).step_by(37) {
         let at = Revision(first + 1 + u64::from(count));
         assert_eq!(reader.get(b"hot", at).unwrap().value, count.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Long values: what a compaction copies of them, and what it leaves to later ones.
+//! Tests of which long values a memory compaction copies, and which it leaves for later.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::store::{Adoption, Options, Store};
 const KEYS: u64 = 5000;
 const VALUE_BYTES: u64 = 900;
 
-/// A store whose keys are never divided.
+/// A client whose store is never split into shards.
 fn one_part() -> Client {
     Client::of(super::newest(Options::new(64 << 20, 7)))
 }
@@ -21,7 +21,7 @@ fn put(client: &mut Client, model: &mut Model, random: &mut Random, key: u64) {
     model.insert(key, value);
 }
 
-/// Moves the store to a compacted image, if that frees enough.
+/// Discards the history and compacts the store. Returns whether the copy was adopted.
 fn swap(client: &mut Client) -> bool {
     let now = client.store.revision();
     compact(&mut client.store, now);
@@ -29,7 +29,7 @@ fn swap(client: &mut Client) -> bool {
     matches!(client.store.adopt(image), Adoption::Adopted)
 }
 
-/// The same for a full store.
+/// Runs an aggressive compaction, as for a full store. Returns whether the copy was adopted.
 fn squeeze(client: &mut Client) -> bool {
     let mut image = compacted(client.store.next_compaction(true, true, u64::MAX).unwrap());
     image.is_wanted = true;
@@ -96,7 +96,7 @@ fn compactions_without_writes_between_come_to_an_end() {
     let mut rounds = 0;
     while client.store.is_worth_compacting() {
         rounds += 1;
-        // One that finds little to free says so to the store.
+        // A declined compaction corrects the store's estimate of its dead bytes.
         if !swap(&mut client) {
             assert!(!client.store.is_worth_compacting(), "round {rounds}");
         }
@@ -104,7 +104,7 @@ fn compactions_without_writes_between_come_to_an_end() {
     assert!((2..30).contains(&rounds), "{rounds} rounds");
     let (bytes, live) = (client.store.bytes(), client.store.live_bytes());
     assert!(bytes < live + live / 3, "{bytes} bytes for {live}");
-    // A full store needs every byte.
+    // A full store reclaims almost every dead byte.
     let mut rounds = 0;
     while client.store.reclaimable_bytes() > bytes / 100 {
         assert!(squeeze(&mut client) && rounds < 50, "round {rounds}");

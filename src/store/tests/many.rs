@@ -1,5 +1,5 @@
-//! Millions of random operations, compared with a `BTreeMap`, with readers beside them and swaps of
-//! the arena.
+//! Compares millions of random operations with a `BTreeMap`, with concurrent readers and memory
+//! compactions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,12 +12,12 @@ use crate::raft::Term;
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Adoption, Options, Pace, Range, Reader};
 
-/// Value and revision.
+/// Maps each key to its expected value and revision.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
 const OPERATIONS: u64 = 2_000_000;
 const KEYS: u64 = 20_000;
-/// Operations between two swaps.
+/// The number of operations between memory compactions.
 const SWAP_EVERY: u64 = 150_000;
 
 fn key(random: &mut Random) -> Vec<u8> {
@@ -44,8 +44,8 @@ fn step(client: &mut Client, model: &mut Model, random: &mut Random) {
     }
 }
 
-/// Fails if a reader sees a value of another key or revision, rows out of order, or a state that
-/// changes.
+/// Panics if a reader sees a value from another key or revision, rows out of order, or a read that
+/// is not repeatable.
 fn look(reader: &Reader, random: &mut Random) {
     let at = reader.latest();
     let fits = |key: &[u8], value: &[u8], revision: Revision| {
@@ -64,13 +64,13 @@ fn look(reader: &Reader, random: &mut Random) {
     assert!(rows.windows(2).all(|pair| pair[0].key < pair[1].key));
     for row in &rows {
         fits(row.key, row.value, row.revision);
-        let found = reader.get(row.key, at).expect("a scan has seen it");
+        let found = reader.get(row.key, at).expect("the scan returned this key");
         assert_eq!((found.value, found.revision), (row.value, row.revision));
     }
     assert!(reader.scan(range, at).take(200).eq(rows));
 }
 
-/// Follows the changes from `next` on. None may be missing or come twice.
+/// Reads the changes since revision `next`, and checks that none is missing or duplicated.
 fn follow(reader: &Reader, next: &mut Revision) -> u64 {
     let Some(changes) = reader.changes(*next) else {
         *next = reader.oldest();
@@ -87,7 +87,7 @@ fn follow(reader: &Reader, next: &mut Revision) -> u64 {
     next.0 - first.0
 }
 
-/// Tells the readers to end, also after a failed check.
+/// A guard that stops the reader threads when dropped, even after a failed assertion.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
@@ -153,7 +153,7 @@ fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside()
             }
         }
     });
-    assert!(parts > 4, "{parts} parts");
+    assert!(parts > 4, "{parts} shards");
     assert_eq!(client.store.keys(), model.len() as u64);
     assert!(followed.into_inner() > OPERATIONS / 100);
 }

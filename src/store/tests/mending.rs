@@ -1,4 +1,4 @@
-//! Damaged parts of a snapshot come from another store, whose keys lie in other parts.
+//! Tests of repairing a snapshot's corrupt shards from a store that is sharded differently.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use crate::proto::peer::{FetchedKeys, KeyVersion};
 use crate::proto::{self, Malformed};
 use crate::store::{Mending, Store};
 
-/// Two stores with the same history, and the only snapshot of the divided one.
+/// Returns two stores with the same history, and the only snapshot of the sharded store.
 fn saved(random: &mut Random) -> (Twins, Place, PathBuf) {
     let (mut twins, place) = (Twins::new(), Place::of(Client::new()));
     for round in 0..6 {
@@ -27,7 +27,7 @@ fn saved(random: &mut Random) -> (Twins, Place, PathBuf) {
     (twins, place, path)
 }
 
-/// The encoded answer of a store for the first damaged part.
+/// The encoded response of `store` to the request for the first corrupt shard.
 fn answer(store: &Store, mending: &Mending) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
     store.reader().export(&mending.wanted().unwrap(), |message| {
@@ -42,7 +42,7 @@ fn supply(mending: &mut Mending, answer: &[Vec<u8>]) -> Result<(), Malformed> {
     answer.iter().try_for_each(|message| mending.supply(&proto::decode(message, "keys")?))
 }
 
-/// Damages some files, mends the snapshot from `other`, and loads it.
+/// Corrupts some shared files, repairs the snapshot from `other`, and loads it.
 fn mend(place: &Place, path: &Path, other: &Store, random: &mut Random) -> Store {
     let names = place.names();
     let mut damaged: Vec<_> = (0..3).map(|_| random.below(names.len() as u64) as usize).collect();
@@ -70,7 +70,7 @@ fn a_mended_store_tells_the_same_at_every_revision() {
     for seed in 1..=8 {
         let mut random = Random(seed);
         let (mut twins, place, path) = saved(&mut random);
-        // The other node is further.
+        // The peer is ahead of the snapshot.
         let mut replay = Random(random.0);
         (0..50).for_each(|_| transact(&mut twins.whole, &mut random));
         let mended = mend(&place, &path, &twins.whole.store, &mut random);
@@ -99,7 +99,10 @@ fn each_file_is_mended_also_if_its_new_bytes_are_the_old_ones() {
         mending.write(&place.dir).unwrap();
         place.dir.remove_unused().unwrap();
         place.assert_loads(&place.dir, &info.path);
-        assert!(place.names().iter().all(|name| name.ends_with(".b.values")), "it keeps its set");
+        assert!(
+            place.names().iter().all(|name| name.ends_with(".b.values")),
+            "the file set is kept"
+        );
     }
 }
 
@@ -111,8 +114,8 @@ fn history_that_the_other_node_lacks_is_refused_for_good() {
     compact(&mut twins.whole.store, below);
     twins.whole.store.adopt(compacted(whole(&twins.whole.store)));
     let mut mended = mend(&place, &path, &twins.whole.store, &mut random);
-    assert_eq!(mended.oldest(), twins.divided.store.oldest(), "what commands see has not changed");
-    // Also after an earlier end of the history, compactions and a restart.
+    assert_eq!(mended.oldest(), twins.divided.store.oldest(), "the replicated state is unchanged");
+    // The revisions stay unreadable after an earlier `Compact`, a memory compaction and a restart.
     let earlier = mended.oldest().next();
     compact(&mut mended, earlier);
     mended.compact_now().unwrap();
@@ -178,7 +181,7 @@ fn an_answer_with_versions_out_of_place_is_refused() {
         proto::encode(&FetchedKeys::Versions(versions), &mut page);
         assert!(supply(&mut mending, &[begin.clone(), page, end.clone()]).is_err(), "{number}");
     }
-    // Any bytes are refused or taken, without a panic.
+    // Arbitrary bytes may be accepted or rejected, but must not cause a panic.
     let mut random = Random(6);
     for _ in 0..300 {
         let mut page = page.clone();

@@ -26,11 +26,11 @@ use crate::proto::command::{Command, Op, Outcome, Principal, Revision, SessionId
 use crate::proto::level::Levels;
 use crate::raft::Index;
 
-/// With parts that are small, so that there are several.
+/// Options with small shards and chunks, so that tests get several of each.
 const OPTIONS: Options =
     Options { part_bytes: 64 << 10, piece_bytes: 16 << 10, ..Options::new(64 << 20, 7) };
 
-/// A store with one session, which never repeats a number.
+/// A store with one session, whose writes get consecutive sequence numbers.
 struct Client {
     store: Store,
     session: SessionId,
@@ -52,7 +52,7 @@ impl Client {
         write(&mut self.store, self.session, self.seq, self.seq, op)
     }
 
-    /// A command as the next write sends it.
+    /// Builds the command that the next write would send.
     fn command<'a>(&self, op: Op<'a>) -> Command<'a> {
         let seq = self.seq + 1;
         Command::Write { session: self.session, seq, answered_below: seq, op }
@@ -63,7 +63,7 @@ impl Client {
     }
 }
 
-/// A store at the highest feature level.
+/// Creates a store at the highest feature level.
 fn newest(options: Options) -> Store {
     let mut store = Store::new(options).unwrap();
     store.level = Levels::OWN.highest;
@@ -75,10 +75,10 @@ fn next(store: &Store) -> Index {
     store.applied_index().next()
 }
 
-/// The owner of sessions in tests that do not depend on it.
+/// The session owner in tests that do not depend on the owner.
 const OWNER: Principal = Principal(77);
 
-/// The next entry: the owner's, or the cluster's if only that may own it.
+/// Applies a command as the next entry, on behalf of `OWNER` or, if required, of the cluster.
 fn apply(store: &mut Store, command: &Command<'_>) -> Outcome {
     let owner = if command.is_of_cluster() { Principal::CLUSTER } else { OWNER };
     store.apply(next(store), owner, command)
@@ -105,7 +105,7 @@ fn write(
     apply(store, &Command::Write { session, seq, answered_below, op })
 }
 
-/// A small generator of test data (xorshift64*).
+/// A small pseudorandom generator for test data (xorshift64*).
 struct Random(u64);
 
 impl Random {
@@ -147,7 +147,7 @@ fn only_a_command_that_changes_a_key_makes_a_revision() {
     let put = Op::Put { key: b"k", value: b"v" };
     assert_eq!(write(&mut store, Op::Delete { key: b"k" }), written(1, false));
     assert_eq!(write(&mut store, put.clone()), written(2, false));
-    // A put of the same value is a change.
+    // Putting the same value again still creates a revision.
     assert_eq!(write(&mut store, put.clone()), written(3, true));
     assert_eq!(write(&mut store, Op::Put { key: b"", value: b"" }), Outcome::KeyInvalid);
     for command in [

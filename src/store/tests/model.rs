@@ -1,4 +1,4 @@
-//! The store against a `BTreeMap`, also while others read.
+//! Compares the store with a `BTreeMap` model, with and without concurrent readers.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,12 +10,12 @@ use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
 use crate::proto::range::{End, KeyRange};
 use crate::store::{Options, Range, Reader, Row};
 
-/// Value, revision, create revision, version.
+/// A key's expected value, revision, create revision and version.
 type Seen = (Vec<u8>, u64, u64, u64);
 type Model = BTreeMap<Vec<u8>, Seen>;
 
 fn random_key(random: &mut Random) -> Vec<u8> {
-    // Short keys over a small alphabet with zeros: prefixes of each other and of the 4-byte prefix.
+    // Short keys over a small alphabet with zeros often share prefixes, including the link prefix.
     let len = 1 + random.below(7);
     (0..len).map(|_| [0, 1, b'a', 0xff][random.below(4) as usize]).collect()
 }
@@ -35,7 +35,7 @@ fn random_step(client: &mut Client, model: &mut Model, random: &mut Random) {
         }
         _ => (Op::Put { key: &key, value: &value }, Some(value.clone())),
     };
-    // A command that changes nothing makes no revision.
+    // A command that changes nothing creates no revision.
     let revision = if new.is_none() && !existed { newest.0 } else { revision };
     assert_eq!(client.write(op), Outcome::Written { revision, existed });
     match new {
@@ -110,7 +110,7 @@ fn writes_that_were_announced_in_lots_are_like_those_that_were_not() {
         let commands: Vec<_> =
             keys.iter().map(|key| client.command(Op::Put { key, value: b"" })).collect();
         client.store.warm_up(commands.iter());
-        // Some are refused, some come twice, and the order varies.
+        // Some prefetched writes are dropped, some keys repeat, and the order varies.
         keys.retain(|_| random.below(8) > 0);
         if lot % 4 == 0 {
             keys.reverse();
@@ -182,13 +182,13 @@ fn the_length_of_ranges_is_estimated() {
     let (all, key) = (KeyRange::ALL, |i: u64| i.to_be_bytes());
     let (from, to) = (key(700), key(750));
     let few = KeyRange { from: &from, to: End::Before(&to) };
-    assert!(reader.has_many([few], 50) && !reader.has_many([few], 51), "a few are counted");
+    assert!(reader.has_many([few], 50) && !reader.has_many([few], 51), "short ranges are exact");
     assert!(reader.has_many([few, few], 100) && !reader.has_many([few, few], 101));
     for (keys, expected) in [(0, true), (5000, true), (20_000, true), (45_000, false)] {
         assert_eq!(reader.has_many([all], keys), expected, "{keys}");
     }
     assert!(reader.has_many([all, all], 45_000));
-    // A range is not missed because it is short beside the limit.
+    // Ranges that are short compared with the limit still count toward it.
     let (from, to) = (key(5000), key(6000));
     let some = KeyRange { from: &from, to: End::Before(&to) };
     assert!(reader.has_many([some; 100], 65_536) && !reader.has_many([some; 40], 65_536));
@@ -218,8 +218,8 @@ fn a_scan_goes_on_after_a_given_key() {
 
 #[test]
 fn readers_see_frozen_states_while_keys_and_index_grow() {
-    // Every write moves one unit from one account to another, and new accounts begin at 0. So the
-    // sum never changes. Half a transfer is a revision of its own, so readers check only even ones.
+    // Each iteration of the writer adds two keys in two revisions. Readers check only revisions at
+    // which a pair is complete, so they know exactly how many keys to expect.
     let mut client = Client::new();
     let base = client.store.revision().0;
     let done = AtomicBool::new(false);
@@ -237,7 +237,7 @@ fn readers_see_frozen_states_while_keys_and_index_grow() {
                     let range = Range { reverse: true, ..Range::ALL };
                     assert!(reader.scan(range, at).eq(rows.iter().rev().copied()));
                     for row in rows.iter().step_by(17) {
-                        let seen = reader.get(row.key, at).expect("a scan has just seen it");
+                        let seen = reader.get(row.key, at).expect("the scan returned this key");
                         assert_eq!((seen.value, seen.revision), (row.value, row.revision));
                     }
                     assert_eq!(reader.get(b"never", at), None);

@@ -1,4 +1,4 @@
-//! Writes without a session are applied once or never, whenever they arrive.
+//! Tests that sessionless writes are applied at most once, whenever they arrive.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ fn send(store: &mut Store, owner: Principal, id: u64, born: u64) -> Outcome {
     store.apply(next(store), owner, &Command::WriteOnce { id, born, op: APPEND })
 }
 
-/// So many writes that change nothing, and so need no room.
+/// Applies one no-op write per ID, which caches an outcome but uses no arena space.
 fn flood(store: &mut Store, owner: Principal, ids: std::ops::Range<u64>) {
     for id in ids {
         let command = Command::WriteOnce { id, born: 0, op: Op::Delete { key: b"none" } };
@@ -27,7 +27,7 @@ fn pass(store: &mut Store, ms: u64) {
     apply(store, &Command::Clock { now_ms });
 }
 
-/// The store after a restart.
+/// Saves a snapshot and loads a new store from it.
 fn restarted(store: &mut Store) -> Store {
     let (dir, meta) = (dir(), meta(store.applied_index()));
     let info = store.checkpoint().write(&dir, &meta, &Pace::default(), &mut || ()).unwrap();
@@ -42,7 +42,7 @@ fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
     assert_eq!(first, Outcome::Written { revision: 2, existed: false });
     assert_eq!((store.applied_index().0, store.sessions()), (2, 0));
     assert_eq!(send(&mut store, OWNER, 7, 1), first);
-    // The number belongs to its owner.
+    // Write IDs are scoped to their owner.
     assert_ne!(send(&mut store, Principal(OWNER.0 + 1), 7, 1), first);
     assert_eq!(send(&mut restarted(&mut store), OWNER, 7, 1), first);
     pass(&mut store, ONCE_KEPT_MS - 1);
@@ -51,7 +51,7 @@ fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
     for store in [&mut restarted(&mut store), &mut store] {
         assert_eq!(send(store, OWNER, 7, 1), Outcome::SessionUnknown);
         assert_eq!(store.value_bytes(b"k"), 2);
-        // Writes that were first sent after the forgotten ones are new.
+        // A write first sent after the expired writes is accepted as new.
         let born = store.applied_index().0;
         assert!(matches!(send(store, OWNER, 8, born), Outcome::Written { existed: true, .. }));
     }
@@ -76,7 +76,7 @@ fn too_many_are_refused_and_end_neither_sessions_nor_what_is_remembered() {
     assert_eq!(send(&mut store, OWNER, 0, 0), first);
     assert!(matches!(super::write(&mut store, session, 1, 1, APPEND), Outcome::Written { .. }));
     assert!(matches!(send(&mut store, other, 0, 0), Outcome::Written { .. }));
-    // The total is bounded too, and principals with few writes go on.
+    // The total is also limited, but principals with few cached writes are still served.
     for owner in 100..110 {
         flood(&mut store, Principal(owner), 0..ONCE_PER_PRINCIPAL_MAX as u64);
     }
@@ -88,7 +88,7 @@ fn too_many_are_refused_and_end_neither_sessions_nor_what_is_remembered() {
     assert_eq!(store.once.len(), 0);
 }
 
-/// A write that its client sends now and then, whatever the answer.
+/// A write that its client resends at random times, regardless of the response.
 struct Sent {
     owner: Principal,
     id: u64,

@@ -1,4 +1,4 @@
-//! A store whose keys are divided tells the same as one whose keys are in one part.
+//! Tests that a sharded store behaves exactly like a store with a single shard.
 
 use std::ops::Bound;
 
@@ -9,7 +9,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::{Change, Options, Range, Reader, Store};
 
-/// The same store twice.
+/// A sharded and an unsharded store that receive the same writes.
 pub(super) struct Twins {
     pub(super) divided: Client,
     pub(super) whole: Client,
@@ -56,7 +56,7 @@ impl Twins {
     }
 }
 
-/// A transaction that writes keys everywhere, and sometimes one that removes a range.
+/// Applies a transaction that writes random keys, and occasionally one that deletes a range.
 pub(super) fn transact(client: &mut Client, random: &mut Random) {
     let mut write = |steps| {
         let outcome = client.write(Op::Transact(Txn { steps }));
@@ -76,14 +76,15 @@ pub(super) fn transact(client: &mut Client, random: &mut Random) {
     }
 }
 
-/// The changes from a revision on, whole and from the middle of the revision.
+/// Compares the changes since revision `at`, in full and after skipping some of them.
 fn compare_changes(readers: &[Reader; 2], at: Revision, random: &mut Random) {
     let told = |change: Change<'_>| {
         let value = |it: crate::store::Versioned<'_>| it.value.to_vec();
         let (now, before) = (change.now().map(value), change.before().map(value));
         (change.revision(), change.key().to_vec(), now, before)
     };
-    let [ours, theirs] = readers.each_ref().map(|it| it.changes(at).expect("it is readable"));
+    let [ours, theirs] =
+        readers.each_ref().map(|it| it.changes(at).expect("the revision is readable"));
     let all: Vec<_> = theirs.map(told).collect();
     assert!(ours.clone().map(told).eq(all.iter().cloned()), "from {at} on");
     let of_first = all.iter().take_while(|it| it.0 == all[0].0).count();
@@ -109,7 +110,7 @@ fn ranges<'k>(from: &'k [u8], to: &'k [u8]) -> Vec<Range<'k>> {
 }
 
 fn key(random: &mut Random) -> Vec<u8> {
-    // Some places of the key space are much hotter than others.
+    // Skew the distribution, so that some key ranges are much hotter than others.
     let number = random.below(3000).min(random.below(3000));
     format!("{number:05}").into_bytes()
 }
@@ -122,7 +123,7 @@ fn it_tells_the_same_through_divisions_restarts_and_the_end_of_history() {
         for _ in 0..200 {
             twins.transact(&mut random);
         }
-        // In the end most keys are removed, and parts become one again.
+        // In the last rounds, delete most keys so that shards are merged again.
         if round > 40 {
             let from = format!("{:05}", random.below(2500)).into_bytes();
             let to = format!("{:05}", random.below(3000)).into_bytes();
@@ -149,13 +150,13 @@ fn it_tells_the_same_through_divisions_restarts_and_the_end_of_history() {
             least_after = least_after.min(parts);
         }
     }
-    assert!(most > 4 && least_after <= most, "{most} parts, later {least_after}");
+    assert!(most > 4 && least_after <= most, "{most} shards, later {least_after}");
 }
 
 #[test]
 fn what_cannot_be_divided_is_not_copied_again_and_again() {
     let mut client = Client::new();
-    // One key with many versions, and few keys with long values.
+    // Neither one key with many versions nor a key with a long value can be split.
     for number in 0..3000_u32 {
         client.put(b"m", &number.to_be_bytes());
     }
@@ -166,14 +167,14 @@ fn what_cannot_be_divided_is_not_copied_again_and_again() {
     while client.store.has_unfit_parts() {
         let division = client.store.next_compaction(false, false, u64::MAX).unwrap();
         client.store.adopt(compacted(division));
-        // An ordinary compaction forgets nothing.
+        // A regular compaction preserves the record of a failed split.
         if let Some(other) = client.store.next_compaction(true, false, u64::MAX) {
             client.store.adopt(compacted(other));
         }
         divisions += 1;
-        assert!(divisions < 20, "{} parts", client.store.parts());
+        assert!(divisions < 20, "{} shards", client.store.parts());
     }
-    assert!(client.store.parts() >= 5, "{} parts", client.store.parts());
+    assert!(client.store.parts() >= 5, "{} shards", client.store.parts());
     for key in 0..5_u8 {
         let reader = client.store.reader();
         assert!(reader.get(&[key], reader.latest()).unwrap().value == vec![key; 1 << 20]);
@@ -190,7 +191,7 @@ fn a_large_part_without_room_is_divided_rather_than_copied_whole() {
     let now = client.store.revision();
     compact(&mut client.store, now);
     tidy(&mut client.store);
-    assert!(client.store.parts() > 4, "{} parts", client.store.parts());
+    assert!(client.store.parts() > 4, "{} shards", client.store.parts());
 }
 
 #[test]
@@ -202,10 +203,10 @@ fn small_neighbours_become_one_again() {
     }
     (0..5).for_each(|_| tidy(&mut client.store));
     let most = client.store.parts();
-    assert!(most > 4 && !client.store.has_unfit_parts(), "{most} parts");
+    assert!(most > 4 && !client.store.has_unfit_parts(), "{most} shards");
     let steps = vec![Step::Delete { keys: KeyRange::ALL, previous: false }];
     client.write(Op::Transact(Txn { steps }));
-    // What the oldest readable revision has changed stays.
+    // Add a revision, because the changes of the oldest readable revision are retained.
     client.put(b"one", b"more");
     let now = client.store.revision();
     compact(&mut client.store, now);

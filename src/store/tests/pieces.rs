@@ -1,4 +1,4 @@
-//! Keys in shared files: a snapshot writes what has changed, and loads to the same bytes.
+//! Tests that snapshots with chunked arenas write only what changed and load identical bytes.
 
 use super::history::{compact, save, tidy};
 use super::shared_files::{Place, dir_on};
@@ -10,7 +10,7 @@ use crate::store::{Options, Store};
 
 const KEYS: u64 = 40_000;
 
-/// Many keys with short values, which lie in the arenas.
+/// A fixture with many keys whose values are short enough to be stored in the arenas.
 fn short_values() -> Place {
     let mut place = Place::of(Client::new());
     (0..KEYS).for_each(|key| put(&mut place, key));
@@ -26,7 +26,7 @@ fn put(place: &mut Place, key: u64) {
     place.set(&key.to_be_bytes(), &value);
 }
 
-/// The arenas of a snapshot are those of the store, to the byte.
+/// Asserts that the arenas loaded from a snapshot equal the store's arenas byte for byte.
 fn assert_same_bytes(store: &Store, place: &Place, info: &SnapshotInfo) {
     let (loaded, _) = Store::load(&place.dir, &info.path, OPTIONS).unwrap();
     let ours = store.space.trees().iter().filter(|tree| tree.counts().nodes > 0);
@@ -50,7 +50,7 @@ fn a_snapshot_costs_what_has_changed_wherever_that_is() {
     let (changed, ..) = place.save();
     assert!(changed.new_bytes < first.bytes / 10, "{} of {}", changed.new_bytes, first.bytes);
     assert_same_bytes(&place.client.store, &place, &changed);
-    // A start goes on with the same files.
+    // After a restart, snapshots keep reusing the same files.
     let loaded = place.assert_loads(&place.dir, &changed.path);
     place.client.store.replace(loaded);
     put(&mut place, 7);

@@ -1,5 +1,5 @@
-//! Publication under the model checker: what a reader sees while keys and versions are added and
-//! buckets fill and split. Run by `.ci/model`, with `--cfg model_check`.
+//! Model-checks what a reader sees while keys and versions are added, and while buckets fill and
+//! split. Run by `.ci/model`, with `--cfg model_check`.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::store::{Range, Reader};
 
 const SEED: u64 = 7;
 
-/// Tries orders of a writer that runs `write` and a reader that runs `read`, after `prepare`.
+/// Runs `prepare`, then explores the interleavings of a writer (`write`) and a reader (`read`).
 fn explore(
     prepare: impl Fn(&mut Keyspace) + Send + Sync + 'static,
     write: impl Fn(&mut Keyspace) + Send + Sync + 'static,
@@ -82,7 +82,7 @@ fn a_new_key_is_there_in_both_directions_when_its_revision_is() {
 
 #[test]
 fn a_key_is_found_in_a_bucket_that_fills() {
-    // The next one becomes an entry of its bucket, and the one after it the beginning of its chain.
+    // Cover a new key that takes the bucket's last entry, and one that starts its overflow chain.
     for before in [ENTRIES - 1, ENTRIES] {
         let numbers: Vec<u64> = of_bucket(0).take(before + 1).collect();
         let (first, new) = (numbers[0], numbers[before]);
@@ -101,7 +101,7 @@ fn a_key_is_found_in_a_bucket_that_fills() {
 
 #[test]
 fn no_key_is_missed_while_its_bucket_is_split() {
-    // Bucket 0 has a chain; the first new key above this many splits it.
+    // Bucket 0 has an overflow chain, and is split by the first key beyond this count.
     const KEYS: usize = 80;
     let mut numbers: Vec<u64> = of_bucket(0).take(ENTRIES + 2).collect();
     let others = (1..8).flat_map(|bucket| of_bucket(bucket).take(10));
@@ -163,7 +163,7 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
     });
 }
 
-/// The entries of a bucket.
+/// The number of inline entries in a hash bucket.
 const ENTRIES: usize = 11;
 
 fn put_all(tree: &mut Keyspace, numbers: &[u64]) {
@@ -174,7 +174,7 @@ fn hash(number: u64) -> u64 {
     crate::store::keys::hash::hash64(SEED, &number.to_be_bytes())
 }
 
-/// Numbers whose keys belong to one of the first eight buckets, ascending.
+/// The integers whose keys hash to the given bucket in a table of 8 buckets, ascending.
 fn of_bucket(bucket: u64) -> impl Iterator<Item = u64> {
     (1..).filter(move |&number| hash(number) % 8 == bucket)
 }

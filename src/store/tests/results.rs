@@ -1,4 +1,4 @@
-//! Results of transactions that would take much memory.
+//! Tests of transaction results that exceed their memory budget or whose revision is compacted.
 
 use super::history::{compacted, whole};
 use super::{Client, Random};
@@ -8,7 +8,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{Select, Sort, Step, Txn};
 use crate::store::{Adoption, StepResult, Transacted};
 
-/// So many keys with a value of ten bytes.
+/// Returns a store with `count` random keys, each with a 10-byte value.
 fn filled(count: u64) -> Client {
     let (mut client, mut random) = (Client::new(), Random(3));
     for _ in 0..count {
@@ -37,7 +37,8 @@ fn results_without_room_are_none_whatever_the_step() {
         let txn = Txn { steps };
         let mut done = Transacted { revision: at, has_changed: false };
         if !txn.is_read_only() {
-            // Its results are those of the moment of its first application.
+            // The results must reflect the state when the transaction was applied, not later
+            // writes.
             let outcome = client.write(Op::Transact(txn.clone()));
             let Outcome::Transacted { revision, has_changed, .. } = outcome else {
                 panic!("{outcome:?}")

@@ -1,4 +1,4 @@
-//! Sessions: exactly once, in any order, until they end.
+//! Tests of sessions: exactly-once writes in any order, expiry, eviction and limits.
 
 use super::{Client, OPTIONS, OWNER, Random, apply, next, open, open_as, write};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
@@ -101,8 +101,8 @@ fn another_principal_changes_nothing_of_a_session() {
         let command = Command::Write { session, seq, answered_below, op: APPEND };
         store.apply(next(store), thief, &command)
     };
-    // It changes neither the number, nor the floor, nor the outcomes, and does not close the
-    // session.
+    // Another principal can change neither the session's floor nor its cached outcomes, and cannot
+    // close the session.
     for (seq, answered_below) in [(1, 1), (2, 1), (2, 2), (u64::MAX, u64::MAX)] {
         assert_eq!(steal(&mut store, seq, answered_below), Outcome::SessionUnknown);
     }
@@ -110,7 +110,7 @@ fn another_principal_changes_nothing_of_a_session() {
     assert_eq!(write(&mut store, session, 1, 1, APPEND), first);
     assert!(matches!(write(&mut store, session, 2, 1, APPEND), Outcome::Written { .. }));
     assert_eq!(store.value_bytes(b"k"), 2);
-    // It does not change the time of the last use.
+    // Requests from another principal do not reset the session's idle time.
     clock(&mut store, SESSION_IDLE_MS_MAX);
     steal(&mut store, 3, 3);
     clock(&mut store, 1000 + SESSION_IDLE_MS_MAX);
@@ -157,7 +157,7 @@ fn one_session_too_many_ends_the_principals_own_that_was_used_longest_ago() {
         let outcome = write(&mut store, first[place], 2, 1, APPEND);
         assert_eq!(outcome == Outcome::SessionUnknown, ended, "session {place}");
     }
-    // Many more sessions end none of another principal, even if that one is idle.
+    // Opening many more sessions evicts none of another principal's, even an idle one.
     for _ in 0..SESSIONS_MAX {
         open(&mut store);
     }
@@ -165,7 +165,7 @@ fn one_session_too_many_ends_the_principals_own_that_was_used_longest_ago() {
     let outcome = store.apply(next(&store), other, &command);
     assert!(matches!(outcome, Outcome::Written { .. }), "{outcome:?}");
     assert_eq!(store.sessions(), SESSIONS_PER_PRINCIPAL_MAX + 1);
-    // Sessions that end make room.
+    // Closing a session frees its slot.
     let newest = open(&mut store);
     apply(&mut store, &Command::CloseSession(newest));
     open(&mut store);
@@ -183,7 +183,7 @@ fn when_there_are_too_many_in_all_one_ends_of_the_principal_that_has_most() {
         }
     }
     assert_eq!(store.sessions(), SESSIONS_MAX);
-    // Each of these replaces one of the flooding principal, also while the flood goes on.
+    // Each new session evicts one of a flooding principal, even while the flood continues.
     let late: Vec<_> = (100..110).map(|owner| open_as(&mut store, Principal(owner))).collect();
     for principal in 2..2 + many {
         for _ in 0..100 {
@@ -198,7 +198,7 @@ fn when_there_are_too_many_in_all_one_ends_of_the_principal_that_has_most() {
     }
 }
 
-/// Fills sessions of `owner` with unanswered outcomes until one is refused. Returns their number.
+/// Fills sessions of `owner` with unacknowledged outcomes up to the limit, and returns their count.
 fn fill(store: &mut Store, owner: Principal) -> usize {
     let mut count = 0;
     for _ in 0..=OUTCOMES_PER_PRINCIPAL_MAX / SESSION_IN_FLIGHT_MAX {
@@ -213,7 +213,7 @@ fn fill(store: &mut Store, owner: Principal) -> usize {
             }
         }
     }
-    panic!("{count} unanswered outcomes and no end")
+    panic!("no limit was reached after {count} unacknowledged outcomes")
 }
 
 #[test]
@@ -226,10 +226,10 @@ fn unanswered_outcomes_are_bounded_for_each_principal_and_in_all() {
     }
     let bytes = store.side_bytes();
     assert!(bytes >= (OUTCOMES_MAX * size_of::<(u64, Outcome)>()) as u64, "{bytes} bytes");
-    // Another principal has its share all the same, and no more.
+    // Another principal still gets its fair share, but no more.
     let late = Principal(principals + 1);
     assert_eq!(fill(&mut store, late), OUTCOMES_MAX.div_ceil(principals as usize + 1));
-    // Answered outcomes, and those of ended sessions, no longer count.
+    // Outcomes of expired sessions no longer count toward the limits.
     clock(&mut store, 1000);
     clock(&mut store, 1000 + SESSION_IDLE_MS_MAX);
     assert_eq!((store.sessions(), store.side_bytes()), (0, 0));
@@ -248,7 +248,7 @@ fn answered_outcomes_make_room_for_their_owner() {
     assert!(store.side_bytes() > empty);
 }
 
-/// Compares the running counters with a new count, as a restart makes it.
+/// Compares the incrementally maintained counters with those recomputed after a restart.
 #[test]
 fn what_is_counted_is_what_is_there() {
     let (mut store, mut random) = (Store::new(OPTIONS).unwrap(), Random(9));

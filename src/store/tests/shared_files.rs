@@ -1,4 +1,4 @@
-//! Files of keys and long values, which several snapshots share.
+//! Tests of the key and value files that are shared between snapshots.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::store::{Error, Incoming, Outgoing, Pace, Store};
 pub(super) const CLUSTER: [u8; 16] = [7; 16];
 const KEYS: u64 = 1000;
 
-/// A store beside its snapshots.
+/// A store, its model, and an in-memory snapshot directory.
 pub(super) struct Place {
     pub(super) disk: MemDisk,
     pub(super) dir: Dir,
@@ -32,7 +32,7 @@ pub(super) fn dir_on(disk: &MemDisk) -> Dir {
 }
 
 impl Place {
-    /// With long values.
+    /// Creates a fixture whose keys have long values.
     pub(super) fn new() -> Place {
         let mut place = Place::of(Client::new());
         (0..KEYS).for_each(|key| place.put(key));
@@ -59,8 +59,8 @@ impl Place {
         self.model.remove(key);
     }
 
-    /// Makes a snapshot and removes all but the two newest. Returns also the names of the shared
-    /// files that are new.
+    /// Takes a snapshot and removes all but the two newest. Also returns the names of the newly
+    /// created shared files.
     pub(super) fn save(&mut self) -> (SnapshotInfo, Vec<String>) {
         self.save_after_damage(false)
     }
@@ -76,7 +76,7 @@ impl Place {
         (info, self.names().into_iter().filter(|name| !before.contains(name)).collect())
     }
 
-    /// The shared files.
+    /// The names of the shared files on disk.
     pub(super) fn names(&self) -> Vec<String> {
         let names = self.disk.list(Path::new("/snapshots")).unwrap();
         names.into_iter().filter(|name| name.ends_with(".values")).collect()
@@ -102,11 +102,11 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     assert!(new.len() >= all, "{new:?}");
     place.assert_loads(&place.dir, &first.path);
     place.put(1);
-    // The other set is still empty.
+    // The second snapshot uses the other file set, which is still empty.
     let (second, new) = place.save();
     assert!(new.len() >= all && new.iter().all(|name| name.ends_with(".b.values")), "{new:?}");
-    assert!(second.bytes > KEYS * 900, "all values count");
-    // The last extent, the last piece, and some patches.
+    assert!(second.bytes > KEYS * 900, "the size includes all values");
+    // Later snapshots write only the last extent, the last chunk and a few patches.
     let few = (EXTENT_BYTES + 2 * OPTIONS.piece_bytes as usize) as u64;
     for round in 0..6 {
         place.put(round);
@@ -114,7 +114,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
         assert!(info.new_bytes < few, "round {round}: {info:?}");
         place.assert_loads(&place.dir, &info.path);
     }
-    // A start goes on from there.
+    // After a restart, snapshots keep reusing the same files.
     place.disk.crash();
     place.dir = dir_on(&place.disk);
     let (newest, _) = place.dir.load_newest(OPTIONS).unwrap().loaded.unwrap();
@@ -123,7 +123,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     let (info, ..) = place.save();
     assert!(info.new_bytes < few, "{info:?}");
     place.assert_loads(&place.dir, &info.path);
-    // What no snapshot needs any more is removed.
+    // Files that no snapshot references are removed.
     (0..KEYS).for_each(|key| place.put(key));
     let now = place.client.store.revision();
     compact(&mut place.client.store, now);
@@ -131,7 +131,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     place.put(8);
     place.save();
     place.dir.retain(1).unwrap();
-    // The last extent and the last piece of each part are not full.
+    // Allow for a partially filled last extent and last chunk in each shard.
     let keys = place.client.store.space.sum(|tree| tree.arena().used_bytes());
     let most =
         all + 2 * place.client.store.parts() + (keys / u64::from(OPTIONS.piece_bytes)) as usize;
@@ -156,7 +156,7 @@ fn a_damaged_file_is_replaced_by_its_twin_and_written_again() {
     place.put(2);
     let (newest, ..) = place.save();
     assert!(place.names().contains(damaged));
-    // Without a twin the snapshot is lost, and says so itself.
+    // If both copies are corrupt, the error is reported for the snapshot itself.
     place.damage(damaged);
     place.damage(&damaged.replace(".b.", ".a."));
     let Err(Error::Corrupt { path, .. }) = place.dir.verify(&newest.path) else { panic!() };
@@ -231,7 +231,7 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
         refused(&|bytes| bytes.truncate(at), &format!("prefix of {at}"));
     }
     refused(&|bytes| bytes.push(0), "longer");
-    // A hostile one, with a right checksum.
+    // A crafted header with a valid checksum is also rejected.
     place.disk.tamper(&info.path, |bytes| bytes.clone_from(&good));
     let mut header = Input::open(&place.dir, &info.path).unwrap().header().unwrap();
     header.sections.last_mut().unwrap().bytes = u64::MAX;
@@ -262,7 +262,7 @@ fn a_snapshot_is_sent_and_restored_as_one_file() {
     let (info, ..) = place.save();
     let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
     assert_eq!(outgoing.bytes(), info.bytes);
-    // It stays readable when its files are not needed any more.
+    // The outgoing snapshot stays readable after newer snapshots have superseded its files.
     (0..KEYS / 2).for_each(|key| place.put(key));
     let before = place.client.store.state_hash();
     for _ in 0..3 {
@@ -286,7 +286,7 @@ fn a_snapshot_is_sent_and_restored_as_one_file() {
     drop(outgoing);
     let (info, ..) = place.save();
     assert!(place.names().len() < held);
-    // The same for a restore, from either form.
+    // A restore also produces a single file, from separate or inlined shared files.
     let other = dir_on(&MemDisk::new());
     let copy = other.adopt(&place.dir, &info.path, 0, |meta| meta).unwrap();
     place.assert_loads(&other, &copy.path);

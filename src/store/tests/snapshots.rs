@@ -1,4 +1,4 @@
-//! Snapshots: a loaded store equals the saved one, or nothing is loaded.
+//! Tests that loading a snapshot either reproduces the saved store exactly or fails.
 
 use std::fs;
 use std::path::Path;
@@ -35,7 +35,7 @@ fn meta(index: Index) -> SnapshotMeta {
     SnapshotMeta { cluster: *b"0123456789abcdef", index, term: Term(3), membership: vec![1, 2, 3] }
 }
 
-/// Does the same random work on every store, and asserts equal answers.
+/// Applies the same random commands to every store, and asserts that the outcomes are equal.
 fn work(stores: &mut [&mut Store], sessions: &[SessionId], seed: u64) {
     let mut random = Random(seed);
     for _ in 0..2000 {
@@ -50,7 +50,7 @@ fn work(stores: &mut [&mut Store], sessions: &[SessionId], seed: u64) {
             _ => Op::Put { key: &key, value: &value },
         };
         let session = sessions[random.below(sessions.len() as u64) as usize];
-        // Sessions that are opened on the way and not used end in the second round.
+        // Sessions that are opened here and never used expire in the second round.
         let now_ms = index * 1000 + random.below(50_000);
         let command = match random.below(50) {
             0 => Command::Clock { now_ms },
@@ -248,7 +248,7 @@ fn news(is_required: bool, version: u32) -> Section {
     Section { tag: Tag(*b"NEWS"), is_required, version, bytes: 5 }
 }
 
-/// A copy of a snapshot file with one more section, as a later version may write it.
+/// Copies a snapshot and adds one section, as a later release might.
 fn with_section(dir: &Dir, path: &Path, section: Section) -> std::path::PathBuf {
     let mut input = Input::open(dir, path).unwrap();
     let mut header = input.header().unwrap();
@@ -274,20 +274,20 @@ fn an_unknown_section_is_left_out_unless_it_must_be_understood() {
     let info = save(&mut client.store, place.path());
     let newer = with_section(&dir, &info.path, news(false, 0));
     assert_same(&load(&newer, OPTIONS).unwrap().0, &client.store);
-    // A restore copies it.
+    // A restore preserves the unknown section.
     let other = tempfile::tempdir().unwrap();
     let copy = at(other.path()).adopt(&dir, &newer, 0, |meta| meta).unwrap();
     assert_eq!(fs::read(copy.path).unwrap(), fs::read(&newer).unwrap());
     let newer = with_section(&dir, &info.path, news(true, 0));
     let error = verify(&newer).unwrap_err().to_string();
     assert!(
-        error.contains("has a section NEWS that this quicraft does not know: start"),
+        error.contains("has a section NEWS that this quicraft version does not support: upgrade"),
         "{error}"
     );
     assert!(matches!(load(&newer, OPTIONS), Err(Error::Section { .. })));
-    // An older state must not pass for the newest.
+    // The load must fail rather than fall back to an older snapshot.
     assert!(matches!(dir.load_newest(OPTIONS), Err(Error::Section { .. })));
-    // A known one in a form of later.
+    // A known tag with a newer section version is treated like an unknown section.
     let later = Section { tag: Tag::SESSIONS, ..news(true, 1) };
     let newer = with_section(&dir, &info.path, later);
     assert!(matches!(load(&newer, OPTIONS), Err(Error::Section { .. })));
@@ -303,7 +303,7 @@ fn a_snapshot_names_the_feature_level_also_to_those_who_cannot_read_it() {
     let before = save(&mut client.store, place.path());
     apply(&mut client.store, &Command::RaiseLevel { to: Level(3) });
     apply(&mut client.store, &Command::RaiseLevel { to: Level(2) });
-    assert_eq!(client.store.level(), Level(3), "it never falls");
+    assert_eq!(client.store.level(), Level(3), "the feature level never decreases");
     let info = save(&mut client.store, place.path());
     let (loaded, _) = load(&info.path, OPTIONS).unwrap();
     assert_eq!(loaded.level(), Level(3));

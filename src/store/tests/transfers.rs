@@ -1,4 +1,4 @@
-//! A snapshot with shared files on its way to another node.
+//! Tests of transferring a snapshot with shared files to another node.
 
 use std::path::PathBuf;
 
@@ -9,11 +9,11 @@ use crate::disk::MemDisk;
 use crate::store::image::snapshot::{Dir, SnapshotInfo};
 use crate::store::{Error, Incoming, Outgoing};
 
-/// Sends what is wanted, and `bytes_max` at most. Returns how many bytes that were.
+/// Sends the needed data until about `bytes_max` bytes are sent, and returns the number sent.
 fn send(from: &Outgoing, to: &mut Incoming, bytes_max: u64) -> u64 {
     let (mut sent, mut random) = (0, Random(3));
     while to.bytes() < from.bytes() && sent < bytes_max {
-        // The sender learns late what is needless.
+        // Simulate a sender that is sometimes late to learn which bytes it can skip.
         if random.below(3) > 0 {
             to.skip_to(to.wanted()).unwrap();
         }
@@ -30,7 +30,7 @@ fn receive(place: &Place, info: &SnapshotInfo, to: &Dir) -> (u64, Result<PathBuf
     (send(&outgoing, &mut incoming, u64::MAX), incoming.finish(&CLUSTER))
 }
 
-/// A receiver that was killed when three quarters had arrived.
+/// Returns a receiver that was killed after 75% of a snapshot had arrived.
 fn interrupted(place: &mut Place) -> Place {
     let (info, ..) = place.save();
     let receiver = Place::of(Client::new());
@@ -52,7 +52,7 @@ fn a_transfer_does_without_what_an_earlier_one_of_an_older_snapshot_has_left() {
     let (sent, path) = receive(&place, &info, &receiver.dir);
     assert!(sent < info.bytes / 2, "{sent} of {}", info.bytes);
     place.assert_loads(&receiver.dir, &path.unwrap());
-    // It has the sender's files, and no others.
+    // The receiver ends up with exactly the sender's files.
     receiver.dir.remove_unused().unwrap();
     place.dir.retain(1).unwrap();
     assert_eq!(receiver.names(), place.names());
@@ -66,7 +66,7 @@ fn what_was_there_is_named_even_if_it_has_come_again() {
     let mut incoming = Incoming::create(&receiver.dir).unwrap();
     assert_eq!(incoming.needless(), None);
     send(&outgoing, &mut incoming, u64::MAX);
-    let [there] = incoming.needless().unwrap() else { panic!("the first files are in one place") };
+    let [there] = incoming.needless().unwrap() else { panic!("expected one contiguous range") };
     assert!((outgoing.bytes() / 2..outgoing.bytes()).contains(&(there.end - there.start)));
 }
 

@@ -1,5 +1,5 @@
-//! Which parts are compacted next: a large one is divided, two small neighbours become one, or the
-//! one with the most dead bytes is copied.
+//! Selects the next memory compaction: split an oversized shard, merge two small adjacent shards,
+//! or copy the shard with the most dead bytes.
 
 use super::{Compaction, DEAD_BYTES_MIN, PART_SHARE};
 use crate::proto::level;
@@ -7,13 +7,13 @@ use crate::store::Store;
 use crate::store::keys::tree::Tree;
 
 impl Store {
-    /// Whether a compaction is likely to free enough for the store to move.
+    /// Whether compacting some shard is likely to free enough memory for the copy to be adopted.
     pub fn is_worth_compacting(&self) -> bool {
         self.space.trees().iter().any(is_worth_compacting)
     }
 
-    /// Whether a part has grown so large that it should be divided, or there are several where
-    /// there should be one.
+    /// Whether a shard is large enough to be split, or the store has several shards although it
+    /// should have only one.
     pub fn has_unfit_parts(&self) -> bool {
         self.large_part().is_some() || self.part_bytes_max() == u64::MAX && self.parts() > 1
     }
@@ -33,15 +33,15 @@ impl Store {
         self.compaction(number..number + 1, Some(piece_bytes))
     }
 
-    /// A part is divided when it has grown beyond this.
+    /// The size above which a shard is split.
     fn part_bytes_max(&self) -> u64 {
         let has_parts = self.level >= level::PARTS;
         if has_parts { self.options.part_bytes.max(self.bytes() / PART_SHARE) } else { u64::MAX }
     }
 
-    /// The compaction that is worth most, if any is, of those parts that were not compacted since
-    /// the first `compactions` ones. A full store is compacted for any room that it gets. One that
-    /// is nearly full `squeezes`: it copies more, to free more.
+    /// Plans the most useful compaction, if any. Except for splits and merges, it skips shards
+    /// compacted after compaction number `compactions`. If `is_full`, any gain is worthwhile. An
+    /// `aggressive` compaction, for a nearly full store, copies more to free more.
     pub fn next_compaction(
         &self,
         is_full: bool,
@@ -61,7 +61,7 @@ impl Store {
             tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
         });
         let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
-        // There is no room for a division. But each compaction would take nearly as much.
+        // Split despite the memory limit, since a plain compaction needs almost as much memory.
         if self.should_divide(tree) && tree.values().bytes() <= tree.bytes() / 4 {
             return Some(self.division(number));
         }
@@ -70,15 +70,15 @@ impl Store {
     }
 }
 
-/// Whether it is likely to free enough for the store to move.
+/// Whether compacting this shard is likely to free enough memory for the copy to be adopted.
 fn is_worth_compacting(tree: &Tree) -> bool {
     let dead = tree.compactable_bytes();
     dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_SHARE
 }
 
-/// A large part is divided into about so many.
+/// A split produces shards of 1/3 of the maximum shard size.
 const PIECES: u64 = 3;
-/// As many as a snapshot can have sections for.
+/// The maximum number of shards, limited by the number of sections in a snapshot.
 const PARTS_MAX: usize = 48;
-/// A compaction is worth its work if this share of a part is dead.
+/// A shard is worth compacting if 1/16 of it is dead.
 const DEAD_SHARE: u64 = 16;

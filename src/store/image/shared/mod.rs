@@ -1,18 +1,17 @@
-//! Keys and long values in files of their own, which one snapshot after the other uses.
+//! Shared files: content-addressed files of keys and long values that successive snapshots reuse.
 //!
-//! So a snapshot writes only what has no file yet. A full extent never changes, and `pieces` cuts
-//! the keys into files.
+//! A snapshot writes only the data that has no file yet: a full extent never changes, and `chunks`
+//! divides the arenas into files. A [`Writer`](writer::Writer) creates the missing files, a
+//! [`FileList`] records them, and [`Input::files`] locates them again. [`Dir::remove_unused`]
+//! removes unreferenced files. A snapshot that leaves its directory has its shared files inlined.
 //!
-//! **In and out:** a [`Writer`](writer::Writer) makes the files that a new snapshot lacks, and
-//! returns their [`FileList`]. [`Input::files`] finds them again. [`Dir::remove_unused`] removes
-//! the files that no snapshot names any more.
+//! # Invariants
 //!
-//! **Always:** a file has the BLAKE3 hash of its bytes for its name. So a file with the right name
-//! has the right content, or is damaged. There are two sets of files, and a snapshot uses the one
-//! that the snapshot before it does not use. So two snapshots that complete the same log share
-//! no file, and a damaged one can often be replaced by its twin. A received one keeps its set.
-//!
-//! **Left out:** snapshots that leave their directory: they have these files inside.
+//! - A file is named after the BLAKE3 hash of its contents, so a file with the right name either
+//!   has the right contents or is corrupt.
+//! - There are two file sets, and consecutive snapshots alternate between them. The two retained
+//!   snapshots therefore have no file in common, and a corrupt file can often be replaced by its
+//!   second copy in the other set. A received snapshot keeps the sender's set.
 
 pub(super) mod pieces;
 pub(super) mod stored;
@@ -32,18 +31,18 @@ use super::sections::Tag;
 use crate::raft::Index;
 use crate::store::Error;
 
-/// The files of a snapshot: the content of the section `EXTE` in format version 6.
+/// The list of a snapshot's shared files: the contents of the `EXTE` section in format version 6.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FileList {
     pub(super) set: Set,
-    /// The dead bytes in extents that are too spread for a compaction.
+    /// The dead bytes in extents that are too densely used to be worth compacting.
     pub(super) spread_bytes: u64,
-    /// The pieces of all parts, then the extents of all parts.
+    /// The chunk files of all shards, followed by the extent files of all shards.
     pub(super) files: Vec<Stored>,
 }
 
 impl FileList {
-    /// The places of the files, beside the snapshot at `path`.
+    /// The sources for the listed files, stored next to the snapshot at `path`.
     pub(super) fn beside(&self, dir: &Dir, path: &Path) -> Vec<FileSource> {
         let place = || Place::Apart(dir.clone(), self.set, path.to_owned());
         self.files.iter().map(|&stored| FileSource { stored, place: place() }).collect()
@@ -51,7 +50,7 @@ impl FileList {
 }
 
 impl Input {
-    /// The list in the content of the section `EXTE`.
+    /// Decodes and validates the file list in the `EXTE` section.
     pub(super) fn file_list(&self, header: &Header, section: &[u8]) -> Result<FileList, Error> {
         let bytes = header.shared_bytes();
         let list = postcard::take_from_bytes(section).ok().filter(|(list, rest)| {
@@ -59,11 +58,11 @@ impl Input {
             let sum: u64 = files.iter().map(|file| u64::from(file.bytes)).sum();
             rest.is_empty() && sum == bytes && *spread_bytes <= bytes
         });
-        let senseless = || self.source.corrupt(0, "its list of files makes no sense");
+        let senseless = || self.source.corrupt(0, "invalid list of shared files");
         list.map(|(list, _)| list).ok_or_else(senseless)
     }
 
-    /// The places of the files that this section `EXTE` names. All before them was read.
+    /// The sources for the files listed in the `EXTE` section. The input must be at `VALS`.
     pub(super) fn files(
         &mut self,
         header: &Header,
@@ -80,7 +79,7 @@ impl Input {
         inside.collect()
     }
 
-    /// The files beside a snapshot of which nothing was read yet; `None` if it has all inside.
+    /// Reads the file list from a freshly opened snapshot. `None` if it has no separate files.
     pub(super) fn files_beside(mut self) -> Result<Option<FileList>, Error> {
         let header = self.header()?;
         if self.has_files_inside {
@@ -93,7 +92,7 @@ impl Input {
             }
             self.skip(section.bytes)?;
         }
-        Err(self.source.corrupt(0, "it has no list of its files"))
+        Err(self.source.corrupt(0, "missing list of shared files"))
     }
 }
 
@@ -102,14 +101,14 @@ impl Dir {
         Input::open(self, path)?.files_beside()
     }
 
-    /// Keeps these files in both sets until the answer is dropped.
+    /// Pins the given files in both sets until the returned guard is dropped.
     fn keep(&self, files: &[Stored]) -> Used {
         let names = files.iter().flat_map(|it| [Set::A, Set::B].map(|set| it.name(set)));
         self.in_use.clone().unwrap_or_default().keep(names.collect())
     }
 
-    /// The set that the newest sound snapshot does not use, but for the one at `index`. If that
-    /// is the only one, it keeps its set when it is written anew.
+    /// The file set for a new snapshot at `index`: the set that the newest other intact snapshot
+    /// does not use. If the only snapshot is at `index` and is being rewritten, it keeps its set.
     pub(super) fn next_set(&self, index: Index) -> Result<Set, Error> {
         let mut all = self.list()?;
         all.sort_by_key(|(other, _)| *other == index);
@@ -123,17 +122,17 @@ impl Dir {
         Ok(Set::A)
     }
 
-    /// The files that a snapshot names, if it has any, kept until [`Used`] is dropped.
+    /// Returns a snapshot's file list, if it has one, and a guard that pins the files.
     pub(super) fn used_files(&self, path: &Path) -> Result<Option<(FileList, Used)>, Error> {
         let Some(list) = self.file_list(path)? else { return Ok(None) };
         let used = self.keep(&list.files);
-        // Files are removed after their snapshot. So if that is still there, they are, too.
+        // Shared files are removed after their snapshot, so if it still exists, so do they.
         self.disk.open(path)?;
         Ok(Some((list, used)))
     }
 
-    /// Removes the damaged ones among a snapshot's files, durably. A later snapshot would take them
-    /// for sound by their names.
+    /// Durably removes a snapshot's corrupt shared files, which a later snapshot would otherwise
+    /// reuse based on their names.
     pub(super) fn remove_damaged_files(&self, path: &Path) -> Result<(), Error> {
         let Ok(Some(FileList { set, files, .. })) = self.file_list(path) else { return Ok(()) };
         let mut lost = files.iter().filter(|stored| stored.is_lost(self, set));
@@ -141,7 +140,7 @@ impl Dir {
         Ok(self.disk.sync_dir(&self.path)?)
     }
 
-    /// Removes the files that no snapshot names and nobody uses, durably.
+    /// Durably removes the shared files that are neither referenced by a snapshot nor pinned.
     ///
     /// # Errors
     /// [`Error::Disk`].
@@ -161,13 +160,13 @@ impl Dir {
         for (path, is_needed) in snapshots.chain(damaged) {
             let named = match self.file_list(&path) {
                 Ok(named) => named,
-                // It may name any of them.
+                // A snapshot with an unreadable file list may reference any file.
                 Err(_) if is_needed => return Ok(()),
                 Err(_) => None,
             };
             let Some(FileList { set, files: named, .. }) = named else { continue };
             for stored in named {
-                // Without the file its twin is needed.
+                // If the file is missing, the snapshot depends on its second copy.
                 let name = stored.name(set);
                 let is_there = files.contains(&name);
                 needed.insert(if is_there { name } else { stored.name(set.other()) });

@@ -1,20 +1,18 @@
-//! The arena of a part in files, so that a snapshot writes only the lines that have changed.
+//! Stores a shard's arena as shared files, so that a snapshot writes only the changed lines.
 //!
-//! An arena is cut into pieces. The *base* of a piece is a file with all its bytes at some earlier
-//! time. Its *patch* is a file with the lines that differ from the base now.
+//! An arena is divided into chunks. A chunk's *base* is a file with its full contents at some
+//! earlier time, and its *patch* is a file with the 64-byte lines that have changed since then.
+//! [`write()`] creates the files for a frozen shard, and [`restore`] loads an arena from them.
 //!
-//! **In and out:** [`write()`] makes the files of a frozen part. [`restore`] fills an arena from
-//! them.
+//! A chunk has at most one patch, of at most 1/8 of the chunk's size; beyond that, a new base is
+//! written. Loading therefore reads little more than the size of the arena.
 //!
-//! **Always:** a piece has one patch at most, and that has an eighth of its length at most.
-//! Otherwise the piece gets a new base. So a load reads little more than the arena.
-//!
-//! A patch has these bytes for each line, in the order of the lines:
+//! A patch has one entry per line, in ascending order:
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
-//! | 0 | 4 | the line's number in the piece, little-endian |
-//! | 4 | 64 | its bytes; zeros behind the end of the arena |
+//! | 0 | 4 | line number within the chunk, little-endian |
+//! | 4 | 64 | contents of the line, zero-padded past the end of the arena |
 
 use std::ops::Range;
 
@@ -27,36 +25,36 @@ use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::keys::frozen::FrozenPart;
 use crate::store::keys::saved::{LINE_BYTES, LINE_UNITS, Saved};
 
-/// The arenas of a snapshot: the content of the section `PIEC`.
+/// The chunk layout of a snapshot's arenas: the contents of the `PIEC` section.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Pieces {
-    /// The length of all pieces but the last one of an arena.
+    /// The size of every chunk except the last one of each arena.
     pub(crate) piece_bytes: u32,
     pub(crate) arenas: Vec<CutArena>,
 }
 
-/// The arena of a part.
+/// The chunk layout of one shard's arena.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CutArena {
-    /// The least key that belongs to the part.
+    /// The inclusive lower bound of the shard's key range.
     #[serde(with = "serde_bytes")]
     pub(crate) from: Vec<u8>,
     pub(crate) bytes: u64,
-    /// For each piece whether a patch follows its base in the list of files.
+    /// For each chunk, whether its base is followed by a patch in the file list.
     has_patch: Vec<bool>,
 }
 
-/// The base of a piece, and its patch.
+/// The sources for a chunk's base file and optional patch file.
 pub(crate) type PieceSource<'a> = (&'a FileSource, Option<&'a FileSource>);
 
-/// The bases that a snapshot of this part uses again, if their files are sound.
+/// The base files that a snapshot of this shard will reuse if they are intact.
 pub(crate) fn bases(part: &FrozenPart, piece_bytes: u32) -> Vec<Stored> {
     let saved = part.saved();
     let pieces = cut(part, piece_bytes).enumerate();
     pieces.filter_map(|(number, units)| Some(patch_of(&saved, number, &units)?.0)).collect()
 }
 
-/// Writes what the part's files lack, and adds all of them to `files`.
+/// Writes the shard's missing base and patch files, and appends all its files to `files`.
 pub(crate) fn write(
     part: &FrozenPart,
     piece_bytes: u32,
@@ -93,14 +91,14 @@ pub(crate) fn write(
     Ok(CutArena { from: part.from.to_vec(), bytes: part.bytes(), has_patch })
 }
 
-/// The units of each piece.
+/// The range of arena units that each chunk covers.
 fn cut(part: &FrozenPart, piece_bytes: u32) -> impl Iterator<Item = Range<u32>> {
     let (all, step) = (part.units(), piece_bytes / UNIT_BYTES as u32);
     (0..all).step_by(step as usize).map(move |first| first..all.min(first.saturating_add(step)))
 }
 
-/// The base of a piece, and the lines that differ from it. `None` if it has no base, or the lines
-/// are too many for a patch.
+/// A chunk's base and the lines that differ from it. Returns `None` if the chunk has no base, or
+/// has too many changed lines for a patch.
 fn patch_of(saved: &Saved, number: usize, units: &Range<u32>) -> Option<(Stored, Vec<u32>)> {
     let base = saved.bases.get(number).map(|&(bytes, hash)| Stored { bytes, hash })?;
     let (base_end, end) = (units.start + base.bytes / UNIT_BYTES as u32, units.end);
@@ -111,7 +109,7 @@ fn patch_of(saved: &Saved, number: usize, units: &Range<u32>) -> Option<(Stored,
     (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_SHARE).then_some((base, lines))
 }
 
-/// Adds the patch with these lines of a piece to `patch`.
+/// Appends the patch entries for the given lines of a chunk to `patch`.
 fn read_patch(part: &FrozenPart, units: &Range<u32>, lines: &[u32], patch: &mut Vec<u8>) {
     for &line in lines {
         let (first, end) = (line * LINE_UNITS, patch.len() + ENTRY_BYTES);
@@ -127,7 +125,7 @@ fn add(writer: &mut Writer, bytes: &[u8]) -> Result<Stored, Error> {
 }
 
 impl CutArena {
-    /// Takes the files of its pieces from the front of `files`. `None` if they do not fit.
+    /// Takes this arena's files from the front of `files`. `None` if they do not match the layout.
     pub(crate) fn take<'a>(
         &self,
         piece_bytes: u32,
@@ -139,7 +137,7 @@ impl CutArena {
             let base = files.split_off_first()?;
             let patch = if has_patch { Some(files.split_off_first()?) } else { None };
             let (bytes, base_bytes) = (left.min(piece_bytes.into()), base.stored.bytes.into());
-            // So the arena takes no more memory than the files are long.
+            // Never allocate more memory for the arena than its files contain.
             let most = base_bytes + patch.map_or(0, |patch| u64::from(patch.stored.bytes));
             let is_whole = [bytes, base_bytes].iter().all(|it| it % UNIT_BYTES as u64 == 0);
             if bytes == 0 || !is_whole || !(base_bytes..=most).contains(&bytes) {
@@ -152,7 +150,7 @@ impl CutArena {
     }
 }
 
-/// Fills the memory of an arena from its pieces, on all processors.
+/// Loads an arena's memory from its chunks, in parallel on all CPUs.
 pub(crate) fn restore(
     pieces: &[PieceSource<'_>],
     piece_bytes: u32,
@@ -163,7 +161,7 @@ pub(crate) fn restore(
     let patched = stored::in_parallel(work.collect(), bytes, |((base, patch), piece)| {
         base.fill(&mut piece[..base.stored.bytes as usize])?;
         let Some(patch) = patch else { return Ok(Vec::new()) };
-        apply(&patch.bytes()?, piece).ok_or_else(|| patch.corrupt("a patch makes no sense"))
+        apply(&patch.bytes()?, piece).ok_or_else(|| patch.corrupt("invalid patch file"))
     })?;
     let mut saved = Saved::default();
     for (number, ((base, _), lines)) in (0..).zip(pieces.iter().zip(patched)) {
@@ -174,7 +172,7 @@ pub(crate) fn restore(
     Ok(saved)
 }
 
-/// Writes the lines of a patch to its piece, and returns their numbers.
+/// Applies a patch to its chunk, and returns the numbers of the patched lines.
 fn apply(patch: &[u8], piece: &mut [u8]) -> Option<Vec<u32>> {
     let (entries, []) = patch.as_chunks::<ENTRY_BYTES>() else { return None };
     let apply = |entry: &[u8; ENTRY_BYTES]| {
@@ -187,7 +185,7 @@ fn apply(patch: &[u8], piece: &mut [u8]) -> Option<Vec<u32>> {
     entries.iter().map(apply).collect()
 }
 
-/// A line in a patch, with its number.
+/// The size of a patch entry: a line number and the line's contents.
 const ENTRY_BYTES: usize = 4 + LINE_BYTES;
-/// A patch has at most this share of its piece's length.
+/// A patch may be at most 1/8 of the size of its chunk.
 const PATCH_SHARE: usize = 8;

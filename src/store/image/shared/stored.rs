@@ -1,6 +1,6 @@
-//! A shared file of a snapshot: its name, and where its bytes are read.
+//! Names, locates and reads the shared files of a snapshot.
 //!
-//! **Always:** a file is compared with its BLAKE3 hash before any of it is used.
+//! A file is verified against its BLAKE3 hash before any of its contents are used.
 
 use std::path::PathBuf;
 
@@ -11,30 +11,30 @@ use crate::store::Error;
 use crate::store::image::files::{Dir, Source};
 use crate::store::image::sections::BLOCK_BYTES;
 
-/// One of the two sets of files.
+/// One of the two sets of shared files, between which consecutive snapshots alternate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Set {
     A,
     B,
 }
 
-/// The length and the hash of a file.
+/// The identity of a shared file: its length and BLAKE3 hash.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Stored {
     pub(crate) bytes: u32,
     pub(crate) hash: [u8; 32],
 }
 
-/// Where the bytes of a file are read.
+/// A shared file and the location from which to read it.
 pub(crate) struct FileSource {
     pub(crate) stored: Stored,
     pub(super) place: Place,
 }
 
 pub(super) enum Place {
-    /// Inside of the snapshot's file.
+    /// Inlined in the main snapshot file.
     Inside(Source),
-    /// In a file of this set, beside this snapshot.
+    /// A separate file in the given directory and file set, for the snapshot at the given path.
     Apart(Dir, Set, PathBuf),
 }
 
@@ -53,7 +53,7 @@ impl Stored {
         format!("{hash}{}", if set == Set::A { SUFFIXES[0] } else { SUFFIXES[1] })
     }
 
-    /// Fills `to` from a source that has just these bytes.
+    /// Reads this file's contents from `source` into `to`, and verifies the hash.
     fn fill(&self, source: &mut Source, to: &mut [u8]) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
         for block in to.chunks_mut(BLOCK_BYTES) {
@@ -63,13 +63,13 @@ impl Stored {
         self.compare(source, &hasher)
     }
 
-    /// The bytes of such a source.
+    /// Reads and verifies this file's contents from `source`.
     pub(super) fn read(&self, source: &mut Source) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; self.bytes as usize];
         self.fill(source, &mut bytes).map(|()| bytes)
     }
 
-    /// Reads all of such a source.
+    /// Verifies this file's contents in `source` without keeping them.
     pub(super) fn check(&self, source: &mut Source) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
         let mut block = vec![0; BLOCK_BYTES];
@@ -86,17 +86,17 @@ impl Stored {
     fn compare(&self, source: &Source, hasher: &blake3::Hasher) -> Result<(), Error> {
         match hasher.finalize() == self.hash && source.offset == source.len {
             true => Ok(()),
-            false => Err(source.corrupt(source.offset, "the hash of its keys or values is wrong")),
+            false => Err(source.corrupt(source.offset, "shared file hash mismatch")),
         }
     }
 
-    /// Whether the set lacks the file, or has it damaged.
+    /// Whether this file is missing or corrupt in the given set.
     pub(super) fn is_lost(&self, dir: &Dir, set: Set) -> bool {
         let checked = self.open(dir, set).and_then(|mut source| self.check(&mut source));
         checked.is_err_and(|error| error.is_lost())
     }
 
-    /// Removes the file from the set, if it is there.
+    /// Removes this file from the given set, if it exists.
     pub(super) fn remove(&self, dir: &Dir, set: Set) -> Result<(), Error> {
         match dir.disk.remove(&dir.path.join(self.name(set))) {
             Err(error) if !error.is_not_found() => Err(error.into()),
@@ -110,22 +110,22 @@ impl Stored {
 }
 
 impl FileSource {
-    /// The whole file.
+    /// Reads and verifies the whole file.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
         self.read(|source| self.stored.read(source))
     }
 
-    /// Reads the file, and keeps nothing.
+    /// Verifies the file without keeping its contents.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.read(|source| self.stored.check(source))
     }
 
-    /// Fills `to`, which has the file's length.
+    /// Reads and verifies the file into `to`, which must have the file's length.
     pub(super) fn fill(&self, to: &mut [u8]) -> Result<(), Error> {
         self.read(|source| self.stored.fill(source, to))
     }
 
-    /// The error for a file without which its snapshot is lost.
+    /// Returns a corruption error for the snapshot that depends on this file.
     pub(super) fn corrupt(&self, reason: &'static str) -> Error {
         match &self.place {
             Place::Inside(source) => source.corrupt(source.offset, reason),
@@ -135,8 +135,8 @@ impl FileSource {
         }
     }
 
-    /// Lets `read` read the file. A damaged file is replaced by its twin, and removed, so that
-    /// the next snapshot of its set writes it again.
+    /// Calls `read` on the file. If the file is corrupt, falls back to its second copy and removes
+    /// the corrupt one, so that the next snapshot in its set rewrites it.
     fn read<T>(&self, mut read: impl FnMut(&mut Source) -> Result<T, Error>) -> Result<T, Error> {
         let (dir, set) = match &self.place {
             Place::Inside(source) => return read(&mut source.clone()),
@@ -149,25 +149,25 @@ impl FileSource {
         };
         match read(set.other()) {
             Ok(done) => {
-                tracing::warn!(%error, "its twin is used: check the disk");
-                // Somebody may have written it again meanwhile.
+                tracing::warn!(%error, "using the second copy of a snapshot file: check the disk");
+                // Check again, because the file may have been rewritten in the meantime.
                 let again =
                     self.stored.open(dir, set).and_then(|mut it| self.stored.check(&mut it));
                 if again.is_err() {
-                    // A disk that is only read keeps it.
+                    // Ignore errors: the disk may be read-only.
                     let _ = dir.remove(&dir.path.join(self.stored.name(set)));
                 }
                 Ok(done)
             }
             Err(twin) if twin.is_lost() => {
-                Err(self.corrupt("a file with keys or values beside it is missing or damaged"))
+                Err(self.corrupt("one of its shared key or value files is missing or corrupt"))
             }
             Err(other) => Err(other),
         }
     }
 }
 
-/// Fills `memory` with the files, one after the other, on all processors.
+/// Reads the files into consecutive ranges of `memory`, in parallel on all CPUs.
 pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), Error> {
     let (mut work, bytes) = (Vec::with_capacity(sources.len()), memory.len() as u64);
     for source in sources {
@@ -178,7 +178,7 @@ pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), 
     in_parallel(work, bytes, |(source, to)| source.fill(to)).map(drop)
 }
 
-/// Does work of so many bytes on all processors. Returns its results in order, or the first error.
+/// Maps `work`, which totals `bytes`, on all CPUs. Returns the results in order or the first error.
 pub(crate) fn in_parallel<W: Send, T: Send>(
     work: Vec<W>,
     bytes: u64,
@@ -203,11 +203,11 @@ pub(crate) fn in_parallel<W: Send, T: Send>(
         run();
     });
     drop(work);
-    // Work is left undone only behind an error.
+    // A result can be missing only after an earlier error.
     results.into_iter().flatten().collect()
 }
 
-/// Fewer bytes are not worth a thread.
+/// The minimum amount of data that justifies spawning threads.
 const PARALLEL_BYTES_MIN: u64 = 4 << 20;
-/// The last part of a file's name, for each set.
+/// The file name suffix for each file set.
 pub(super) const SUFFIXES: [&str; 2] = [".a.values", ".b.values"];

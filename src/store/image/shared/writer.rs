@@ -1,7 +1,7 @@
-//! Makes the files of a new snapshot that its directory lacks.
+//! Writes the shared files of a new snapshot that are not in its directory yet.
 //!
-//! **Always:** a file was synced before it gets its name, and is read back before its snapshot gets
-//! one. Each snapshot reads some of the files that it uses again, and replaces the damaged ones.
+//! A file is fsynced before it gets its final name, and read back before its snapshot is published.
+//! Each snapshot also verifies a sample of the files that it reuses, and rewrites corrupt ones.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -12,33 +12,33 @@ use crate::store::Error;
 use crate::store::image::files::{FileGroup, NewFile, Source};
 use crate::store::image::in_use::Used;
 
-/// The writer of one snapshot's files. They stay until it is dropped.
+/// Writes the shared files of one snapshot, and pins them until it is dropped.
 pub(crate) struct Writer {
     group: FileGroup,
     pub(crate) set: Set,
-    /// The name of the file in the making. A checkpoint and a transfer may make the same file at
-    /// the same time, so each has its own.
+    /// The temporary name of the file being written. A checkpoint and a transfer may write the same
+    /// file concurrently, so they use different temporary names.
     unfinished: &'static str,
     reads: Reads,
-    /// The names in the directory.
+    /// The names of the files in the directory.
     there: BTreeSet<String>,
     used: Vec<Used>,
-    /// The bytes of the files that it has made.
+    /// The total size of the files that this writer has created.
     pub(crate) new_bytes: u64,
 }
 
-/// Which of the files that are used again are read.
+/// Which of the reused shared files a writer verifies.
 #[derive(Clone, Copy)]
 pub(crate) enum Reads {
-    /// Those whose turn it is for the snapshot at this index.
+    /// A rotating sample, selected by the snapshot's index.
     Some(Index),
     All,
-    /// The caller reads all in the end.
+    /// None of the files, because the caller verifies the whole snapshot afterward.
     None,
 }
 
 impl Writer {
-    /// A writer of files in this set. It may use the `known` ones again, and those that it makes.
+    /// Creates a writer for the given file set, and pins the `known` files so they can be reused.
     pub(crate) fn new(
         group: FileGroup,
         set: Set,
@@ -51,19 +51,19 @@ impl Writer {
         Ok(Writer { group, set, unfinished, reads, there, used, new_bytes: 0 })
     }
 
-    /// Whether a known file is there in any set, unchecked.
+    /// Whether a known file exists in either set. Its contents are not verified.
     pub(crate) fn has(&self, stored: &Stored) -> bool {
         [Set::A, Set::B].iter().any(|&set| self.there.contains(&stored.name(set)))
     }
 
-    /// Sees to it that these bytes have a file.
+    /// Ensures that the set has a file with the given contents, and writes it if necessary.
     pub(crate) fn add(&mut self, stored: Stored, bytes: &[u8]) -> Result<(), Error> {
         self.used.push(self.group.dir.keep(&[stored]));
         if self.is_sound(&stored)? { Ok(()) } else { self.write(&stored, bytes) }
     }
 
-    /// Sees to it that a known file is in the set, if need be as a copy of its twin. False if
-    /// neither is sound.
+    /// Ensures that a known file is in the set, copying it from the other set if necessary. Returns
+    /// false if neither set has an intact copy.
     pub(crate) fn add_again(&mut self, stored: &Stored) -> Result<bool, Error> {
         if self.is_sound(stored)? {
             return Ok(true);
@@ -76,12 +76,12 @@ impl Writer {
         }
     }
 
-    /// Begins a file, of which there is one at a time.
+    /// Creates the writer's temporary file. Only one may exist at a time.
     pub(crate) fn create(&self) -> Result<NewFile, Error> {
         self.group.create(self.unfinished)
     }
 
-    /// Gives its name to a file that was written from these bytes, and synced.
+    /// Renames a completely written and fsynced file to its content-addressed name.
     pub(crate) fn name(&mut self, file: NewFile, stored: &Stored) -> Result<(), Error> {
         let name = stored.name(self.set);
         file.rename_to(&name)?;
@@ -90,7 +90,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes a file from both sets if neither has it sound. Returns its path in this one then.
+    /// If neither set has an intact copy of a file, removes both and returns its path in this set.
     pub(crate) fn remove_damaged(&self, stored: &Stored) -> Result<Option<PathBuf>, Error> {
         let dir = &self.group.dir;
         let sets = [self.set, self.set.other()];
@@ -101,7 +101,7 @@ impl Writer {
         Ok(Some(dir.path.join(stored.name(self.set))))
     }
 
-    /// Makes the names of all files durable.
+    /// Fsyncs the directory, which makes all renames durable.
     pub(crate) fn sync(&self) -> Result<(), Error> {
         let dir = &self.group.dir;
         Ok(dir.disk.sync_dir(&dir.path)?)
@@ -112,7 +112,7 @@ impl Writer {
         file.write(bytes)?;
         stored.check(&mut file.sync()?).map_err(|error| match error {
             Error::Corrupt { path, .. } if blake3::hash(bytes) != stored.hash => {
-                let reason = "this machine's memory has changed it: start the node again";
+                let reason = "the data was corrupted in this machine's memory: restart the node";
                 Error::Corrupt { path, offset: 0, reason }
             }
             other => other,
@@ -120,11 +120,11 @@ impl Writer {
         self.name(file, stored)
     }
 
-    /// Whether the set has this file. If it is the file's turn, it is read at the snapshot's speed.
+    /// Whether the set has this file. A file selected for verification is read, rate-limited.
     fn is_sound(&self, stored: &Stored) -> Result<bool, Error> {
         self.group.pace.check()?;
         let (dir, name) = (&self.group.dir, stored.name(self.set));
-        // On a full disk older snapshots go meanwhile, with the files that were not known.
+        // On a full disk, older snapshots and their unpinned files may have been removed since.
         if !self.there.contains(&name) || dir.disk.open(&dir.path.join(name)).is_err() {
             return Ok(false);
         }
@@ -143,11 +143,11 @@ impl Writer {
         let source = stored.open(dir, self.set).and_then(Source::uncached);
         let checked = source.and_then(|mut source| stored.check(&mut source));
         if let Err(error) = &checked {
-            tracing::warn!(%error, "it is written again: check the disk");
+            tracing::warn!(%error, "rewriting a corrupt snapshot file: check the disk");
         }
         Ok(checked.is_ok())
     }
 }
 
-/// A snapshot reads one in so many of the files that it uses again.
+/// Each snapshot verifies 1 in this many of the shared files that it reuses.
 const SNAPSHOTS_PER_CHECK: u64 = 8;

@@ -1,4 +1,4 @@
-//! The memory of an arena that nobody reads any more: freed piece by piece, or used again.
+//! Frees or recycles the memory of an arena that has no readers left.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,8 +15,8 @@ impl Drop for Arena {
 }
 
 impl Arena {
-    /// An empty arena in the memory of another one, if nobody else holds that. Reused memory costs
-    /// a tenth of fresh memory, which the system must clear.
+    /// Turns `old` into an empty arena, unless it is still shared. Reused memory costs about 10% as
+    /// much as fresh memory, which the kernel must zero.
     pub(crate) fn recycle(mut old: Arc<Arena>) -> Option<ArenaWriter> {
         let arena = Arc::get_mut(&mut old)?;
         arena.stale = arena.written();
@@ -25,42 +25,42 @@ impl Arena {
         Some(ArenaWriter::new(old))
     }
 
-    /// Frees the memory behind the first `keep` bytes of an arena that will be recycled, and its
-    /// extents, if nobody else holds that.
+    /// Frees the extents and all but the first `keep` bytes of an arena that will be recycled. Does
+    /// nothing if the arena is still shared.
     pub(crate) fn shrink(old: &mut Arc<Arena>, keep: u64) {
         let Some(arena) = Arc::get_mut(old) else { return };
         arena.extents = Extents::default();
         let keep = arena.written().min(keep as usize);
         if arena.give_back(keep) {
-            // The freed part reads as zeros now.
+            // The freed pages now read as zeros.
             arena.used = AtomicU32::new(1);
             arena.stale = keep;
         }
     }
 
-    /// Frees the memory behind the first `keep` bytes, piece by piece. All at once would delay
-    /// every thread that touches a new page. Returns whether the system took all of it. It takes
-    /// the rest at the end of the map.
+    /// Frees all but the first `keep` bytes in small steps, because a single large call would block
+    /// every thread that takes a page fault. Returns whether all calls succeeded; any remainder is
+    /// freed when the arena is unmapped.
     fn give_back(&mut self, keep: usize) -> bool {
         let end = self.written();
         (keep..end).step_by(FREE_BYTES).fold(true, |all, from| {
             let len = FREE_BYTES.min(end - from);
-            // SAFETY: the range lies in the map, and nobody reads its bytes any more: `&mut self`,
-            // and all references to them borrow the arena.
+            // SAFETY: the range is within the map and has no readers, because all references to it
+            // borrow the arena and we hold `&mut self`.
             let given =
                 unsafe { self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, from, len) };
             given.is_ok() && all
         })
     }
 
-    /// Bytes from the beginning that may have memory.
+    /// The length of the prefix that may be backed by physical memory.
     fn written(&self) -> usize {
         let used = Offset(self.used.load(Ordering::Relaxed)).bytes();
         used.max(self.stale).min(self.map.len())
     }
 }
 
-/// Memory that is freed in one go: less than a millisecond's work.
+/// The amount of memory freed per system call, which takes less than a millisecond.
 const FREE_BYTES: usize = 4 << 20;
 
 #[cfg(test)]

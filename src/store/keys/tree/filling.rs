@@ -1,4 +1,4 @@
-//! Makes the tree of an image: from the copied versions of a compaction, or from a file.
+//! Builds a tree from the versions copied by a memory compaction, or from a snapshot.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::store::keys::saved::Saved;
 use crate::store::keys::versions::{Content, Version, VersionHeader};
 
 impl Tree {
-    /// A tree in an empty arena, for `keys` keys and at most `bytes`; see [`Tree::complete`].
+    /// Creates an empty tree sized for `keys` keys and up to `bytes` bytes; see [`Tree::complete`].
     pub(crate) fn with_room(writer: ArenaWriter, hash_seed: u64, keys: u64, bytes: u64) -> Tree {
         let mut tree = Tree::in_arena(writer, hash_seed);
         tree.writer.expect_image(bytes);
@@ -18,13 +18,13 @@ impl Tree {
         tree
     }
 
-    /// From now on the writer's thread uses the tree.
+    /// Disables huge pages for the unused space, before the writer thread takes over the tree.
     pub(crate) fn complete(&mut self) {
         self.writer.expect_image(self.arena().used_bytes());
     }
 
-    /// Gives it the extents of an image, before anybody reads it. So many bytes in them are dead,
-    /// and too spread for a compaction. `None` if there are too many extents.
+    /// Attaches the extents loaded from a snapshot, before the tree has any readers. Returns `None`
+    /// if there are too many extents.
     pub(crate) fn restore_values(&mut self, all: &[Arc<Extent>], spread_bytes: u64) -> Option<()> {
         let extents = Extents::default();
         for extent in all {
@@ -35,13 +35,13 @@ impl Tree {
         Some(())
     }
 
-    /// Its arena was filled from these files.
+    /// Records the snapshot files from which the arena was loaded, so later snapshots reuse them.
     pub(crate) fn is_saved(&mut self, saved: Saved) {
         *self.saved.lock() = saved;
     }
 
-    /// Adds an extent of another arena, in which so many bytes are dead. Returns its number in this
-    /// arena, or `None` if there are too many.
+    /// Shares another arena's extent, which contains `dead` dead bytes. Returns the extent's number
+    /// in this arena, or `None` if there are too many extents.
     pub(crate) fn share(&mut self, extent: &Arc<Extent>, dead: u64, is_full: bool) -> Option<u32> {
         let (extents, extent) = (self.writer.arena().extents(), Arc::clone(extent));
         let number = self.values.share(extents, extent, dead, is_full)?;
@@ -49,14 +49,14 @@ impl Tree {
         Some(number)
     }
 
-    /// Takes over what a compaction has found out about dead bytes, though the store does not move.
+    /// Adopts the dead-byte statistics of a compacted copy that the store has declined.
     pub(crate) fn learn_dead(&mut self, image: &Tree) {
         self.reclaimable_bytes = image.reclaimable_bytes;
         self.undivided_bytes = self.undivided_bytes.max(image.undivided_bytes);
         self.values.learn_dead(&image.values);
     }
 
-    /// So many bytes of the image are dead.
+    /// Adds the dead bytes recorded in a snapshot to the reclaimable bytes.
     pub(crate) fn has_dead(&mut self, bytes: u64) {
         self.reclaimable_bytes += bytes;
     }
@@ -67,15 +67,15 @@ impl Tree {
         node.newest().map_or(0, Version::revision)
     }
 
-    /// Adds a copied version. Of the changes of its revision it is the one with this count.
+    /// Adds a copied version, and appends it to the change log with the sub-revision `sub`.
     pub(crate) fn add(&mut self, key: &[u8], count: u32, header: VersionHeader, value: &[u8]) {
         let key = self.key(key);
         let before = self.before(key);
         self.change(before, key, (count, header), [value, &[]]);
     }
 
-    /// Adds the versions of a key that has none yet, from the oldest to the newest. They do not
-    /// count as changes: `added` gets each of them, for [`Tree::add_changes`].
+    /// Adds a new key with all its versions, oldest first. They are not appended to the change log;
+    /// instead each is passed to `added`, for a later [`Tree::add_changes`].
     pub(crate) fn add_new<'a>(
         &mut self,
         key: &[u8],
@@ -94,7 +94,7 @@ impl Tree {
         }
     }
 
-    /// Adds changes whose versions are here, in the order in which they were made.
+    /// Appends changes to the change log in their original order. Their versions must exist.
     pub(crate) fn add_changes(
         &mut self,
         changes: impl ExactSizeIterator<Item = (Moment, ChangeAt)>,
@@ -104,7 +104,7 @@ impl Tree {
         }
     }
 
-    /// Loads the data that [`Tree::add_new`] needs for this key into the processor's caches.
+    /// Prefetches the hash bucket that [`Tree::add_new`] will need for this key.
     pub(crate) fn expect(&self, key: &[u8]) {
         index::prefetch(self.arena(), self.key(key));
     }

@@ -1,4 +1,4 @@
-//! Commands by chance: few keys, short values and near numbers, so that they often meet.
+//! Generates random commands over few keys, values and revisions, so that they often interact.
 
 use super::transact::Part;
 use super::truth::Truth;
@@ -11,8 +11,8 @@ use crate::proto::txn::{
 };
 use crate::store::tests::Random;
 
-/// What keys and values are made of. Short keys over a small alphabet with zeros are prefixes of
-/// each other.
+/// The pool from which keys and values are drawn. The keys use a small alphabet that includes zero,
+/// and many are prefixes of each other.
 pub(super) struct Matter {
     keys: Vec<Vec<u8>>,
     noise: Vec<u8>,
@@ -23,7 +23,7 @@ pub(super) struct Chance<'a> {
     matter: &'a Matter,
 }
 
-/// What happens next.
+/// A generated command.
 pub(super) enum Next<'a> {
     Write(Op<'a>),
     Transact(Vec<Part<'a>>),
@@ -75,7 +75,7 @@ impl<'a> Chance<'a> {
         LeaseId(self.one_of([0, 1, 2, 3, 4, 5, 6, 7, 8, u64::MAX]))
     }
 
-    /// Some end before they begin.
+    /// A random key range, whose end may be before its start.
     fn range(&mut self) -> KeyRange<'a> {
         let from = self.key();
         let to = match self.below(8) {
@@ -86,7 +86,7 @@ impl<'a> Chance<'a> {
         KeyRange { from, to }
     }
 
-    /// A revision, some of which are compacted or yet to come.
+    /// A random revision, which may be compacted or in the future.
     fn revision(&mut self, truth: &Truth) -> u64 {
         let far = if self.one_in(8) { 400 } else { 12 };
         (truth.revision + 1).saturating_sub(self.below(far))
@@ -155,7 +155,7 @@ impl<'a> Chance<'a> {
         parts
     }
 
-    /// The next command.
+    /// Generates the next command.
     pub(super) fn next(&mut self, truth: &Truth) -> Next<'a> {
         let (key, value, id) = (self.key(), self.value(), self.lease());
         match self.below(64) {

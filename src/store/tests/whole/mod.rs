@@ -1,8 +1,8 @@
-//! Random commands of every kind, compared with plain maps: writes, transactions, leases and
-//! compaction, through images and restarts.
+//! Compares the store with a reference model under random commands of every kind: writes,
+//! transactions, leases and history compaction, interleaved with memory compactions and restarts.
 //!
-//! One store applies everything. Its twin is restarted from a snapshot now and then. Both must tell
-//! what the maps tell.
+//! Two stores apply every command, and one of them is periodically restarted from a snapshot. Both
+//! must agree with the model.
 
 mod chance;
 mod transact;
@@ -20,16 +20,16 @@ use crate::proto::txn::Txn;
 use crate::store::snapshot::Dir;
 use crate::store::{Options, Range, Reader, Row, StepResult, Store, Transacted, Versioned};
 
-/// Commands of an ordinary run. The variable MODEL_COMMANDS asks for another number.
+/// The default number of commands. The environment variable `MODEL_COMMANDS` overrides it.
 const COMMANDS: u64 = if cfg!(debug_assertions) { 40_000 } else { 1_000_000 };
-/// Commands between two restarts.
+/// The number of commands between restarts.
 const RESTART_EVERY: u64 = 20_000;
-/// Commands between two comparisons of everything.
+/// The number of commands between full comparisons with the model.
 const LOOK_EVERY: u64 = 200;
-/// Transactions whose results are asked for again later.
+/// The number of transactions that are kept so that their results can be checked again later.
 const REMEMBERED: usize = 50;
 
-/// A transaction that was applied, and its results.
+/// An applied transaction and its expected results.
 struct Done<'a> {
     txn: Txn<'a>,
     done: Transacted,
@@ -38,16 +38,16 @@ struct Done<'a> {
 
 struct Run<'a> {
     truth: Truth,
-    /// The one that is never restarted, and the other one.
+    /// The first store is never restarted, and the second is restarted periodically.
     stores: [Store; 2],
     session: SessionId,
     seq: u64,
     remembered: Vec<Done<'a>>,
-    /// The keys as the changes tell them, up to this revision.
+    /// A revision, and the state obtained by replaying the store's changes up to that revision.
     folded: (u64, State),
-    /// The most parts that a store had.
+    /// The highest shard count seen so far.
     parts: usize,
-    /// The snapshots of the one that is restarted.
+    /// The snapshot directory of the store that is restarted.
     dir: Dir,
 }
 
@@ -82,14 +82,14 @@ fn millions_of_commands_of_every_kind_are_like_plain_maps() {
             run.restart();
         }
     }
-    assert!(run.parts > 2, "{} parts", run.parts);
+    assert!(run.parts > 2, "{} shards", run.parts);
     let [refused, done] = outcomes;
-    assert!(done > refused && refused > commands / 100, "{done} applied, {refused} refused");
-    eprintln!("{done} commands applied, {refused} refused, revision {}", run.truth.revision);
+    assert!(done > refused && refused > commands / 100, "{done} applied, {refused} rejected");
+    eprintln!("{done} commands applied, {refused} rejected, revision {}", run.truth.revision);
 }
 
 impl<'a> Run<'a> {
-    /// One command. Returns whether it was applied.
+    /// Runs one random command, and returns whether it was applied rather than rejected.
     fn step(&mut self, chance: &mut Chance<'a>) -> bool {
         self.seq += 1;
         let (session, seq) = (self.session, self.seq);
@@ -120,7 +120,7 @@ impl<'a> Run<'a> {
             && let Command::Write { op: Op::Transact(txn), .. } = command
         {
             let done = Transacted { revision: Revision(revision), has_changed };
-            let done = Done { txn, done, told: told.expect("it was a transaction") };
+            let done = Done { txn, done, told: told.expect("the command is a transaction") };
             self.ask(&done, chance);
             self.remember(done, chance);
         }
@@ -133,7 +133,7 @@ impl<'a> Run<'a> {
         )
     }
 
-    /// Asks for the results of a transaction, of now or of earlier.
+    /// Checks the results of a transaction, which may have been applied long ago.
     fn ask(&self, Done { txn, done, told }: &Done<'a>, chance: &mut Chance<'a>) {
         let reader = self.stores[chance.below(2) as usize].reader();
         let before = done.revision.0 - u64::from(done.has_changed);
@@ -146,7 +146,7 @@ impl<'a> Run<'a> {
         assert!(is_equal, "{txn:#?}\ngave {results:#?}\nand not {told:#?}");
     }
 
-    /// Keeps the transaction, and asks again for another one.
+    /// Keeps the transaction for a later check, and rechecks the one that it displaces.
     fn remember(&mut self, done: Done<'a>, chance: &mut Chance<'a>) {
         if self.remembered.len() < REMEMBERED {
             return self.remembered.push(done);
@@ -156,7 +156,7 @@ impl<'a> Run<'a> {
         self.ask(&other, chance);
     }
 
-    /// Compares everything.
+    /// Compares the complete state of both stores with the model.
     fn look(&mut self, chance: &mut Chance<'a>) {
         let at = self.truth.oldest + chance.below(self.truth.revision - self.truth.oldest + 1);
         let past = self.truth.keys_at(at);
@@ -181,7 +181,7 @@ impl<'a> Run<'a> {
         self.fold(chance);
     }
 
-    /// Follows the changes. Each must be the next one of the maps, and fit what came before it.
+    /// Replays the store's changes, and checks each against the model and the preceding state.
     fn fold(&mut self, chance: &mut Chance<'a>) {
         let reader = self.stores[chance.below(2) as usize].reader();
         let (until, keys) = &mut self.folded;
@@ -189,9 +189,9 @@ impl<'a> Run<'a> {
             assert!(*until + 1 >= self.truth.oldest || reader.changes(Revision(*until)).is_none());
             (*until, *keys) = (self.truth.oldest, self.truth.keys_at(self.truth.oldest));
         }
-        let mut changes = reader.changes(Revision(*until + 1)).expect("it is readable");
+        let mut changes = reader.changes(Revision(*until + 1)).expect("the revision is readable");
         for expected in self.truth.changes.iter().filter(|change| change.revision > *until) {
-            let change = changes.next().expect("each change is told");
+            let change = changes.next().expect("every change is reported");
             assert_eq!((change.revision().0, change.key()), (expected.revision, &expected.key[..]));
             assert_eq!(change.before().map(value), keys.remove(change.key()));
             assert_eq!(change.now().map(value), expected.now);
@@ -202,7 +202,7 @@ impl<'a> Run<'a> {
         assert_eq!(*keys, self.truth.keys);
     }
 
-    /// Compacts one store. The other one begins anew from a file.
+    /// Compacts the memory of one store, and restarts the other from a snapshot.
     fn restart(&mut self) {
         let [kept, restarted] = &mut self.stores;
         match kept.revision().0 % 8 {

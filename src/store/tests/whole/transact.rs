@@ -1,4 +1,4 @@
-//! Transactions as trees, and their effect on the plain maps.
+//! Transactions represented as trees, and their effect on the reference model.
 
 use super::truth::{Key, Lease, State, Truth, Value, has};
 use crate::proto::client::ScanMode;
@@ -7,7 +7,7 @@ use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Select, Sort, Step, Txn};
 
-/// A step with everything inside it.
+/// A node of a transaction tree: a plain step, or a condition with its two branches.
 #[derive(Clone, Debug)]
 pub(super) enum Part<'a> {
     If { compares: Vec<Compare<'a>>, then: Vec<Part<'a>>, otherwise: Vec<Part<'a>> },
@@ -23,11 +23,11 @@ pub(super) enum Told {
     Rows { at: Option<u64>, rows: Vec<(Key, Value)>, count: u64, more: bool },
 }
 
-/// A write of a step: the keys, whether it is a put, and the runs around it: the number of each
-/// [`Part::If`], and which of its runs.
+/// A write in a transaction: its keys, whether it is a put, and its enclosing branches, each given
+/// as the number of a [`TxnNode::If`] and the side taken.
 type Write<'a> = (KeyRange<'a>, bool, Vec<(usize, bool)>);
 
-/// The transaction in the form in which it is sent.
+/// Flattens a transaction tree into its wire representation.
 pub(super) fn flat<'a>(parts: &[Part<'a>]) -> Txn<'a> {
     let mut steps = Vec::new();
     for part in parts {
@@ -45,7 +45,7 @@ pub(super) fn flat<'a>(parts: &[Part<'a>]) -> Txn<'a> {
 }
 
 impl Truth {
-    /// The outcome, and the results if it was applied.
+    /// Applies a transaction. Returns its outcome, and its results unless it was rejected.
     pub(super) fn transact(&mut self, parts: &[Part<'_>]) -> (Outcome, Vec<Told>) {
         let (mut writes, mut ifs) = (Vec::new(), 0);
         if !collect(parts, &mut Vec::new(), &mut ifs, &mut writes) || collides(&writes) {
@@ -72,7 +72,7 @@ impl Truth {
         (Outcome::Transacted { revision: self.revision, succeeded, has_changed }, told)
     }
 
-    /// The steps on the way through, and whether the comparisons between them hold.
+    /// Collects the steps to execute (`Ok`) and the results of the conditions between them (`Err`).
     fn choose<'a>(&self, parts: &[Part<'a>], taken: &mut Vec<Result<Step<'a>, bool>>) {
         for part in parts {
             match part {
@@ -175,7 +175,7 @@ impl Truth {
                 Some(at) => select(&self.keys_at(at), wanted),
                 None => select(&self.keys, wanted),
             },
-            Step::If { .. } => panic!("it is no step of a tree"),
+            Step::If { .. } => panic!("a tree has no flat `If` steps"),
         }
     }
 }
@@ -221,7 +221,7 @@ fn relates<T: Ord>(property: T, relation: Relation, operand: T) -> bool {
     }
 }
 
-/// Finds all writes. False if a key is invalid.
+/// Collects all writes in a transaction tree. Returns false if a key is invalid.
 fn collect<'a>(
     parts: &[Part<'a>],
     runs: &mut Vec<(usize, bool)>,
@@ -249,11 +249,11 @@ fn collect<'a>(
             is_valid(keys)
         }
         Part::Step(Step::Select(Select { keys, .. })) => is_valid(keys),
-        Part::Step(Step::If { .. }) => panic!("it is no step of a tree"),
+        Part::Step(Step::If { .. }) => panic!("a tree has no flat `If` steps"),
     })
 }
 
-/// Whether two writes that can both happen concern the same key, and one of them is a put.
+/// Whether a put overlaps another write that can run in the same execution.
 fn collides(writes: &[Write<'_>]) -> bool {
     let both_happen = |a: &[(usize, bool)], b: &[(usize, bool)]| {
         !a.iter().any(|(own, which)| b.contains(&(*own, !which)))

@@ -1,4 +1,4 @@
-//! The store as `docs/model.md` describes it, in plain maps. It shares no code with the store.
+//! A reference model of the store, following `docs/model.md`. It shares no code with the store.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,7 +9,7 @@ use crate::proto::range::{End, KeyRange};
 pub(super) type Key = Vec<u8>;
 pub(super) type State = BTreeMap<Key, Value>;
 
-/// A value with its numbers.
+/// A value and its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Value {
     pub(super) bytes: Vec<u8>,
@@ -19,16 +19,16 @@ pub(super) struct Value {
     pub(super) lease: u64,
 }
 
-/// A lease without its keys: a key knows its lease.
+/// A lease. Its keys are found through the lease ID in each value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lease {
     pub(super) ttl_s: u64,
     pub(super) left_ms: Option<u64>,
-    /// It ends with its last key.
+    /// Whether the lease is implicit, and so is removed with its last key.
     pub(super) is_own: bool,
 }
 
-/// One key's change.
+/// A put or deletion of one key.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     pub(super) revision: u64,
@@ -52,7 +52,7 @@ impl Truth {
         Truth { keys, leases, revision: 1, oldest: 1, changes }
     }
 
-    /// What the command does; transactions are in `transact`.
+    /// Applies a command to the model. Transactions are handled in `transact`.
     pub(super) fn apply(&mut self, command: &Command<'_>) -> Outcome {
         match command {
             Command::Write { op, .. } => return self.write(op),
@@ -68,7 +68,7 @@ impl Truth {
                 lease.left_ms = None;
                 return Outcome::LeaseGranted { ttl_s: lease.ttl_s };
             }
-            other => panic!("no such command is made here: {other:?}"),
+            other => panic!("the generator does not produce this command: {other:?}"),
         }
         Outcome::Done
     }
@@ -113,7 +113,7 @@ impl Truth {
                 Outcome::Done
             }
             Op::Transact(_) => panic!("transactions are applied from their trees"),
-            Op::Users(_) => panic!("users have tests of their own"),
+            Op::Users(_) => panic!("users are tested separately"),
         }
     }
 
@@ -123,7 +123,7 @@ impl Truth {
         Outcome::Written { revision: self.revision, existed }
     }
 
-    /// A write is over. If something was changed, its revision is the newest one from now on.
+    /// Finishes a write: advances the revision if a key changed, and drops empty implicit leases.
     pub(super) fn end_of_write(&mut self) -> bool {
         let has_changed = self.changes.back().is_some_and(|last| last.revision > self.revision);
         self.revision += u64::from(has_changed);
@@ -133,7 +133,7 @@ impl Truth {
         has_changed
     }
 
-    /// Returns whether the key existed.
+    /// Sets a key and returns whether it existed.
     pub(super) fn set(&mut self, key: &[u8], bytes: Vec<u8>, lease: u64) -> bool {
         let (revision, before) = (self.revision + 1, self.keys.get(key).cloned());
         let (created, version) =
@@ -145,7 +145,7 @@ impl Truth {
         existed
     }
 
-    /// Returns whether the key existed.
+    /// Deletes a key and returns whether it existed.
     pub(super) fn remove(&mut self, key: &[u8]) -> bool {
         let before = self.keys.remove(key);
         let existed = before.is_some();
@@ -177,7 +177,7 @@ impl Truth {
         }
     }
 
-    /// The keys at a readable revision.
+    /// The state of all keys at a readable revision.
     pub(super) fn keys_at(&self, revision: u64) -> State {
         let mut keys = self.keys.clone();
         for change in self.changes.iter().rev().take_while(|change| change.revision > revision) {

@@ -1,4 +1,4 @@
-//! Memory that is used again.
+//! Tests of arena recycling.
 
 use super::super::ARENA_BYTES_MIN;
 use super::*;
@@ -21,7 +21,7 @@ fn recycled_memory_is_the_same_and_what_is_allocated_in_it_is_as_in_fresh_memory
         if let Some(keep) = keep {
             Arena::shrink(&mut old, keep);
         }
-        let mut new = Arena::recycle(old).expect("nobody else has it");
+        let mut new = Arena::recycle(old).expect("the arena is not shared");
         assert_eq!(new.arena().map.as_ptr(), place);
         assert_eq!(new.arena().used_bytes(), 8);
         let mut fresh = Arena::reserve(bytes).unwrap();
