@@ -1,8 +1,8 @@
-//! The `quicraft` command.
+//! The `quicraft` binary.
 
 use std::process::ExitCode;
 
-/// Requests take and give back memory in small pieces, on several threads.
+/// Request handling makes many small allocations on several threads, which suits mimalloc.
 #[global_allocator]
 static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,9 +1,8 @@
-//! The commands that read and write keys, the same on the command line and in the shell.
+//! The commands that are available both on the command line and in `quicraft shell`.
 //!
-//! **In and out:** parsed arguments and a client go in, results come out on standard output. `get`
-//! prints only the value, or a row for each of several keys.
-//!
-//! **Left out:** the form of results (`output`). Most commands have a file of their own.
+//! Each command takes its parsed arguments and a client, and prints its result on standard output.
+//! This file dispatches them and implements `get`, `append` and `compact`; the other commands are
+//! in `keys` and `admin`.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
@@ -19,41 +18,41 @@ use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
 use crate::task::LocalBoxed;
 
-/// One command on data.
+/// A command that is available both on the command line and in the shell.
 #[derive(Clone, Debug, Subcommand)]
 pub(super) enum DataCommand {
-    /// Set a key to a value; prints the revision
+    /// Set the value of a key
     ///
-    /// The revision is printed when a majority of the nodes has the write on disk.
+    /// Prints the revision of the write once it is durable on a quorum of nodes.
     ///
-    /// With a condition that does not hold, nothing is written, and the command ends with 8.
+    /// If an --if-* condition is not met, writes nothing and exits with code 8.
     #[command(alias = "set")]
     Put(put::PutArgs),
-    /// Print the value of a key, or of several
+    /// Print the value of one or more keys
     ///
-    /// One key: prints the value alone, into a pipe byte for byte. Several keys: prints a line for
-    /// each that is there, like `scan`. Each key is read for itself, so writes of others may fall
-    /// between.
+    /// For one key, prints only the value (byte for byte, if the output is not a terminal). For
+    /// several keys, prints one line per existing key, like `scan`. Each key is read separately, so
+    /// the values may come from different revisions.
     ///
-    /// Ends with 1 if a key is not there. The missing ones of several keys are named on standard
-    /// error. A single one is named only on a terminal, so that scripts can ask quietly.
+    /// Exits with code 1 if a key does not exist. Missing keys are reported on standard error; a
+    /// single missing key is reported only on a terminal, so that scripts can test for it quietly.
     Get(GetArgs),
-    /// Add to the end of a key's value; prints the revision
+    /// Append to the value of a key
     ///
-    /// A key that is not there is made.
+    /// Creates the key if it does not exist. Prints the revision of the write.
     Append(AppendArgs),
-    /// Remove keys; prints the revision
+    /// Delete keys
     ///
-    /// Several keys: prints a line for each that was removed, the key, a tab, the revision. Keys
-    /// that were not there are named on standard error, and the command ends with 1.
+    /// For one key, prints the revision. For several keys, prints each deleted key and its
+    /// revision, separated by a tab. If a key does not exist, reports it and exits with code 1.
     ///
-    /// With --prefix, all keys that begin with PREFIX are removed together. Prints their number and
-    /// the revision. It asks before, unless --yes is given.
+    /// With --prefix, atomically deletes all keys that start with PREFIX, and prints their number
+    /// and the revision. Asks for confirmation unless --yes is given.
     #[command(aliases = ["delete", "rm"])]
     Del(delete::DelArgs),
-    /// Do several steps together, or none: reads them from a file, or from standard input
+    /// Run an atomic transaction
     ///
-    /// Each line is a condition or a step:
+    /// Reads the transaction from a file or standard input, one condition or operation per line:
     ///
     ///   if value stock = 5
     ///   and missing order/7
@@ -64,127 +63,127 @@ pub(super) enum DataCommand {
     ///   get stock
     ///   end
     ///
-    /// Conditions: exists KEY, missing KEY, and value, version, revision, created or lease KEY
-    /// followed by =, !=, < or > and an operand. Steps: put, append, touch, del, get, scan, and
-    /// another `if`. Instead of a KEY, --prefix PREFIX or --from KEY --to KEY names several.
-    /// Programs may send JSON instead; docs/commands.md describes it.
+    /// Conditions: exists KEY, missing KEY, or PROPERTY KEY OPERATOR OPERAND, where PROPERTY is
+    /// value, version, revision, created or lease, and OPERATOR is =, !=, < or >.
+    /// Operations: put, append, touch, del, get, scan, or a nested `if`.
+    /// In place of KEY, conditions and del accept --prefix PREFIX; del also accepts --from and --to.
+    /// The transaction can also be given as JSON; see docs/commands.md.
     ///
-    /// Prints `then` or `else` with the revision, and the results of the steps. Ends with 8 if the
-    /// conditions did not hold.
-    // The example keeps its lines.
+    /// Prints the branch taken (`then` or `else`) and the revision, followed by the results. Exits
+    /// with code 8 if the conditions were not met.
+    // `verbatim_doc_comment` preserves the line breaks of the example.
     #[command(verbatim_doc_comment, alias = "transaction")]
     Txn(txn::TxnArgs),
-    /// Let keys end together: grant, keep, show, list, revoke
+    /// Manage leases (keys with a TTL)
     #[command(subcommand, alias = "leases")]
     Lease(lease::LeaseCommand),
-    /// End the history below a revision
+    /// Discard history older than a revision
     ///
-    /// Older revisions can no longer be read, and watches cannot begin there. The revision itself
-    /// stays readable. The cluster does the same by itself after a while.
+    /// Older revisions can no longer be read or watched; REVISION itself stays readable. The
+    /// cluster also compacts its history automatically (see history_age and history_revisions).
     Compact {
-        /// The oldest revision that stays readable
+        /// Oldest revision to keep
         #[arg(value_name = "REVISION", value_parser = REVISION)]
         revision: u64,
     },
-    /// Bring removed keys back, as they were at an older revision
+    /// Restore deleted keys from an earlier revision
     ///
-    /// Only keys that are missing now are written. Says how many there are, and asks unless --yes
-    /// is given. A transaction writes a few hundred. They come back without their leases.
+    /// Existing keys are never overwritten. Asks for confirmation unless --yes is given. Keys are
+    /// restored without their leases, in transactions of up to 128 keys.
     Undelete(undelete::UndeleteArgs),
     /// List keys and values in order
     ///
-    /// Prints a line for each key: the key, a tab, the value. Backslash, tab and line ends are
-    /// written \\, \t, \n, \r. All rows are of one revision.
+    /// Prints each key and its value on one line, separated by a tab, all from the same revision.
+    /// Backslashes, tabs and line breaks are escaped as \\, \t, \n and \r.
     #[command(aliases = ["ls", "list"])]
     Scan(scan::ScanArgs),
-    /// Print each change of a key, a prefix or a range, as it happens
+    /// Watch a key, prefix or range for changes
     ///
-    /// Prints a line for each change: the revision, `put` or `del`, the key, the value, with tabs
-    /// between. Goes on by itself when nodes are lost or restarted, and misses nothing. Ctrl-C ends
-    /// it.
+    /// Prints one tab-separated line per change: revision, `put` or `del`, key and value. Runs
+    /// until Ctrl-C, and resumes automatically after node failures and restarts without missing a
+    /// change.
     ///
-    /// With a COMMAND, runs that for each change instead, one after the other. It has the value as
-    /// its standard input, and the variables WATCH_KIND, WATCH_KEY, WATCH_REVISION and WATCH_VALUE.
+    /// With a COMMAND, runs it once per change, in order, instead of printing. It receives the
+    /// value on standard input, and the environment variables WATCH_KIND, WATCH_KEY, WATCH_REVISION
+    /// and WATCH_VALUE.
     Watch(watch::WatchArgs),
-    /// Show all nodes: roles, indexes, lag, sizes
+    /// Show the health of the cluster and the state of each node
     Status(status::StatusArgs),
-    /// Ask the nodes at --endpoints whether clients may come to them; for scripts and health checks
+    /// Check whether nodes are ready to serve clients
     ///
-    /// Ends with 0 if all are ready, 3 if one does not answer, and 4 if one is not ready: it has no
-    /// majority, repairs its log, or stops. `status --check` asks about the cluster as a whole.
+    /// Checks the nodes in --endpoints. Exits with code 0 if all are ready, 3 if one is
+    /// unreachable, and 4 if one is not ready (it has no quorum, is repairing its WAL, or is
+    /// shutting down). To check the cluster as a whole, use `quicraft status --check`.
     ///
-    /// A node's own certificate is enough, so a container can ask the node in it.
+    /// A node certificate is sufficient, so a container can check its own node.
     Health {
-        /// Ask for the nodes alone: whether a majority answers them does not count
+        /// Check only the nodes themselves, without requiring a quorum
         #[arg(long)]
         local: bool,
     },
-    /// Print a link to the status page of a node
+    /// Print a link to a node's status page
     ///
-    /// The link has a token. It lets a browser read for an hour what this client may read.
+    /// The link contains a UI token that is valid for 1 hour and has this client's read
+    /// permissions.
     Ui {
-        /// Open the page in a browser, too
+        /// Also open the page in a browser
         #[arg(long)]
         open: bool,
     },
-    /// Change who takes part: add, promote, remove, list
+    /// Manage cluster members
     #[command(subcommand, alias = "members")]
     Member(member::MemberCommand),
-    /// Let another machine join, as a node or as a client: prints the command to run there
+    /// Create a join token for a new node or client
     ///
-    /// The command has a token, which counts once and for an hour. It needs a cluster that was
-    /// begun with `quicraft node --new`, and a client with the role admin.
+    /// Prints the command to run on the other machine. The token is single-use and expires after 1
+    /// hour. Requires the admin role and a cluster bootstrapped with `quicraft node --new`.
     #[command(subcommand, alias = "tokens")]
     Token(token::TokenCommand),
-    /// Hand leadership to a node
+    /// Transfer leadership to another node
     ///
-    /// Do it before a planned stop of the leader, so that writes need not wait for an election. It
-    /// needs a client with the role admin.
+    /// Run this before a planned shutdown of the leader, so that writes are not blocked by an
+    /// election. Requires the admin role.
     Transfer {
-        /// Its name
+        /// Name of the node that should become the leader
         name: String,
     },
-    /// Let a node log more, or less, for a while
+    /// Change a node's log level temporarily
     ///
-    /// Then its configured level holds again. It needs a client with the role admin.
+    /// The node returns to its configured log level afterwards. Requires the admin role.
     LogLevel(log_level::LogLevelArgs),
-    /// Write keys and values as JSON lines
+    /// Export keys and values as JSON lines
     Export(lines::ExportArgs),
-    /// Read keys and values from JSON lines
+    /// Import keys and values from JSON lines
     Import(lines::ImportArgs),
 }
 
-/// A key and what to append to it.
+/// Arguments of `quicraft append`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct AppendArgs {
-    /// 1 to 4096 bytes
+    /// Key to append to (1 to 4096 bytes)
     #[arg(allow_negative_numbers = true)]
     key: OsString,
-    /// The bytes; @FILE for the content of a file, - for standard input, @@… for text that begins
-    /// with @
+    /// Data to append; @FILE reads a file, - reads standard input, and @@ escapes a leading @
     #[arg(allow_negative_numbers = true, value_name = "VALUE|@FILE|-")]
     value: OsString,
 }
 
-/// Which keys to read, and where.
+/// Arguments of `quicraft get`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct GetArgs {
-    /// The key, or several
+    /// Keys to read
     #[arg(allow_negative_numbers = true, required = true, value_name = "KEY")]
     pub(super) keys: Vec<OsString>,
-    /// As one node has it, perhaps old, without asking the others
+    /// Read from a single node without requiring a quorum; the result may be stale
     #[arg(long)]
     pub(super) local: bool,
-    /// As it was at this revision
+    /// Read at this revision instead of the latest
     #[arg(long, value_name = "REVISION", conflicts_with = "local", value_parser = REVISION)]
     pub(super) rev: Option<u64>,
 }
 
 impl DataCommand {
-    /// Checks the files that it names, before any request to the cluster.
-    ///
-    /// # Errors
-    /// [`Failure`] for one that cannot be read or written.
+    /// Checks that the command's input or output file is usable, before connecting to the cluster.
     pub(super) fn check(&self) -> Result {
         match self {
             DataCommand::Export(args) => args.check(),
@@ -194,7 +193,7 @@ impl DataCommand {
         }
     }
 
-    /// Whether it reads what one node has.
+    /// Whether the command is a `--local` read, which a single node serves without a quorum.
     pub(super) fn is_local(&self) -> bool {
         match self {
             DataCommand::Get(args) => args.local,
@@ -203,10 +202,7 @@ impl DataCommand {
         }
     }
 
-    /// Runs the command.
-    ///
-    /// # Errors
-    /// [`Failure`] with the exit code that fits.
+    /// Runs the command. If the cluster is unhealthy, a failure includes the diagnosis.
     pub(super) async fn run(self, client: &Client, output: &Output) -> Result {
         use DataCommand::{Export, Get, Health, Member, Scan, Status, Ui, Watch};
         let reads = match &self {
@@ -262,11 +258,11 @@ impl DataCommand {
 async fn compact(revision: u64, client: &Client, output: &Output) -> Result {
     client.compact(revision).await.map_err(|error| match error {
         Error::Compacted { oldest } => {
-            Failure::refused(format!("the history begins at revision {oldest} already"))
+            Failure::refused(format!("history has already been compacted up to revision {oldest}"))
         }
         other => other.into(),
     })?;
-    let text = || format!("the oldest revision is {revision} now");
+    let text = || format!("compacted history: the oldest revision is now {revision}");
     output.line(text, || json!({"oldest_revision": revision}))
 }
 
@@ -284,7 +280,7 @@ async fn get(args: GetArgs, client: &Client, output: &Output) -> Result {
         };
         let Some(value) = value else {
             missing = true;
-            // The shell says it anyway.
+            // For a single key, the shell prints "not found" itself.
             if !is_one || (!output.in_shell && io::stderr().is_terminal()) {
                 say(format_args!("not found: {}", terminal_text(&key)));
             }

@@ -1,17 +1,14 @@
-//! The command line: one binary that is node, client and certificate authority.
+//! The command-line interface: one binary that acts as node, client and certificate authority (CA).
 //!
-//! **In and out:** arguments and `QUICRAFT_*` variables go in. Data comes out on standard output,
-//! messages on standard error, and an exit code (the table in `failure`).
+//! Commands read their arguments and `QUICRAFT_*` environment variables. They write results to
+//! standard output and messages to standard error, and exit with one of the [`EXIT_CODES`]. Flags
+//! override environment variables, which override configuration files. An invalid value produces a
+//! one-line error that lists the allowed values.
 //!
-//! **Always:** flags override variables, and variables override files. A mistake gives one line
-//! with the allowed values.
-//!
-//! **Left out:** any logic of the store.
-//!
-//! **More:** each command is a file in `keys`, `admin` or `machine`, and `tools` has what they
-//! share. The data commands are the same in the shell (`data`).
+//! Each command is a file in `keys`, `admin` or `host`, and `console` handles their input and
+//! output. `data` lists the commands that are also available in the shell.
 
-// They panic when the output is full. `output` has functions that do not.
+// `println!` and `eprintln!` panic if the write fails. Use `print_line` and `eprint_line` instead.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod admin;
@@ -38,7 +35,7 @@ use crate::disk::survive_file_limits;
 #[command(name = "quicraft", version = env!("QUICRAFT_VERSION"), about)]
 #[command(arg_required_else_help = true)]
 #[command(
-    after_help = "Flags for the cluster, such as -o and --certs, may stand before the command, too."
+    after_help = "Connection and output flags, such as --certs and -o, can go before or after the command."
 )]
 struct Cli {
     #[command(subcommand)]
@@ -47,76 +44,78 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    // Here and for `node`, the arguments have the text. A text here would hide the longer one.
+    // `cluster` and `node` take their help from their argument structs; a doc comment would hide
+    // it.
     Cluster(machine::cluster::ClusterArgs),
     Node(Box<machine::node::NodeArgs>),
-    /// Make and show certificates
+    /// Manage TLS certificates
     #[command(subcommand, alias = "certs")]
     Cert(admin::cert::CertCommand),
-    /// Get a client's certificate for a token, which `quicraft token client` makes
+    /// Obtain a client certificate with a join token
     ///
-    /// Writes the certificate and the addresses of the nodes to a directory. Commands that run
-    /// beside it use them.
+    /// Create the token with `quicraft token client`. The certificate and the node addresses are
+    /// saved in the --certs directory, where other commands look for them.
     Login(admin::login::LoginArgs),
     #[command(flatten)]
     OnCluster(OnCluster),
-    /// Look into a node's log while the node does not run: dump, verify, salvage
+    /// Inspect or salvage the write-ahead log (WAL) of a stopped node
     #[command(subcommand)]
     Log(machine::log::LogCommand),
-    /// Save all data of a running cluster, and begin a new one with it: save, inspect, restore
+    /// Back up and restore a cluster
     #[command(subcommand, alias = "backup")]
     Snapshot(admin::snapshot::SnapshotCommand),
-    /// Print the completion script of a shell
+    /// Print a shell completion script
     Completion {
-        /// For which shell
+        /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
-    /// Write the manual pages of all commands, for a package
+    /// Generate the man pages of all commands
     #[command(hide = true)]
     Man {
-        /// The directory for them, which is made if it is missing
+        /// Output directory; created if it does not exist
         dir: PathBuf,
     },
-    /// Print the version of this program
+    /// Print the version
     #[command(hide = true)]
     Version,
 }
 
-/// The commands that talk to a cluster. [`definition`] adds the flags for it to each.
+/// The commands that connect to a cluster. [`definition`] adds [`ClientFlags`] to each of them.
 #[derive(Debug, Subcommand)]
 enum OnCluster {
     #[command(flatten)]
     Data(DataCommand),
-    /// Let one process at a time do something: takes a lock, and runs a command under it
+    /// Run a command under a distributed lock
     ///
-    /// Waits until the lock is free; who came first has it first. The command has the lock's name,
-    /// key and fencing revision in the variables LOCK_NAME, LOCK_KEY and LOCK_REVISION. Its exit
-    /// code is passed on. If the lock is lost, the command is stopped with all that it has started,
-    /// and the exit code is 9.
+    /// Waiters acquire the lock in the order of their arrival. COMMAND receives the lock's name,
+    /// key and fencing revision in the environment variables LOCK_NAME, LOCK_KEY and LOCK_REVISION,
+    /// and its exit code is passed through. If the lock is lost, COMMAND and all its child
+    /// processes are stopped and the exit code is 9.
     ///
-    /// Without a command, prints the fencing revision, and holds the lock until Ctrl-C.
+    /// Without a COMMAND, prints the fencing revision and holds the lock until Ctrl-C.
     Lock(keys::lock::LockArgs),
-    /// Replace the cluster's authority, step by step: add, use, drop, status
+    /// Rotate the cluster's certificate authority (CA)
     ///
-    /// The cluster goes on meanwhile. The nodes get a signer of the new authority, and can make
-    /// certificates from then on. It needs a client with the role admin.
+    /// Run `ca add`, `ca use` and `ca drop` in this order; the cluster stays available. The nodes
+    /// receive an intermediate CA, so they can then issue certificates. Requires the admin role.
     #[command(subcommand)]
     Ca(admin::ca::CaCommand),
-    /// Elect a leader: the same as `lock`, with a value that all others can see
+    /// Run a leader election: like `lock`, but the leader publishes a value
     #[command(alias = "election")]
     Elect(keys::lock::ElectArgs),
-    /// Collect what helps to find a fault of a node, in one file
+    /// Collect a diagnostics bundle from a node
     ///
-    /// The file has the node's newest log lines, its configuration, the status of all nodes, and
-    /// the state of the machine. No private key, no password and no data of clients is in it. It
-    /// needs a client with the role admin.
+    /// The bundle contains the node's recent logs, its configuration, the status of all nodes, and
+    /// system information. It contains no private keys, passwords or client data. Requires the
+    /// admin role.
     Debug(admin::debug::DebugArgs),
-    /// Measure the cluster: operations a second, latencies, CPU per operation
+    /// Benchmark the cluster: throughput, latency and CPU time per operation
     Bench(admin::bench::BenchArgs),
-    /// Do the same interactively, or line by line from a pipe
+    /// Start an interactive shell, or run commands from standard input
     ///
-    /// A line that fails does not end the shell. From a pipe it is named with its number, and the
-    /// exit code is the highest of all lines. A cluster that gives no answer ends the script.
+    /// A failed command does not stop the shell. In a script, failures are reported with their line
+    /// number, and the exit code is the highest of all lines. A script stops if the cluster is
+    /// unreachable.
     Shell(shell::ShellArgs),
 }
 
@@ -162,18 +161,17 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Checks variables and limits in advance, and returns warnings.
+/// Checks resource limits and environment variables before any command runs. Returns warnings.
 fn prepare(definition: &clap::Command) -> Result<Vec<String>, String> {
     tools::environment::check_files(FILES_MIN)?;
-    survive_file_limits().map_err(|error| format!("cannot handle a signal: {error}"))?;
+    survive_file_limits().map_err(|error| format!("cannot install a signal handler: {error}"))?;
     tools::environment::check_variables(definition, std::env::vars_os())
 }
 
-/// Files that any command opens: a socket, the runtime, and one that it reads.
+/// File descriptors that every command needs: for a socket, the async runtime and an input file.
 const FILES_MIN: usize = 12;
 
-/// The whole command line.
-/// All commands with their flags and examples, as the help shows them.
+/// Builds the clap definition of all commands, with their flags and examples.
 pub fn definition() -> clap::Command {
     let on_cluster = OnCluster::augment_subcommands(clap::Command::new(""));
     let flags = ClientFlags::augment_args(clap::Command::new(""));
@@ -186,8 +184,8 @@ pub fn definition() -> clap::Command {
     tools::examples::add_to(definition)
 }
 
-/// Moves flags for the cluster from before the command to behind it, where it has them: `-o json
-/// get k` is `get -o json k`.
+/// Moves connection and output flags that precede the command to after it, where clap expects them:
+/// `-o json get k` becomes `get -o json k`.
 fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> Vec<OsString> {
     let flags = ClientFlags::augment_args(clap::Command::new(""));
     let mut command = 1;
@@ -195,7 +193,7 @@ fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> 
         command += count;
     }
     if command >= words.len() {
-        // Without a command only the help is shown.
+        // No command was given: drop the flags, so that clap prints the help.
         words.truncate(1);
         return words;
     }
@@ -204,8 +202,8 @@ fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> 
     words
 }
 
-/// The number of words of the flag that begins with this one, its value included; `None` if it is
-/// none of `flags`.
+/// Returns how many arguments the flag `word` occupies, including its value, or `None` if `word` is
+/// not one of `flags`.
 fn flag_words(word: &OsStr, flags: &clap::Command) -> Option<usize> {
     let word = word.as_bytes();
     flags.get_arguments().find_map(|flag| {
@@ -231,18 +229,18 @@ fn completion(shell: clap_complete::Shell) -> Result {
     print_bytes(&script)
 }
 
-/// Runs a command that talks to a cluster, and returns the exit code.
+/// Runs a command that connects to a cluster, and returns the exit code.
 fn on_cluster(command: OnCluster, matches: &clap::ArgMatches) -> Result<u8> {
     let mut matches = matches;
     while let Some((_, deeper)) = matches.subcommand() {
         matches = deeper;
     }
-    let flags =
-        ClientFlags::from_arg_matches(matches).expect("the definition gives each its flags");
+    let flags = ClientFlags::from_arg_matches(matches)
+        .expect("`definition` adds the client flags to each cluster command");
     match command {
         OnCluster::Data(command) => {
             command.check()?;
-            // A local read is answered by a node that the user named, and not by any other member.
+            // A local read must be served by one of the given endpoints, not by another member.
             let is_local = command.is_local();
             flags
                 .with_client(is_local, async |client, output| command.run(client, output).await)?;

@@ -1,14 +1,13 @@
-//! `quicraft shell`: the data commands, interactively or from a script.
+//! `quicraft shell`: runs data commands interactively or from a script.
 //!
-//! **In and out:** lines go in with the same grammar as the command line (quotes, escapes,
-//! comments: `shell_words`). They come from a terminal with history and completion of commands, or
-//! from a pipe. Results come out on standard output, messages on standard error. A terminal also
-//! shows the time of each command. One connection and one session serve all lines.
+//! Lines use the grammar of the command line, with the quoting rules of `shell_words`. On a
+//! terminal, the shell offers history and completion, and prints how long each command took. All
+//! lines share one connection and one session.
 //!
-//! **Always:** a failed line does not end the shell. From a pipe, its number is named, and the exit
-//! code is the highest of all lines. A script ends early if the cluster does not answer, if the
-//! output cannot be written, and with `--stop` also at the first failed line. The lines of a
-//! transaction belong to it, also after a mistake.
+//! A failed line does not stop the shell. In a script, a failure is reported with its line number,
+//! and the exit code is the highest of all lines. A script stops early if the cluster is
+//! unreachable, if the output cannot be written, or, with `--stop`, at the first failure. The lines
+//! of a transaction are never run as standalone commands, even after a syntax error.
 
 mod completion;
 
@@ -33,30 +32,28 @@ use crate::client::{Client, Error, Txn};
 use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::task;
-use crate::task::LocalBoxed;
 use crate::text;
 
-/// One line of the shell.
+/// A parsed input line of the shell.
 #[derive(Debug, Parser)]
 #[command(
     name = "",
     no_binary_name = true,
-    help_template = "{subcommands}\n\nValues: text, @FILE; quotes: 'as it is', \"with \\n \\xff\"; \
-                     # begins a comment. \
-                     COMMAND --help says more."
+    help_template = "{subcommands}\n\nA value is text or @FILE. Quote with 'literal text' or \"escapes such \
+         as \\n and \\xff\". # starts a comment. Run COMMAND --help for details."
 )]
 struct Line {
-    /// How the results of this line are written
+    /// Output format for this command
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT")]
     output: Option<Format>,
     #[command(subcommand)]
     command: LineCommand,
 }
 
-/// How to run the lines.
+/// Arguments of `quicraft shell`.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct ShellArgs {
-    /// End at the first line that fails, with its exit code. The lines after it are not run
+    /// Stop at the first line that fails, and exit with its exit code
     #[arg(long)]
     stop: bool,
 }
@@ -65,15 +62,13 @@ pub(super) struct ShellArgs {
 enum LineCommand {
     #[command(flatten)]
     Data(DataCommand),
-    /// Leave the shell (or Ctrl-D)
+    /// Exit the shell (or press Ctrl-D)
     #[command(alias = "quit")]
     Exit,
 }
 
-/// Runs lines until the end of input, and returns the exit code.
-///
-/// # Errors
-/// [`Failure`] of the terminal, of the input, or of a line after which all others would fail.
+/// Runs commands until the end of the input, and returns the exit code. Fails on a terminal or
+/// input error, or on a command failure that stops a script.
 pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         let output = Output { in_shell: true, ..*output };
@@ -84,59 +79,53 @@ pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
     })
 }
 
-fn piped<'a>(
-    args: ShellArgs,
-    client: &'a Client,
-    output: &'a Output,
-) -> LocalBoxed<'a, Result<u8>> {
-    Box::pin(async move {
-        let mut definition = definition();
-        let mut code = 0;
-        let mut last = 0;
-        loop {
-            let line = next_line(&mut last).await?;
-            let number = last;
-            let line = match line.as_slice() {
-                [] => break,
-                [0xEF, 0xBB, 0xBF, line @ ..] if number == 1 => line,
-                line => line,
-            };
-            let result = match parse(line, &mut definition) {
-                Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
-                Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                    run_command(command, &mut last, client, &of_line(output, format)).await
-                }
-                Ok(None) => Ok(()),
-                Err(failure) => Err(failure),
-            };
-            if let Err(failure) = result {
-                if matches!(failure, Failure::OutputClosed) {
-                    return Err(failure);
-                }
-                if args.stop || ends_script(&failure) {
-                    let (place, cause) = (format!("line {number}"), Box::new(failure));
-                    let rest = "the lines after it were not run".to_owned();
-                    return Err(Failure::At { place, cause, rest });
-                }
-                say(format_args!("line {number}: {failure}"));
-                code = code.max(failure.code());
+async fn piped(args: ShellArgs, client: &Client, output: &Output) -> Result<u8> {
+    let mut definition = definition();
+    let mut code = 0;
+    let mut last = 0;
+    loop {
+        let line = next_line(&mut last).await?;
+        let number = last;
+        let line = match line.as_slice() {
+            [] => break,
+            [0xEF, 0xBB, 0xBF, line @ ..] if number == 1 => line,
+            line => line,
+        };
+        let result = match parse(line, &mut definition) {
+            Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
+            Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
+                run_command(command, &mut last, client, &of_line(output, format)).await
             }
+            Ok(None) => Ok(()),
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = result {
+            if matches!(failure, Failure::OutputClosed) {
+                return Err(failure);
+            }
+            if args.stop || ends_script(&failure) {
+                let (place, cause) = (format!("line {number}"), Box::new(failure));
+                let rest = "the remaining lines were not run".to_owned();
+                return Err(Failure::At { place, cause, rest });
+            }
+            say(format_args!("line {number}: {failure}"));
+            code = code.max(failure.code());
         }
-        Ok(code)
-    })
+    }
+    Ok(code)
 }
 
-/// The next line of a pipe with its end, or nothing at the end of the input. `last` is the number
-/// of lines that were read.
+/// Reads the next script line, including its newline, and increments the line counter `last`.
+/// Returns an empty vector at the end of the input.
 async fn next_line(last: &mut u64) -> Result<Vec<u8>> {
     *last += 1;
-    // Input may be slow, and the connection must be kept alive meanwhile.
+    // Read on another thread, so that the connection stays alive while the input is idle.
     let read = task::spawn_blocking(read_line).await;
     let line = read.map_err(io::Error::other).flatten();
     line.map_err(|error| Failure::usage(format!("cannot read line {last}: {error}")))
 }
 
-/// Runs a command with the lines that belong to it: those of a transaction, up to `commit`.
+/// Runs a command from a script. For `txn`, first reads the following lines up to `commit`.
 async fn run_command(
     command: DataCommand,
     last: &mut u64,
@@ -151,9 +140,9 @@ async fn run_command(
     loop {
         let line = next_line(last).await?;
         match line.trim_ascii() {
-            // The rest of the script may be lost.
+            // End of input: the script may be truncated, so do not commit implicitly.
             _ if line.is_empty() => {
-                return Err(Failure::usage("nothing was done: the transaction has no `commit`"));
+                return Err(Failure::usage("the transaction was not sent: `commit` is missing"));
             }
             b"commit" => break,
             b"abort" => return Ok(()),
@@ -165,32 +154,32 @@ async fn run_command(
         }
     }
     if let Some((line, reason)) = mistake {
-        let text = format!("nothing was done, because of line {line}: {reason}");
+        let text = format!("the transaction was not sent: error in line {line}: {reason}");
         return Err(Failure::usage(text));
     }
     DataCommand::Txn(args.typed(script.finish())).run(client, output).await
 }
 
-/// The output of the shell, in the format of this line.
+/// Applies the `-o` flag of a single line to the shell's output settings.
 fn of_line(output: &Output, format: Option<Format>) -> Output {
     Output { format: format.unwrap_or(output.format), ..*output }
 }
 
-/// The next line with its end, or nothing at the end of the input.
+/// Reads a line from standard input, including its newline. The result is empty at end of input.
 fn read_line() -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     if line.len() as u64 == LINE_BYTES_MAX {
-        let text = format!("it has more than {LINE_BYTES_MAX} bytes: long values come from @FILE");
+        let text = format!("the line exceeds {LINE_BYTES_MAX} bytes: pass large values as @FILE");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
     Ok(line)
 }
 
-/// No value is longer. Values with escapes can be read with `@FILE`.
+/// Maximum line length: the largest value size. Use `@FILE` for values that exceed it when escaped.
 const LINE_BYTES_MAX: u64 = VALUE_BYTES_CEILING as u64;
 
-/// Whether the lines after this failure would fail too.
+/// Whether a script should stop after this failure because the remaining lines would fail too.
 fn ends_script(failure: &Failure) -> bool {
     match failure {
         Failure::Output(_) | Failure::Untold(_) => true,
@@ -202,71 +191,70 @@ fn ends_script(failure: &Failure) -> bool {
     }
 }
 
-fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
-    Box::pin(async move {
-        let mut editor: Editor<Commands, FileHistory> = Editor::new().map_err(terminal_failure)?;
-        let mut definition = definition();
-        editor.set_helper(Some(Commands(definition.clone())));
-        let history = history_path();
-        if let Some(path) = &history {
-            // At the first start there is no history.
-            let _ = editor.load_history(path);
-        }
-        let editor = Arc::new(Mutex::new(editor));
-        say(concat!(
-            "quicraft ",
-            env!("QUICRAFT_VERSION"),
-            ": help lists the commands, Ctrl-D leaves"
-        ));
-        loop {
-            let line = match ask(&editor, "quicraft> ").await {
-                Ok(line) => line,
-                Err(ReadlineError::Interrupted) => continue,
-                Err(ReadlineError::Eof) => break,
-                Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                    say("that is no UTF-8: bytes are typed like \"\\xff\"");
-                    continue;
-                }
-                Err(error) => return Err(terminal_failure(error)),
-            };
-            // Fails on a full disk. The line still runs.
-            let _ = editor.lock().add_history_entry(&line);
-            match parse(line.as_bytes(), &mut definition) {
-                Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
-                Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                    let command = match command {
-                        DataCommand::Txn(args) if args.is_typed() => {
-                            typed(&editor).await.map(|txn| DataCommand::Txn(args.typed(txn)))
-                        }
-                        other => Some(other),
-                    };
-                    if let Some(command) = command {
-                        timed(command, client, &of_line(output, format)).await;
-                    }
-                }
-                Ok(None) => {}
-                Err(failure) => say(text::line(&failure.to_string())),
+async fn interactive(client: &Client, output: &Output) -> Result {
+    let mut editor: Editor<Commands, FileHistory> = Editor::new().map_err(terminal_failure)?;
+    let mut definition = definition();
+    editor.set_helper(Some(Commands(definition.clone())));
+    let history = history_path();
+    if let Some(path) = &history {
+        // The history file does not exist on first use.
+        let _ = editor.load_history(path);
+    }
+    let editor = Arc::new(Mutex::new(editor));
+    say(concat!(
+        "quicraft ",
+        env!("QUICRAFT_VERSION"),
+        ": type `help` for commands, Ctrl-D to exit"
+    ));
+    loop {
+        let line = match ask(&editor, "quicraft> ").await {
+            Ok(line) => line,
+            Err(ReadlineError::Interrupted) => continue,
+            Err(ReadlineError::Eof) => break,
+            Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                say("invalid UTF-8: type raw bytes as escapes, such as \"\\xff\"");
+                continue;
             }
+            Err(error) => return Err(terminal_failure(error)),
+        };
+        // Adding to the history can fail on a full disk. Run the line anyway.
+        let _ = editor.lock().add_history_entry(&line);
+        match parse(line.as_bytes(), &mut definition) {
+            Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
+            Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
+                let command = match command {
+                    DataCommand::Txn(args) if args.is_typed() => {
+                        typed(&editor).await.map(|txn| DataCommand::Txn(args.typed(txn)))
+                    }
+                    other => Some(other),
+                };
+                if let Some(command) = command {
+                    timed(command, client, &of_line(output, format)).await;
+                }
+            }
+            Ok(None) => {}
+            Err(failure) => say(text::line(&failure.to_string())),
         }
-        if let Some(path) = &history {
-            let _ = editor.lock().save_history(path);
-        }
-        Ok(())
-    })
+    }
+    if let Some(path) = &history {
+        let _ = editor.lock().save_history(path);
+    }
+    Ok(())
 }
 
 type Terminal = Arc<Mutex<Editor<Commands, FileHistory>>>;
 
-/// Asks for a line. The editor blocks its thread, and the connection must be kept alive meanwhile.
+/// Prompts for a line. The editor blocks, so it runs on another thread to keep the connection
+/// alive.
 async fn ask(editor: &Terminal, prompt: &'static str) -> rustyline::Result<String> {
     let editor = Arc::clone(editor);
     let read = task::spawn_blocking(move || editor.lock().readline(prompt)).await;
     read.unwrap_or_else(|error| Err(io::Error::other(error).into()))
 }
 
-/// The lines of a transaction up to `commit`; none if it is given up.
+/// Prompts for the lines of a transaction up to `commit`. Returns `None` if the user aborts.
 async fn typed(editor: &Terminal) -> Option<Txn> {
-    say("`commit` sends the transaction, and `abort` gives it up");
+    say("type `commit` to send the transaction, or `abort` to discard it");
     let mut script = Script::new();
     loop {
         match ask(editor, "txn> ").await.as_deref().map(str::trim) {
@@ -283,12 +271,12 @@ async fn typed(editor: &Terminal) -> Option<Txn> {
 
 async fn timed(command: DataCommand, client: &Client, output: &Output) {
     let begin = Instant::now();
-    // Ctrl-C ends the command, not the shell.
+    // Ctrl-C cancels the command but does not exit the shell.
     let result = tokio::select! {
-        // A command that ends by itself at Ctrl-C has its own result.
+        // Poll the command first: if it handles Ctrl-C itself, its result takes precedence.
         biased;
         result = command.run(client, output) => result,
-        _ = tokio::signal::ctrl_c() => Err(Failure::usage("interrupted: it may have happened")),
+        _ = tokio::signal::ctrl_c() => Err(Failure::usage("interrupted: the command may or may not have taken effect")),
     };
     let took = begin.elapsed();
     match result {
@@ -297,14 +285,15 @@ async fn timed(command: DataCommand, client: &Client, output: &Output) {
     }
 }
 
-/// The grammar of a line. It is built once, because building takes longer than parsing a line.
+/// Builds the grammar of a shell line. Callers reuse it, because building is slower than parsing.
 fn definition() -> clap::Command {
     let mut definition = Line::command();
     definition.build();
     definition
 }
 
-/// The line's command; `None` for an empty line, and for help, which is printed.
+/// Parses a shell line. Returns `None` if the line is empty or only requests help, which is
+/// printed.
 fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
     let mut words = shell_words::split(line).map_err(Failure::usage)?;
     if words.is_empty() {
@@ -319,13 +308,13 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
             Ok(None)
         }
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            Err(Failure::usage("a subcommand is missing: --help lists them"))
+            Err(Failure::usage("missing subcommand: use --help to list the subcommands"))
         }
         Err(error) => Err(Failure::usage(line_of(&error))),
     }
 }
 
-/// `$XDG_STATE_HOME/quicraft/history` or `~/.local/state/…`; without a home there is no history.
+/// The history file: `quicraft/history` under `$XDG_STATE_HOME` or `~/.local/state`, if available.
 fn history_path() -> Option<PathBuf> {
     let state = match std::env::var_os("XDG_STATE_HOME").filter(|dir| !dir.is_empty()) {
         Some(dir) => PathBuf::from(dir),
@@ -355,7 +344,7 @@ mod tests {
     fn lines_have_the_grammar_of_the_command_line() {
         for line in ["put 'a key' -5", "PUT 'a key' -5 # five", "set 'a key' -5 -o json"] {
             let Ok(Some(LineCommand::Data(DataCommand::Put(put)))) = command(line) else {
-                panic!("no put: {line}");
+                panic!("not parsed as a put: {line}");
             };
             assert_eq!((put.key, put.value), ("a key".into(), "-5".into()));
         }
@@ -376,7 +365,7 @@ mod tests {
         for (line, text) in [
             ("pug a b", "unrecognized subcommand 'pug'"),
             ("put k", "<VALUE|@FILE|->"),
-            ("put 'a", "a ' is not closed"),
+            ("put 'a", "missing closing quote (')"),
             ("member", "--help"),
             ("get k --rev x", "give a number from 0"),
         ] {

@@ -1,4 +1,4 @@
-//! The whole command line: its flags, examples and texts.
+//! Tests of the command-line definition: flags, examples and help texts.
 
 use super::*;
 use crate::config::KEYS;
@@ -13,7 +13,7 @@ fn parse(line: &[&str]) -> Result<clap::ArgMatches, clap::Error> {
 #[test]
 fn long_help_is_longer_than_the_list_of_commands_says() {
     let mut cli = definition();
-    for (command, part) in [("cluster", "the same cluster"), ("node", "Ends with 0")] {
+    for (command, part) in [("cluster", "the same cluster"), ("node", "Exit codes: 0")] {
         let command = cli.find_subcommand_mut(command).unwrap();
         assert!(command.get_about().unwrap().to_string().starts_with("Run "));
         let help = command.render_long_help().to_string();
@@ -78,7 +78,7 @@ fn each_command_has_an_example_and_each_example_is_one_of_the_command_line() {
     }
 }
 
-/// Of all commands; the keys of a node are read with its configuration.
+/// Covers all commands. Node settings are skipped, because the configuration parser checks them.
 #[test]
 fn no_number_goes_in_without_a_range() {
     let numbers = ["N", "TIME", "BYTES", "REVISION", "SHARE", "PORT", "DAYS"];
@@ -115,7 +115,7 @@ fn no_number_goes_in_without_a_range() {
 #[test]
 fn the_long_help_of_a_node_tells_its_exit_codes_and_variables() {
     let mut cli = Cli::command();
-    let node = cli.find_subcommand_mut("node").expect("it is there");
+    let node = cli.find_subcommand_mut("node").expect("the `node` command exists");
     let help = node.render_long_help().to_string();
     for part in ["74 if the disk failed", "[env: QUICRAFT_STORE_MAX]", "--check"] {
         assert!(help.contains(part), "{part} is not in {help}");

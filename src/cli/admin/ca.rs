@@ -1,11 +1,11 @@
-//! `quicraft ca`: another authority in the place of the present one, while the cluster runs.
+//! `quicraft ca`: rotates the cluster's CA while the cluster stays available.
 //!
-//! **In and out:** the key of the next authority stays in the operator's directory. Each node gets
-//! the authority's certificate first, and a signer below it later. A line about each step comes
-//! out.
+//! The new CA's private key stays in the operator's certificate directory. Each node first receives
+//! the new CA certificate (`add`), then an intermediate CA signed by it (`use`), and finally stops
+//! trusting the old CA (`drop`).
 //!
-//! **Always:** a step begins only when all members have done the one before, and their clients had
-//! the time to follow. It can be done again at any time.
+//! A step starts only after all members have completed the previous one and clients have had time
+//! to renew their certificates. Every step is idempotent.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
@@ -20,34 +20,31 @@ use crate::client::Client;
 use crate::pki::{self, Credentials};
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 
-/// A step towards another authority.
+/// Subcommands of `quicraft ca`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CaCommand {
-    /// Make another authority, which all nodes trust beside the present one
+    /// Step 1: create a new CA and make all nodes trust it alongside the current one
     ///
-    /// Its key lies among your certificates, as next.ca.key.
+    /// The new CA's private key is stored in the certificate directory as next.ca.key.
     Add,
-    /// Let the new authority make all certificates from now on
+    /// Step 2: issue all certificates from the new CA
     Use(StepArgs),
-    /// Trust only the new authority from now on
+    /// Step 3: stop trusting the old CA
     Drop(StepArgs),
-    /// Show which authorities the nodes trust, and which certificates were revoked
+    /// Show the CAs that each node trusts, and the revoked certificates
     Status,
 }
 
-/// When a step is done.
+/// Arguments of `quicraft ca use` and `quicraft ca drop`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StepArgs {
-    /// At once, also if clients have not renewed their certificates since the step before: they are
-    /// shut out until they get another one
+    /// Do not wait one certificate lifetime after the previous step. Warning: clients that have not
+    /// renewed their certificates since then lose access until they get new ones
     #[arg(long)]
     now: bool,
 }
 
-/// Runs a subcommand.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs a `quicraft ca` subcommand.
 pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
     flags.with_client(false, async |client, output| {
         let members = members(client).await?;
@@ -55,7 +52,7 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
         if matches!(command, CaCommand::Add | CaCommand::Drop(_)) && pki::has_next(certs) {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {
-                // `ca use` has ended before its last step.
+                // An earlier `ca use` was interrupted before its final step, so complete it.
                 pki::take_over(certs)?;
             }
         }
@@ -70,16 +67,16 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
     })
 }
 
-/// The way from one authority to the next.
+/// The state needed to run one step of a CA rotation.
 struct Way<'a> {
     client: &'a Client,
     members: Members,
-    /// The certificates of this command's client, and its name.
+    /// The operator's certificate directory. `name` is the client that runs this command.
     certs: &'a Path,
     name: &'a str,
 }
 
-/// What each member says of its authorities.
+/// The name and CA state of each member.
 type Members = Vec<(String, Authorities)>;
 
 async fn members(client: &Client) -> Result<Members> {
@@ -91,7 +88,7 @@ async fn members(client: &Client) -> Result<Members> {
     Ok(found)
 }
 
-/// Lets each member take a step, and waits until all of them have.
+/// Sends a rotation step to every member, and waits until `is_done` holds for all of them.
 async fn take(
     client: &Client,
     step: &AuthorityStep,
@@ -107,7 +104,9 @@ async fn take(
             return Ok(());
         };
         if Instant::now() >= give_up {
-            let text = format!("{name} does not use its new files yet: run the same command again");
+            let text = format!(
+                "{name} has not loaded its new certificates yet: run the same command again"
+            );
             return Err(Failure::refused(text));
         }
         tokio::time::sleep(PAUSE).await;
@@ -122,11 +121,12 @@ impl Way<'_> {
         take(client, &step, |state| find(state, &id).is_some()).await?;
         pki::trust(certs, &certificate)?;
         say(format_args!(
-            "Clients that came by a token learn of it when they renew their certificates. Give all \
-             others the new {}, clients of etcd too. `quicraft ca use` is next.",
+            "Clients that enrolled with a token receive the new CA when they renew their \
+             certificates. Copy the updated {} to all other clients, including etcd clients. \
+             Next: `quicraft ca use`.",
             certs.join("ca.crt").display()
         ));
-        Ok(format!("all nodes trust the authority {id}, too"))
+        Ok(format!("all nodes now also trust CA {id}"))
     }
 
     async fn use_next(&self, is_hurried: bool) -> Result<String> {
@@ -135,37 +135,36 @@ impl Way<'_> {
         let is_done = members.iter().all(|(_, state)| state.own == id);
         if is_done && !pki::has_next(certs) {
             return Err(Failure::refused(format!(
-                "all nodes use the authority {id}: `quicraft ca add` makes another one"
+                "all nodes already use CA {id}: run `quicraft ca add` to create a new one"
             )));
         }
         for (member, state) in members {
             let next = find(state, &id).ok_or_else(|| {
                 Failure::refused(format!(
-                    "{member} does not trust {id} yet: `quicraft ca add` first"
+                    "{member} does not trust CA {id} yet: run `quicraft ca add` first"
                 ))
             })?;
             if state.trusted.iter().any(|other| other.made_s > next.made_s) {
                 return Err(Failure::refused(format!(
-                    "{id} is not the newest authority that {member} trusts: run this where the \
-                     newest one was made"
+                    "{member} trusts a newer CA than {id}: run this command on the machine where \
+                     the newest CA was created"
                 )));
             }
             if !is_done {
                 check_time(next.made_s, state.life_s, is_hurried)?;
             }
         }
-        // An interrupted command goes on where it was.
+        // Skip this step if an interrupted earlier run has already completed it.
         if !is_done {
             let step = AuthorityStep::Sign { certificate, key };
             take(client, &step, |state| state.own == id).await?;
         }
         self.renew().await?;
         pki::take_over(certs)?;
-        say(
-            "`quicraft ca drop` is next. It ends the certificates of the old authority. Each node \
-             has a key now that makes certificates: certs/signer.ca.key.",
-        );
-        Ok(format!("the authority {id} makes all certificates"))
+        say("Each node now holds an intermediate CA key that can issue certificates: \
+             certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \
+             issued by the old CA.");
+        Ok(format!("CA {id} now issues all certificates"))
     }
 
     async fn drop_old(&self, is_hurried: bool) -> Result<String> {
@@ -175,13 +174,13 @@ impl Way<'_> {
         for (member, state) in members {
             let present = find(state, own).filter(|_| state.own == own).ok_or_else(|| {
                 Failure::refused(format!(
-                    "{member} has a certificate of another authority than the others: `quicraft ca \
-                     use` first"
+                    "{member}'s certificate was issued by a different CA than the other nodes': \
+                     run `quicraft ca use` first"
                 ))
             })?;
             if state.trusted.iter().any(|other| other.made_s > present.made_s) {
                 return Err(Failure::refused(
-                    "the next authority is not in use: `quicraft ca use` first",
+                    "the new CA is not in use yet: run `quicraft ca use` first",
                 ));
             }
             let others = state.trusted.iter().map(|other| &*other.id).filter(|id| *id != own);
@@ -198,8 +197,8 @@ impl Way<'_> {
             let trusted = pki::trusted(certs, &credentials)?;
             if !trusted.iter().any(|authority| authority.is_own && authority.id == own) {
                 return Err(Failure::refused(format!(
-                    "the certificate of {name} is of the old authority, and would shut you out: \
-                     run `quicraft cert renew {name}` where ca.key is"
+                    "the certificate of {name} was issued by the old CA, so you would lose \
+                     access: run `quicraft cert renew {name}` on the machine that has ca.key"
                 )));
             }
         }
@@ -207,17 +206,17 @@ impl Way<'_> {
             let step = AuthorityStep::Drop { id: id.to_owned() };
             take(client, &step, |state| find(state, id).is_none()).await?;
         }
-        // An earlier try may have ended before this.
+        // Always update the local trust file: an earlier run may have been interrupted here.
         let credentials = Credentials::load(certs, name)?;
         for known in pki::trusted(certs, &credentials)? {
             if known.id != own {
                 pki::distrust(certs, name, &known.id)?;
             }
         }
-        Ok(format!("only the authority {own} is trusted"))
+        Ok(format!("only CA {own} is trusted now"))
     }
 
-    /// Gets another certificate for this command's client.
+    /// Renews the certificate of the client that runs this command.
     async fn renew(&self) -> Result {
         let Way { client, certs, name, .. } = *self;
         let own = Credentials::load(certs, name)?;
@@ -231,15 +230,15 @@ fn find<'a>(state: &'a Authorities, id: &str) -> Option<&'a TrustedAuthority> {
     state.trusted.iter().find(|authority| authority.id == id)
 }
 
-/// Clients renew their certificates within the life of these, and learn of the last step then.
+/// Fails unless one certificate lifetime has passed since the last step, so clients have renewed.
 fn check_time(since_s: u64, life_s: u64, is_hurried: bool) -> Result {
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(since_s.saturating_add(life_s));
     if is_hurried || SystemTime::now() >= from {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "not all clients have renewed their certificates since the last step: wait until {}, or \
-         add --now, which shuts out those that have not",
+        "some clients may not have renewed their certificates since the previous step: wait until \
+         {}, or add --now to lock out those that have not",
         date(from)
     )))
 }
@@ -248,8 +247,7 @@ fn date(moment: SystemTime) -> String {
     humantime::format_rfc3339_seconds(moment).to_string()
 }
 
-const COLUMNS: [Column; 4] =
-    [("NODE", 0), ("TRUSTS", 0), ("ITS CERTIFICATE IS OF", 0), ("SIGNS SINCE", 1)];
+const COLUMNS: [Column; 4] = [("NODE", 0), ("TRUSTS", 0), ("ISSUED BY", 0), ("SIGNS SINCE", 1)];
 
 fn status(members: &Members, output: &Output) -> Result {
     if output.is_json() {
@@ -271,10 +269,10 @@ fn status(members: &Members, output: &Output) -> Result {
     revoked.iter().try_for_each(|it| {
         let kind = if it.owner.is_node { "node" } else { "client" };
         let before = SystemTime::UNIX_EPOCH + Duration::from_millis(it.before_ms);
-        print_line(format!("revoked: {kind} {}, made before {}", it.owner.name, date(before)))
+        print_line(format!("revoked: {kind} {}, issued before {}", it.owner.name, date(before)))
     })
 }
 
-/// A node reads its files again within a few seconds.
+/// How long to wait for the nodes to reload their certificates, which takes a few seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(500);

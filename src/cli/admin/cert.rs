@@ -1,8 +1,7 @@
-//! `quicraft cert`: the certificate authority of a cluster.
+//! `quicraft cert`: creates the cluster's CA, and issues, renews, lists and revokes certificates.
 //!
-//! **In and out:** subcommands go in, files come out (see [`crate::pki`]). Standard output has the
-//! results for scripts: the cluster, the path of a new certificate, the table of `show`. Standard
-//! error has the advice for people.
+//! [`crate::pki`] describes the files. Standard output carries results for scripts: the cluster
+//! name, the path of a new certificate, or the table of `show`. Hints go to standard error.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -26,19 +25,19 @@ use crate::pki::{
 };
 use crate::proto::users::CertificateOwner;
 
-/// What can be done with certificates.
+/// Subcommands of `quicraft cert`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum CertCommand {
     #[command(flatten)]
     OfFiles(FileCommand),
-    /// Shut out a client whose certificate or key was lost
+    /// Revoke a client's certificates, for example after its key was compromised
     ///
-    /// Its certificates that were made until now count no more, at any node, and its connections
-    /// end. `quicraft token client NAME` lets it in again. It needs a client with the role admin.
+    /// All nodes reject the certificates issued to NAME so far and close its connections. To admit
+    /// the client again, run `quicraft token client NAME`. Requires the admin role.
     Revoke {
         /// Name of the client
         name: String,
-        /// It is a node that never joined. `quicraft member remove` shuts out a member
+        /// NAME is a node that never joined; for a member, use `quicraft member remove` instead
         #[arg(long)]
         node: bool,
         #[command(flatten)]
@@ -46,81 +45,74 @@ pub(crate) enum CertCommand {
     },
 }
 
-/// What can be done with files of certificates alone.
+/// The `quicraft cert` subcommands that work on local files and need no running cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum FileCommand {
-    /// Start a cluster: make its certificate authority
+    /// Create the certificate authority (CA) for a new cluster
     ///
-    /// Do this once for each cluster. Nodes and clients speak to each other only if one authority
-    /// made their certificates.
+    /// Run this once per cluster. Nodes and clients can connect to each other only if the same CA
+    /// issued their certificates.
     Init {
-        /// Name of the cluster: a-z, 0-9 and '-'
+        /// Name of the cluster (allowed characters: a-z, 0-9 and '-')
         #[arg(long, default_value = "quicraft")]
         cluster: String,
-        /// Where certificates are.
         #[command(flatten)]
         dir: Dir,
     },
-    /// Make the certificate of a node
+    /// Issue a node certificate
     Node {
         /// Name of the node, as in node.toml
         name: String,
         /// IP address or DNS name of the node; may be repeated
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
-        /// How to issue.
         #[command(flatten)]
         issue: IssueArgs,
-        /// Where certificates are.
         #[command(flatten)]
         dir: Dir,
     },
-    /// Make the certificate of a client, and say what it may do
+    /// Issue a client certificate with a role
     ///
-    /// The command line uses the client called "client", or the one that --name names.
+    /// Commands use the client named "client" unless --name selects another one.
     Client {
         /// Name of the client
         #[arg(default_value = "client")]
         name: String,
-        /// What it may do
+        /// Role that determines the client's permissions
         #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: Role,
-        /// How to issue.
         #[command(flatten)]
         issue: IssueArgs,
-        /// Where certificates are.
         #[command(flatten)]
         dir: Dir,
     },
-    /// Make a new certificate in the place of one that expires: same name, role, hosts and key
+    /// Renew a certificate, keeping its name, role, hosts and private key
     Renew {
         /// Name of the node or client
         name: String,
         /// Days until the new certificate expires
         #[arg(long, default_value_t = LEAF_DAYS_DEFAULT, value_parser = count(1, AUTHORITY_DAYS))]
         days: u32,
-        /// With a new private key too
+        /// Also generate a new private key
         #[arg(long)]
         new_key: bool,
-        /// Where certificates are.
         #[command(flatten)]
         dir: Dir,
     },
-    /// Show whose certificates are there and how long they are valid
+    /// List certificates with their subjects and expiry dates
     #[command(aliases = ["list", "ls"])]
     Show {
         /// Certificates to show [default: all *.crt in the directory]
         files: Vec<PathBuf>,
-        /// Where certificates are.
         #[command(flatten)]
         dir: Dir,
     },
 }
 
-/// The place of certificates.
+/// The `--certs` flag.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Dir {
-    /// Directory of the certificates
+    /// Certificate directory
     #[arg(
         long = "certs",
         alias = "dir",
@@ -131,13 +123,13 @@ pub(crate) struct Dir {
     pub dir: PathBuf,
 }
 
-/// The options for a new certificate.
+/// Flags for issuing a certificate.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct IssueArgs {
     /// Days until the certificate expires
     #[arg(long, default_value_t = LEAF_DAYS_DEFAULT, value_parser = count(1, AUTHORITY_DAYS))]
     pub days: u32,
-    /// Replace the certificate and key of that name
+    /// Replace an existing certificate and private key with the same name
     #[arg(long)]
     pub overwrite: bool,
 }
@@ -148,7 +140,7 @@ impl From<IssueArgs> for Issue {
     }
 }
 
-/// The roles, each with its rights.
+/// Parses `--role`, and lists each role's permissions in the help.
 pub(super) fn role_parser() -> impl TypedValueParser<Value = Role> {
     let roles =
         [("readonly", Role::ReadOnly), ("readwrite", Role::ReadWrite), ("admin", Role::Admin)];
@@ -156,30 +148,27 @@ pub(super) fn role_parser() -> impl TypedValueParser<Value = Role> {
     PossibleValuesParser::new(values).try_map(|text| text.parse::<Role>())
 }
 
-/// The rights of a role, as the nodes decide.
+/// Describes the permissions of a role. The nodes enforce them.
 fn may(role: Role) -> &'static str {
     match role {
-        Role::ReadOnly => "reads all keys and takes snapshots",
-        Role::ReadWrite => "reads and writes all keys",
-        Role::Admin => "reads and writes all keys, and changes the members and the leader",
+        Role::ReadOnly => "can read all keys and save snapshots",
+        Role::ReadWrite => "can read and write all keys",
+        Role::Admin => "can read and write all keys, manage members and transfer leadership",
     }
 }
 
-/// The output of a subcommand.
+/// The output of a `quicraft cert` subcommand.
 #[derive(Default)]
 struct Told {
-    /// Results, for scripts too.
+    /// The result, printed on standard output for scripts.
     result: String,
-    /// Advice for people.
+    /// Hints for the user, printed on standard error.
     advice: Vec<String>,
-    /// Certificates that could not be shown.
+    /// Errors for the certificates that `cert show` could not read.
     wrong: Vec<String>,
 }
 
-/// Runs a subcommand.
-///
-/// # Errors
-/// [`Failure`] if it cannot be done; after `show` also if a certificate could not be shown.
+/// Runs a `quicraft cert` subcommand. `show` fails if any certificate cannot be read.
 pub(crate) fn run(command: CertCommand) -> Result {
     let command = match command {
         CertCommand::OfFiles(command) => command,
@@ -202,13 +191,13 @@ fn revoke(name: String, is_node: bool, cluster: &ClientFlags) -> Result {
     cluster.with_client(false, async |client, output| {
         client.revoke(CertificateOwner { is_node, name: name.clone() }).await?;
         output.line(
-            || format!("the certificates of {name} that were made until now count no more"),
+            || format!("revoked all existing certificates of {name}"),
             || json!({"name": name}),
         )
     })
 }
 
-/// `width` is the terminal's, if there is one.
+/// Executes a subcommand on local files. `width` is the terminal width, if there is a terminal.
 fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
     let (path, advice, days) = match command {
         FileCommand::Show { files, dir: Dir { dir } } => {
@@ -219,10 +208,10 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
             let authority = Authority::create(&dir, &cluster)?;
             let (cluster, dir) = (authority.cluster(), dir.display());
             let advice = format!(
-                "Made the authority of cluster {cluster} in {dir}, valid for {AUTHORITY_DAYS} \
-                 days.\nKeep {dir}/ca.key safe and off the nodes: whoever has it can join the \
-                 cluster.\n\
-                 Next: `quicraft cert node NAME --host HOST` for each node, `quicraft cert client`."
+                "Created the CA of cluster {cluster} in {dir}, valid for {AUTHORITY_DAYS} \
+                 days.\nKeep {dir}/ca.key secret and off the nodes: anyone who has it can join \
+                 the cluster.\nNext: run `quicraft cert node NAME --host HOST` for each node, and \
+                 `quicraft cert client`."
             );
             return Ok(Told { result: cluster.into(), advice: vec![advice], wrong: Vec::new() });
         }
@@ -234,7 +223,8 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
         FileCommand::Client { name, role, issue, dir: Dir { dir } } => {
             let path = Authority::load(&dir)?.issue_client(&name, role, issue.into())?;
             let advice = format!(
-                "The client needs ca.crt, {name}.crt and {name}.key. Its role {role} {}.",
+                "Copy ca.crt, {name}.crt and {name}.key to the client. With the {role} role, it \
+                 {}.",
                 may(role)
             );
             (path, advice, issue.days)
@@ -246,8 +236,8 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
                 false => format!("{name}.crt"),
             };
             let advice = format!(
-                "Copy {files} to where the old one is used. A node that runs takes it within \
-                 seconds, or at once after SIGHUP."
+                "Copy {files} to the machine that uses the old certificate. A running node \
+                 reloads it within seconds, or immediately on SIGHUP."
             );
             (path, advice, days)
         }
@@ -256,19 +246,19 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
     Ok(Told { result: path.display().to_string(), advice, ..Told::default() })
 }
 
-/// Says so if a new certificate is valid for less than these days, because its authority ends
-/// before.
+/// Returns a warning if a new certificate is valid for fewer than `days` days because its CA
+/// expires earlier.
 fn early_end(path: &Path, days: u32) -> Option<String> {
     let certificate = read(path).ok()?.into_iter().next()?;
     let left = certificate.not_after.duration_since(SystemTime::now()).ok()?;
-    // It was made a moment ago.
+    // Add an hour of slack, because the certificate was issued a moment ago.
     let left = (left + Duration::from_secs(3600)).as_secs() / 86_400;
     let is_early = left < u64::from(days);
-    is_early.then(|| format!("It is valid for {left} days, not {days}: its authority ends then."))
+    is_early.then(|| format!("Valid for only {left} days, not {days}: the CA expires then."))
 }
 
-/// The columns, and which are left out first on a narrow terminal. How long a certificate is valid
-/// stays: that is what one looks for.
+/// Columns of `cert show`, with their drop priority on a narrow terminal. The expiry date is never
+/// dropped, because it is what users look for.
 const COLUMNS: [Column; 6] =
     [("FILE", 0), ("WHO", 0), ("ROLE", 1), ("CLUSTER", 3), ("VALID UNTIL", 0), ("HOSTS", 2)];
 
@@ -309,7 +299,7 @@ fn row(file: &Path, certificate: &Certificate) -> Vec<String> {
         },
     };
     let now = SystemTime::now();
-    // The day says enough to a person.
+    // Show only the date, not the time.
     let until = humantime::format_rfc3339_seconds(certificate.not_after).to_string();
     let mut valid = until.split('T').next().unwrap_or_default().to_owned();
     if now > certificate.not_after {
@@ -328,7 +318,8 @@ fn row(file: &Path, certificate: &Certificate) -> Vec<String> {
 }
 
 fn read(path: &Path) -> Result<Vec<Certificate>, Error> {
-    let pem = pki::read(path, "`quicraft cert show` without a name lists those that are there")?;
+    let pem =
+        pki::read(path, "run `quicraft cert show` without arguments to list all certificates")?;
     let bad = || Error::Pem { path: path.to_owned(), what: "certificate" };
     let found: Vec<_> =
         CertificateDer::pem_slice_iter(&pem).collect::<Result<_, _>>().map_err(|_| bad())?;
@@ -352,8 +343,8 @@ fn certificates_in(dir: &Path) -> Result<Vec<PathBuf>> {
     files.sort();
     if files.is_empty() {
         return Err(Failure::usage(format!(
-            "{} does not exist: name the directory of the certificates with --certs, or begin a \
-             new cluster with `quicraft cert init`",
+            "{} does not exist: specify the certificate directory with --certs, or create a CA \
+             for a new cluster with `quicraft cert init`",
             dir.join("ca.crt").display()
         )));
     }

@@ -1,11 +1,9 @@
-//! `quicraft debug`: everything that helps to find a fault, in one file.
+//! `quicraft debug`: collects a diagnostics bundle from a running node.
 //!
-//! **In and out:** the node's own report, and the status of all nodes, go into a tar archive that
-//! gzip compresses ([`Archive`]). `quicraft node --report` makes one for a node that does not
-//! start.
-//!
-//! **Always:** the archive has no private key, no password and no data of clients. It has names of
-//! nodes and clients, addresses and log lines.
+//! The bundle is a gzipped tar archive ([`Archive`]) with the node's report, its metrics and the
+//! status of all nodes. `quicraft node --report` creates a bundle for a node that does not start. A
+//! bundle contains node and client names, addresses and logs, but no private keys, passwords or
+//! client data.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -22,35 +20,32 @@ use crate::cli::tools::{ClientFlags, Failure, Format, Output, Result, Target, hu
 use crate::client::Client;
 use crate::config::WAIT_OR_NONE;
 
-/// Which node, and the place of the file.
+/// Arguments of `quicraft debug`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DebugArgs {
-    /// The node's name
+    /// Name of the node
     node: String,
-    /// The new file, - for standard output [default: NODE.tar.gz]
+    /// Output file, or - for standard output [default: NODE.tar.gz]
     #[arg(long, value_name = "FILE|-")]
     file: Option<PathBuf>,
-    /// The format of the result, as for all commands; or the file, as in the first versions
+    /// Output format; any other value is taken as the output file, for backward compatibility
     #[arg(short = 'o', hide = true, value_name = "FORMAT", conflicts_with = "file")]
     given: Option<PathBuf>,
-    /// Replace the file if it exists
+    /// Replace the output file if it exists
     #[arg(long)]
     overwrite: bool,
-    /// How long to wait between the two looks at the metrics
+    /// Interval between the two metrics samples in the bundle
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = WAIT_OR_NONE)]
     wait: Duration,
 }
 
-/// Collects and writes the file.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs `quicraft debug`.
 pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
     let work = async |client: &Client, output: &Output| collect(args.clone(), client, output).await;
     flags.with_client(false, work).map_err(|failure| match failure.code() {
-        // A node that does not start has another way to the same file.
+        // The node is unreachable: point to the offline way of creating the bundle.
         3 => Failure::down(format!(
-            "{failure}. If {} does not start, collect it there: quicraft node --report FILE",
+            "{failure}. If {} does not start, run `quicraft node --report FILE` on its machine",
             args.node
         )),
         _ => failure,
@@ -74,9 +69,9 @@ async fn collect(args: DebugArgs, client: &Client, output: &Output) -> Result {
     archive.write(&files, output)
 }
 
-/// The file, which appears when it is complete.
+/// A diagnostics bundle being written. The file appears only when it is complete.
 pub(crate) struct Archive {
-    /// The node that it is about.
+    /// Name of the node that the bundle describes.
     node: String,
     file: PathBuf,
     target: Target,
@@ -84,10 +79,7 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// Finds out whether it can be written, before the work begins.
-    ///
-    /// # Errors
-    /// As [`Target::open`].
+    /// Opens the output file, so that an unwritable path fails before anything is collected.
     pub(crate) fn open(node: String, file: Option<PathBuf>, overwrite: bool) -> Result<Archive> {
         let file = file.unwrap_or_else(|| format!("{node}.tar.gz").into());
         let target = Target::open(&file, overwrite)?;
@@ -95,10 +87,7 @@ impl Archive {
         Ok(Archive { node, file, target, whole })
     }
 
-    /// Writes these files into it, and says so.
-    ///
-    /// # Errors
-    /// [`Failure`] if it or the output cannot be written.
+    /// Writes `files` to the archive, publishes it, and prints a summary.
     pub(crate) fn write(self, files: &[(String, Bytes)], output: &Output) -> Result {
         let Archive { node, file, target, whole } = self;
         let failed = |error| target.whole_failure(Failure::Output(error));
@@ -116,7 +105,7 @@ impl Archive {
         }
         let whole = archive.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
         let (count, shown) = (files.len(), file.display().to_string());
-        let text = format!("{shown}: {count} files, {} unpacked", human_bytes(bytes));
+        let text = format!("{shown}: {count} files, {} uncompressed", human_bytes(bytes));
         let json = || json!({"file": shown, "files": count, "bytes": bytes});
         let about = if target.is_stdout() { text } else { output.form(|| text, json) };
         target.publish_whole(whole, &about)

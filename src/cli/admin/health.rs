@@ -1,4 +1,4 @@
-//! Asks all members for the facts, and lets [`crate::health`] judge them.
+//! Collects the status of all members, for [`crate::health`] to evaluate.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::client::{Client, Look, NodeStatus};
 use crate::health::{Facts, Judgement, Seen, Silence, judge};
 use crate::proto::report::Report;
 
-/// The members as a client sees them.
+/// Queries all members. If their reports contradict each other, waits and queries them again.
 pub(crate) async fn look(client: &Client) -> Facts {
     let facts = look_once(client).await;
     if !facts.has_contradiction() {
@@ -29,17 +29,15 @@ async fn look_once(client: &Client) -> Facts {
 fn seen(look: Look) -> Seen {
     let Look { status: NodeStatus { member, status }, facts, is_closed, .. } = look;
     let told = facts.as_deref().map(serde_json::from_slice::<Report>);
-    // An older version tells no more than its status.
+    // An older node version reports only its status.
     let told = told.and_then(Result::ok).unwrap_or_default();
     let report = status.map(|status| Report { status, ..told });
     let report = report.map_err(|error| Silence { is_closed, why: error.to_string() });
     Seen { member, report, round_trip: None }
 }
 
-/// A judgement as the end of a command.
-///
-/// # Errors
-/// If something is broken: 3 if writes wait, else 4.
+/// Converts a health evaluation to a command result: exit code 3 if writes are blocked, and 4 for
+/// any other problem.
 pub(crate) fn check(judgement: &Judgement) -> Result {
     let problem = judgement.problem().map(|finding| finding.text.clone()).unwrap_or_default();
     match judgement.code() {
@@ -48,8 +46,8 @@ pub(crate) fn check(judgement: &Judgement) -> Result {
     }
 }
 
-/// Says of a command that ended without an answer what is wrong with the cluster as a whole, if
-/// that is why. `reads` is whether the command changes nothing.
+/// Adds a cluster-wide diagnosis to a failure if the cause is that the cluster cannot accept
+/// writes. `reads` says whether the failed command was read-only.
 pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> Failure {
     use Failure::{At, Client as Asked, Partial, Rows};
     let code = failure.code();
@@ -62,8 +60,8 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     match judgement.problem() {
         Some(problem) if !judgement.takes_writes => {
             let then = match (reads, code) {
-                (true, _) => ", and so do reads without --local",
-                (false, 3) => ", and nothing was changed",
+                (true, _) => "; reads are also blocked unless they use --local",
+                (false, 3) => "; nothing was changed",
                 _ => "",
             };
             failure.because(&format!("{}{then} (see `quicraft status`)", problem.text))
@@ -72,5 +70,5 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     }
 }
 
-/// By then the others have noticed that a member has died.
+/// How long the other members need to notice that a member has failed.
 const CONTRADICTION_LASTS: Duration = Duration::from_secs(1);

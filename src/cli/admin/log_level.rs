@@ -1,4 +1,4 @@
-//! `quicraft log-level`: lets a node log more, or less, for a while.
+//! `quicraft log-level`: changes a node's log level temporarily.
 
 use std::time::Duration;
 
@@ -10,21 +10,21 @@ use crate::cli::tools::{Output, Result};
 use crate::client::{Client, LogLevel, NoLevel};
 use crate::config::WAIT;
 
-/// What to log, and how long.
+/// Arguments of `quicraft log-level`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogLevelArgs {
-    /// The node's name
+    /// Name of the node
     node: String,
-    /// error, warn, info, debug, trace or off; with a TARGET for messages of that part only, such
-    /// as server=debug
+    /// Log level: error, warn, info, debug, trace or off. Add a TARGET to change only one module,
+    /// as in server=debug
     #[arg(value_name = "[TARGET=]LEVEL", value_parser = read)]
     wanted: (Option<String>, LogLevel),
-    /// Then the configured level holds again
+    /// How long until the node returns to its configured log level
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = WAIT)]
     time: Duration,
 }
 
-/// The target, if there is one, and its level.
+/// Parses `[TARGET=]LEVEL`.
 fn read(text: &str) -> Result<(Option<String>, LogLevel), NoLevel> {
     match text.split_once('=') {
         Some((target, level)) => Ok((Some(target.to_owned()), level.parse()?)),
@@ -32,10 +32,7 @@ fn read(text: &str) -> Result<(Option<String>, LogLevel), NoLevel> {
     }
 }
 
-/// Changes the level of one node.
-///
-/// # Errors
-/// [`Failure`](crate::cli::tools::Failure) with the exit code that fits.
+/// Runs `quicraft log-level`.
 pub(crate) async fn run(args: &LogLevelArgs, client: &Client, output: &Output) -> Result {
     let LogLevelArgs { node, wanted: (target, level), time } = args;
     let id = member::named(&client.members(), node, |_| true)?.id;
@@ -43,7 +40,7 @@ pub(crate) async fn run(args: &LogLevelArgs, client: &Client, output: &Output) -
     let time = humantime::format_duration(*time).to_string();
     let of = target.as_ref().map(|target| format!("{target}=")).unwrap_or_default();
     output.line(
-        || format!("{node} logs {of}{level} for {time}"),
+        || format!("set the log level of {node} to {of}{level} for {time}"),
         || json!({"name": node, "target": target, "level": level.to_string(), "time": time}),
     )
 }

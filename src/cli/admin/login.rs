@@ -1,4 +1,4 @@
-//! `quicraft login`: a client's certificate for a token.
+//! `quicraft login`: obtains a client certificate in exchange for a join token.
 
 use std::time::{Duration, Instant};
 
@@ -9,24 +9,20 @@ use crate::cli::tools::{Failure, Result, client_file, print_line, runtime, say};
 use crate::enrollment::{Request, Welcome, enroll};
 use crate::pki::{JoinToken, Joins, NewKey};
 
-/// Where the cluster is, and the token.
+/// Arguments of `quicraft login`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoginArgs {
-    /// The address of the node that has made the token
+    /// Address of a node, as printed by `quicraft token client`
     #[arg(value_name = "HOST:PORT")]
     address: String,
-    /// The token, as `quicraft token client` has printed it
+    /// Join token, as printed by `quicraft token client`
     #[arg(long)]
     token: String,
-    /// Where the certificate goes.
     #[command(flatten)]
     dir: Dir,
 }
 
-/// Gets the certificate, and writes it down with the addresses of the nodes.
-///
-/// # Errors
-/// [`Failure`] if the token or the directory cannot be used, or no node answers.
+/// Enrolls with the token, and saves the certificate and the cluster's endpoints.
 pub(crate) fn run(args: &LoginArgs) -> Result {
     let (token, dir) = (token(&args.token, Joins::Client)?, &args.dir.dir);
     let key = NewKey::load_or_make(dir)?;
@@ -40,32 +36,29 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
     let path = dir.join(format!("{name}.crt"));
     print_line(path.display().to_string()).map_err(Failure::after_change)?;
     if name != "client" {
-        say(format_args!("Commands use it with --name {name}, or QUICRAFT_CLIENT={name}."));
+        say(format_args!(
+            "To use this certificate, pass --name {name} or set QUICRAFT_CLIENT={name}."
+        ));
     }
     Ok(())
 }
 
-/// A token that is for this purpose.
-///
-/// # Errors
-/// [`Failure`] that names the right command.
+/// Parses a join token. If it is of the wrong kind (node or client), the error suggests the right
+/// command.
 pub(crate) fn token(text: &str, joins: Joins) -> Result<JoinToken> {
     let token: JoinToken = text.parse().map_err(Failure::usage)?;
     match (token.joins, joins) {
         (Joins::Node, Joins::Client) => Err(Failure::usage(
-            "this token is for a node: `quicraft node --join HOST:PORT --token TOKEN` uses it",
+            "this is a node token: use it with `quicraft node --join HOST:PORT --token TOKEN`",
         )),
         (Joins::Client, Joins::Node) => Err(Failure::usage(
-            "this token is for a client: `quicraft login HOST:PORT --token TOKEN` uses it",
+            "this is a client token: use it with `quicraft login HOST:PORT --token TOKEN`",
         )),
         _ => Ok(token),
     }
 }
 
-/// Shows the token to a node. While none answers, it is tried again for a while.
-///
-/// # Errors
-/// [`Failure`] with the reason.
+/// Sends an enrollment request to a node, retrying transient failures until a timeout.
 pub(crate) async fn ask(
     address: &str,
     token: &JoinToken,
@@ -85,7 +78,7 @@ pub(crate) async fn ask(
             return Err(Failure::down(why));
         }
         if !std::mem::replace(&mut is_told, true) {
-            say(format_args!("{why} It is tried again for {} seconds.", PATIENCE.as_secs()));
+            say(format_args!("{why} Retrying for up to {} seconds.", PATIENCE.as_secs()));
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -1,8 +1,6 @@
-//! `quicraft member` and `quicraft transfer`: members and leadership.
+//! `quicraft member` and `quicraft transfer`: membership changes and leadership transfer.
 //!
-//! **In and out:** names of members go in. One line about the change comes out, or a table.
-//!
-//! **Always:** the change is complete when the command ends with 0.
+//! When one of these commands exits with code 0, its change is complete.
 
 use std::time::{Duration, Instant};
 
@@ -13,66 +11,66 @@ use crate::cli::tools::{Column, Failure, Output, Result, table, terminal_text, t
 use crate::client::{Client, Manage, MemberInfo, MemberKind};
 use crate::proto::address::check_address;
 
-/// A change of the members.
+/// Subcommands of `quicraft member`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Announce a node that will join: it may then be started with `quicraft node --join`
+    /// Register a new member, which is then started with `quicraft node --join`
     ///
-    /// A node that joins by itself need not be announced, unless its name was removed before. It
-    /// needs a client with the role admin.
+    /// A joining node normally registers itself, so this is required only to reuse the name of a
+    /// removed member. Requires the admin role.
     Add {
-        /// Its name, as in its certificate
+        /// Name of the node, as in its certificate
         name: String,
-        /// Where other nodes will reach it
+        /// Address at which other nodes connect to the new member
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
-        /// Where clients will reach it, until it says so itself [default: the host of PEER, 100
-        /// ports below]
+        /// Address at which clients connect, until the node advertises its own [default: the --peer
+        /// address with its port minus 100]
         #[arg(long, value_name = "HOST:PORT")]
         client: Option<String>,
-        /// It stays a learner, without a vote, until `member promote`
+        /// Keep the member a non-voting learner until `member promote`
         #[arg(long)]
         learner: bool,
     },
-    /// Make a learner that is caught up a voter now
+    /// Promote a learner that has caught up to a voter
     ///
-    /// It needs a client with the role admin.
+    /// Requires the admin role.
     Promote {
-        /// Its name
+        /// Name of the learner
         name: String,
     },
-    /// Remove a member for ever
+    /// Remove a member permanently
     ///
-    /// The node stops, and its id is never used again. Its name may come back after `member add`.
-    /// It needs a client with the role admin.
+    /// The node shuts down, and its ID is never reused. To reuse its name, run `member add`.
+    /// Requires the admin role.
     #[command(aliases = ["rm", "delete"])]
     Remove {
-        /// Its name
+        /// Name of the member
         name: String,
-        /// Its id, if two members have the name
+        /// Member ID; required if two members have the same name
         #[arg(long)]
         id: Option<u64>,
     },
-    /// Show all members
+    /// List all members
     #[command(alias = "ls")]
     List,
 }
 
-/// The client address that belongs to a peer address by the convention of node.toml and `quicraft
-/// cluster`.
+/// Derives the default client address from a peer address: the same host, with the port minus 100,
+/// as in node.toml and `quicraft cluster`.
 fn usual_client_address(peer: &str) -> Result<String> {
     let parts = peer.rsplit_once(':').and_then(|(host, port)| {
         let port = port.parse::<u16>().ok()?.checked_sub(100).filter(|port| *port > 0)?;
         Some(format!("{host}:{port}"))
     });
-    parts
-        .ok_or_else(|| Failure::usage(format!("--client HOST:PORT is needed beside --peer {peer}")))
+    parts.ok_or_else(|| {
+        Failure::usage(format!(
+            "cannot derive a client address from --peer {peer}: add --client HOST:PORT"
+        ))
+    })
 }
 
-/// Runs the subcommand.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs a `quicraft member` subcommand.
 pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Output) -> Result {
     let (done, name, manage) = match command {
         MemberCommand::List => return list(client, output),
@@ -82,7 +80,7 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
                 None => usual_client_address(peer)?,
             };
             for address in [peer, &client_address] {
-                let bad = |why| Failure::usage(format!("{address} cannot be dialled: {why}"));
+                let bad = |why| Failure::usage(format!("invalid member address {address}: {why}"));
                 check_address(address).map_err(bad)?;
             }
             let manage = Manage::Add {
@@ -93,30 +91,27 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
                 stays: *learner,
                 rejoins: false,
             };
-            ("is announced as a learner", name, manage)
+            ("was added as a learner", name, manage)
         }
         MemberCommand::Promote { name } => {
             let is_learner = |kind| kind == MemberKind::Learner;
             let MemberInfo { id, kind, .. } =
                 named(&client.current_members().await?, name, is_learner)?;
             if kind == MemberKind::Voter {
-                return Err(Failure::usage(format!("{name} is a voter already")));
+                return Err(Failure::usage(format!("{name} is already a voter")));
             }
-            ("is a voter", name, Manage::Promote { id })
+            ("is now a voter", name, Manage::Promote { id })
         }
         MemberCommand::Remove { name, id } => {
             let id = the_only(&client.current_members().await?, name, *id)?;
-            ("is removed", name, Manage::Remove { id })
+            ("was removed", name, Manage::Remove { id })
         }
     };
     let id = client.manage(&manage).await?;
     output.line(|| format!("{name} {done} (id {id})"), || json!({"name": name, "id": id}))
 }
 
-/// Hands leadership to a member and waits until it leads.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Transfers leadership to a member and waits until it is the leader.
 pub(crate) async fn transfer(name: &str, client: &Client, output: &Output) -> Result {
     let is_voter = |kind| kind == MemberKind::Voter;
     let to = named(&client.current_members().await?, name, is_voter)?.id;
@@ -124,19 +119,16 @@ pub(crate) async fn transfer(name: &str, client: &Client, output: &Output) -> Re
     let deadline = Instant::now() + TRANSFER_PATIENCE;
     while client.status(to).await?.leader != Some(to) {
         if Instant::now() >= deadline {
-            let text = format!("{name} did not take over: another node leads");
+            let text = format!("leadership transfer to {name} failed: another node is the leader");
             return Err(Failure::refused(text));
         }
         tokio::time::sleep(TRANSFER_POLL).await;
     }
-    output.line(|| format!("{name} leads"), || json!({"name": name, "id": to}))
+    output.line(|| format!("{name} is now the leader"), || json!({"name": name, "id": to}))
 }
 
-/// The member of this name. While one member replaces another of the same name, the fitting one of
-/// the two.
-///
-/// # Errors
-/// [`Failure`] with the names that there are.
+/// Finds a member by name. Two members share a name while one replaces the other; the one whose
+/// kind satisfies `fits` is then preferred.
 pub(crate) fn named(
     members: &[MemberInfo],
     name: &str,
@@ -145,19 +137,19 @@ pub(crate) fn named(
     let named = members.iter().filter(|member| member.name == name);
     named.min_by_key(|member| !fits(member.kind)).cloned().ok_or_else(|| {
         let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
-        Failure::usage(format!("{name:?} is no member; they are {}", names.join(", ")))
+        Failure::usage(format!("unknown member {name:?}; the members are {}", names.join(", ")))
     })
 }
 
-/// The id of the member of this name. It must be `id`, if that is given. A wrong one would be gone
-/// for ever.
+/// Resolves the ID of the member to remove. An ambiguous name requires `id`, because removing the
+/// wrong member cannot be undone.
 fn the_only(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64> {
     let first = named(members, name, |_| true)?.id;
     let fitting: Vec<_> = members.iter().filter(|member| member.name == name).collect();
     match id {
         Some(id) if fitting.iter().any(|member| member.id == id) => return Ok(id),
         Some(id) => {
-            let text = format!("no member {name} has the id {id} (`quicraft member list`)");
+            let text = format!("no member named {name} has ID {id} (see `quicraft member list`)");
             return Err(Failure::usage(text));
         }
         None if fitting.len() == 1 => return Ok(first),
@@ -167,15 +159,15 @@ fn the_only(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64> 
         format!("id {id} is a {} at {}", kind(*part), terminal_text(peer_address.as_bytes()))
     });
     Err(Failure::usage(format!(
-        "{} members are called {name}: {}. Nothing was removed; name one with `quicraft member \
+        "{} members are named {name}: {}. Nothing was removed; select one with `quicraft member \
          remove {name} --id ID`",
         fitting.len(),
         each.collect::<Vec<_>>().join(", ")
     )))
 }
 
-/// The columns, and which are left out first on a narrow terminal.
-const COLUMNS: [Column; 5] = [("ID", 2), ("NODE", 0), ("PART", 0), ("PEERS", 3), ("CLIENTS", 1)];
+/// Columns of `member list`, with their drop priority on a narrow terminal.
+const COLUMNS: [Column; 5] = [("ID", 2), ("NODE", 0), ("ROLE", 0), ("PEERS", 3), ("CLIENTS", 1)];
 
 fn list(client: &Client, output: &Output) -> Result {
     let members = client.members();
@@ -207,7 +199,7 @@ fn list(client: &Client, output: &Output) -> Result {
     output.line(text, rows)
 }
 
-/// The name of a member's part.
+/// The name of a member kind in text and JSON output.
 pub(crate) fn kind(kind: MemberKind) -> &'static str {
     match kind {
         MemberKind::Voter => "voter",

@@ -1,4 +1,4 @@
-//! The commands that look after a cluster: its state, its members, its certificates and backups.
+//! Commands that administer a running cluster: status, membership, certificates and backups.
 
 pub(super) mod bench;
 pub(super) mod ca;

@@ -1,7 +1,6 @@
-//! `quicraft health`: whether the nodes at the endpoints are ready for clients.
+//! `quicraft health`: checks whether the nodes at the given endpoints are ready to serve clients.
 //!
-//! **Always:** the exit code tells the worst of them: 3 if one does not answer, else 4 if one is
-//! not ready.
+//! The exit code reflects the worst node: 3 if any is unreachable, otherwise 4 if any is not ready.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -9,11 +8,8 @@ use crate::cli::tools::{Failure, Output, Result, terminal_text};
 use crate::client::{Client, EndpointHealth, Finding};
 use crate::proto::report::Report;
 
-/// Asks each node, and prints a line for it; `is_local`: whether a majority answers it does not
-/// count.
-///
-/// # Errors
-/// [`Failure`] if the output fails, or a node is not ready.
+/// Checks each node and prints one line for it. If `is_local` is set, a node without a quorum is
+/// still considered ready.
 pub(crate) async fn run(is_local: bool, client: &Client, output: &Output) -> Result {
     let nodes = client.health().await;
     let nodes: Vec<_> = nodes.iter().map(|node| (node, problem(node, is_local))).collect();
@@ -23,7 +19,7 @@ pub(crate) async fn run(is_local: bool, client: &Client, output: &Output) -> Res
             true => client.facts(&node.address).await.ok(),
             false => None,
         };
-        // The last problem is printed on standard error, once.
+        // A single node's problem is printed only once, as the error on standard error.
         if problem.is_none() || output.is_json() || nodes.len() > 1 {
             output.line(|| line(node, problem), || as_json(node, problem, report.as_deref()))?;
         }
@@ -36,7 +32,7 @@ pub(crate) async fn run(is_local: bool, client: &Client, output: &Output) -> Res
     Err(if node.checks.is_err() { Failure::down(text) } else { Failure::refused(text) })
 }
 
-/// Why clients should not come to a node: it does not answer, or is not ready.
+/// Returns why a node is unreachable or not ready, or `None` if it is ready.
 fn problem(node: &EndpointHealth, is_local: bool) -> Option<String> {
     let checks = match &node.checks {
         Ok(checks) => checks,
@@ -54,14 +50,14 @@ fn line(node: &EndpointHealth, problem: Option<&str>) -> String {
         None => format!("{address} is ready"),
         Some(why) if node.checks.is_err() => {
             let why = why.strip_prefix(&format!("{address}: ")).unwrap_or(why);
-            format!("{address} does not answer: {why}")
+            format!("{address} is unreachable: {why}")
         }
         Some(why) => format!("{address} is not ready: {why}"),
     };
     terminal_text(text.as_bytes())
 }
 
-/// `report` is what the node knows, with the findings of its own judgement.
+/// Formats a node's result as JSON. `report` is the node's own report, which has its findings.
 fn as_json(node: &EndpointHealth, problem: Option<&str>, report: Option<&[u8]>) -> Json {
     let report = report.and_then(|report| serde_json::from_slice::<Report>(report).ok());
     let checks = node.checks.iter().flatten();
@@ -72,12 +68,12 @@ fn as_json(node: &EndpointHealth, problem: Option<&str>, report: Option<&[u8]>) 
         "ready": problem.is_none(),
         "problem": problem,
         "checks": checks,
-        // Unknown for a node that does not answer, or is of an older version.
+        // Null if the node is unreachable or runs an older version.
         "findings": report.map(|report| report.findings),
     })
 }
 
-/// The check that other nodes decide.
+/// The readiness check that requires a quorum, which `--local` ignores.
 const NEEDS_OTHERS: &str = "linearizable_read";
 
 #[cfg(test)]
@@ -101,7 +97,7 @@ mod tests {
         assert_eq!(told(&alone), "n1:7001 is not ready: no majority");
         let tried = vec![("n1:7001".to_owned(), "nothing is listening".to_owned())];
         let silent = node(Err(Error::Unreachable { tried }));
-        assert_eq!(told(&silent), "n1:7001 does not answer: nothing is listening");
+        assert_eq!(told(&silent), "n1:7001 is unreachable: nothing is listening");
         let gone = node(Err(Error::Closed));
         let expected = json!({
             "endpoint": "n1:7001",

@@ -1,12 +1,7 @@
-//! `quicraft snapshot`: snapshots of a running cluster, and new clusters from them.
+//! `quicraft snapshot`: saves, inspects, restores and converts backups, including etcd snapshots.
 //!
-//! **In and out:** a cluster or a file goes in. A file, a description or a data directory comes
-//! out. The file may be a snapshot of etcd.
-//!
-//! **Always:** every byte of a snapshot is checked before any of it reaches its target. A restore
-//! checks all bytes before it changes anything.
-//!
-//! **Left out:** the format of a snapshot (`store`), the kinds of files (`target`, `source`).
+//! A saved snapshot is fully verified before any of it reaches its destination, and a restore
+//! verifies the whole file before it changes anything. The file format is defined in `store`.
 
 mod etcd;
 mod foreign;
@@ -33,81 +28,78 @@ use crate::migration::Found;
 use crate::server;
 use crate::store::snapshot::{Description, Dir};
 
-/// What to do with a snapshot.
+/// Subcommands of `quicraft snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
-    /// Write all data of the running cluster, as of now, to a file
+    /// Save a point-in-time backup of a running cluster to a file
     Save {
-        /// The file, - for standard output
+        /// Output file, or - for standard output
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
-        /// Replace the file if it exists, when the new one is complete
+        /// Replace FILE if it exists, once the new backup is complete
         #[arg(long)]
         overwrite: bool,
         #[command(flatten, next_help_heading = "Cluster")]
         flags: ClientFlags,
     },
-    /// Check every byte of a snapshot file and say what it holds
+    /// Verify a snapshot's checksums and summarize its contents
     Inspect {
-        /// A file of `snapshot save`, of a node's directory `snapshots`, or of `etcdctl snapshot
-        /// save`; - for standard input
+        /// A file from `quicraft snapshot save`, `etcdctl snapshot save` or a node's `snapshots`
+        /// directory, or - for standard input
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
-        /// The file is `member/snap/db` of a stopped etcd, which has no checksum
+        /// Accept `member/snap/db` from a stopped etcd, which has no checksum
         #[arg(long)]
         skip_hash_check: bool,
-        /// How results are written
+        /// Output format
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
         output: Format,
     },
-    /// Make a node's data directory for a new cluster that begins with the data of a file
+    /// Initialize a node of a new cluster from a snapshot
     ///
-    /// Run it once for each node of the new cluster, with the same file, instead of `quicraft node
-    /// --init`. The new cluster has an authority and certificates of its own (`quicraft cert init`
-    /// in an empty directory). Revisions go on after those of the old cluster; older ones cannot be
-    /// read there. The file may be one of `etcdctl snapshot save`, a backup of an older version, or
-    /// the data directory of a stopped node.
+    /// Run this instead of `quicraft node --init`, once on each node of the new cluster and with
+    /// the same file. The new cluster needs its own CA and certificates: run `quicraft cert init`
+    /// in an empty directory. Its revisions start above the old cluster's, and older revisions
+    /// cannot be read. FILE can also be an etcd snapshot (`etcdctl snapshot save`), a backup from
+    /// an older version, or the data directory of a stopped node.
     Restore(Box<RestoreArgs>),
-    /// Convert a snapshot for etcd
+    /// Convert a snapshot to etcd's format
     ///
-    /// `etcdutl snapshot restore` begins a new cluster of etcd with it. Keys keep their revisions,
-    /// versions and leases.
+    /// Use the result with `etcdutl snapshot restore` to bootstrap an etcd cluster. Keys keep their
+    /// revisions, versions and leases.
     Convert {
-        /// The snapshot file, - for standard input
+        /// Snapshot to convert, or - for standard input
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
-        /// The new file, - for standard output
+        /// Output file, or - for standard output
         #[arg(value_name = "FILE|-")]
         to: PathBuf,
-        /// Replace the file if it exists, when the new one is complete
+        /// Replace the output file if it exists, once the conversion is complete
         #[arg(long)]
         overwrite: bool,
     },
 }
 
-/// The options of a restore.
+/// Arguments of `quicraft snapshot restore`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// The snapshot file, - for standard input
+    /// Snapshot to restore, or - for standard input
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
-    /// How many revisions are left out, more than the old cluster can have made since the snapshot.
-    /// The same on all nodes
+    /// Number of revisions to skip, so that none is reused. Must exceed the number that the old
+    /// cluster wrote after the snapshot, and be the same on all nodes
     #[arg(long, value_name = "N", default_value_t = SKIPPED_USUALLY,
           value_parser = SKIPPED_REVISIONS)]
     skip_revisions: u64,
-    /// The file is `member/snap/db` of a stopped etcd, which has no checksum. Writes that etcd had
-    /// only in its log are missing there
+    /// Accept `member/snap/db` from a stopped etcd, which has no checksum. Warning: this file lacks
+    /// the writes that etcd had stored only in its WAL
     #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
     node: NodeKeys,
 }
 
-/// Runs the subcommand.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs a `quicraft snapshot` subcommand.
 pub(crate) fn run(command: SnapshotCommand) -> Result {
     match command {
         SnapshotCommand::Save { file, overwrite, flags } => save(&file, overwrite, &flags),
@@ -126,11 +118,11 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
     }
 }
 
-/// Takes a snapshot. The target gets it when it is complete and checked.
+/// Downloads a snapshot, verifies it, and only then publishes it at `path`.
 fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
     let target = Target::open(path, overwrite)?;
     if target.is_stdout() && io::stdout().is_terminal() {
-        return Err(Failure::usage("a snapshot is nothing for a terminal: give a file"));
+        return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
     let mut whole = target.whole()?;
     let saved =
@@ -145,25 +137,25 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
     target.publish_whole(whole, &shown(path, &about, flags.output))
 }
 
-/// The leader could not write the file of its own from which it sends a snapshot.
+/// The failure for a leader that could not write the local snapshot file that it would send.
 fn not_made(client: &Client) -> Failure {
     let leader = client.leader();
     let leader = client.members().into_iter().find(|member| Some(member.id) == leader);
     let name = leader.map(|member| terminal_text(member.name.as_bytes()));
     let name = name.as_deref().unwrap_or("the leader");
     Failure::refused(format!(
-        "{name} cannot write a snapshot: free some space on its disk, or see its log for another \
+        "{name} cannot write a snapshot: free space on its disk, or check its logs for another \
          cause"
     ))
 }
 
-/// Fills the file with a snapshot. Begins again with another one if the node is lost on the way.
+/// Downloads a snapshot into the file. Restarts with a new snapshot if the node fails mid-transfer.
 async fn download(client: &Client, whole: &mut File) -> Result {
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(Duration::from_millis(200));
     let mut tries = 1;
     loop {
-        bar.set_message("the cluster makes a snapshot");
+        bar.set_message("waiting for the cluster to take a snapshot");
         whole.set_len(0)?;
         whole.rewind()?;
         match download_once(client, whole, &bar).await {
@@ -182,7 +174,7 @@ async fn download_once(client: &Client, whole: &File, bar: &ProgressBar) -> Resu
     let style = ProgressStyle::with_template(
         "{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",
     );
-    bar.set_style(style.expect("the template is sound"));
+    bar.set_style(style.expect("the progress bar template is valid"));
     bar.set_length(bytes);
     bar.set_position(0);
     let file = whole.try_clone()?;
@@ -202,19 +194,15 @@ fn restore(args: RestoreArgs) -> Result {
     let revision = server::restore(&settings, &dir, &file, skip_revisions)
         .map_err(|error| Failure::unmade(&error))?;
     let text = format!(
-        "{} holds the data of {} now, at revision {revision}; start it with `quicraft node`",
+        "initialized {} from {} at revision {revision}; start the node with `quicraft node`",
         settings.data.display(),
         file.display()
     );
     print_line(text).map_err(Failure::after_change)
 }
 
-/// A directory from which the snapshot at `path` can be read, whatever kind of file it is. Says
-/// which parts of a snapshot of etcd are left out. With `skip_hash_check` that may be a database of
-/// etcd without a checksum.
-///
-/// # Errors
-/// [`Failure`] that names the file.
+/// Opens any supported backup format as a snapshot directory. For an etcd snapshot, reports what is
+/// not imported; `skip_hash_check` also accepts an etcd database without a checksum.
 pub(crate) fn open(path: &Path, skip_hash_check: bool) -> Result<Dir> {
     let (dir, found) = open_any(path, skip_hash_check)?;
     if let Some(parts) = found.as_ref().and_then(etcd::left_out) {
@@ -241,15 +229,15 @@ fn describe(dir: &Dir, path: &Path) -> Result<Description> {
     dir.describe(path).map_err(Failure::refused)
 }
 
-/// The description of a snapshot, as text or JSON.
+/// Formats the summary of a snapshot as text or JSON.
 fn shown(path: &Path, about: &Description, format: Format) -> String {
     let Description { meta, keys, live_bytes, revision, oldest, level, state_hash, bytes } = about;
     let cluster: String = meta.cluster.iter().map(|byte| format!("{byte:02x}")).collect();
     match format {
         Format::Text => format!(
-            "{}: whole\nrevision {revision}, readable from {oldest} on; log index {}, of term {}\n\
-             {keys} keys, {} of keys and values, {} in the file\n\
-             cluster {cluster}, feature level {level}, state hash {state_hash:016x}",
+            "{}: OK (checksums verified)\nrevision {revision} (oldest readable: {oldest}); Raft \
+             index {}, term {}\n{keys} keys, {} of keys and values, file size {}\ncluster \
+             {cluster}, feature level {level}, state hash {state_hash:016x}",
             path.display(),
             meta.index,
             meta.term,
@@ -266,8 +254,8 @@ fn shown(path: &Path, about: &Description, format: Format) -> String {
     }
 }
 
-/// More revisions than a cluster makes in three hours at ninety thousand a second.
+/// Default for `--skip-revisions`: more than three hours of writes at 90,000 per second.
 pub(crate) const SKIPPED_USUALLY: u64 = 1_000_000_000;
-/// How often a transfer is begun. Each try gets another snapshot, so it cannot use the bytes of the
-/// last one.
+/// Maximum number of download attempts. Each attempt gets a new snapshot, so it cannot resume the
+/// previous one.
 const TRIES_MAX: u32 = 3;

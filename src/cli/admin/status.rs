@@ -1,12 +1,11 @@
-//! `quicraft status`: one line per node, those that do not answer included.
+//! `quicraft status`: prints one row per node, followed by the findings of [`crate::health`].
 //!
-//! **In and out:** the facts of all nodes go in. A table comes out, or one JSON value, and the
-//! findings of [`crate::health`]. `lag` is how many entries a node's store is behind the highest
-//! commit index that any node reported. `--watch` draws it again each second until Ctrl-C.
+//! A node's lag is the number of entries by which its applied index trails the highest commit index
+//! that any node reported.
 //!
-//! **Always:** the exit code tells the last state: 3 if no node answered. With `--check` it is also
-//! 3 if writes wait, and 4 if anything else is broken. `--check` waits for an election before it
-//! reports that writes wait.
+//! The exit code reflects the last state shown: 3 if no node responded. With `--check`, it is also
+//! 3 if writes are blocked, and 4 for any other problem. `--check` waits for an election in
+//! progress before it reports that writes are blocked.
 
 use std::io::{self, Write};
 use std::time::{Duration, Instant, SystemTime};
@@ -23,24 +22,20 @@ use crate::client::{Client, MemberKind, RoleName, Status};
 use crate::health::{Facts, Finding, Judgement, Name, Seen, Severity, judge};
 use crate::text;
 
-/// How to show the nodes.
+/// Arguments of `quicraft status`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct StatusArgs {
-    /// Again each second, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long)]
     pub(crate) watch: bool,
-    /// End with 0 only if the cluster takes writes and all members answer; 3 if writes wait, 4 if a
-    /// member is down, a disk full, or something else broken. While a leader is elected, it waits
-    /// for up to --timeout
+    /// Exit with code 0 only if the cluster is healthy: 3 if writes are blocked, and 4 for any
+    /// other problem, such as a member down or a full disk. Waits up to --timeout for an election
     #[arg(long)]
     pub(crate) check: bool,
 }
 
-/// Asks all nodes and shows their status.
-///
-/// # Errors
-/// [`Failure`](crate::cli::tools::Failure) if the output fails or no node answered. With `--check`
-/// also if the cluster is not healthy.
+/// Runs `quicraft status`. Fails if no node responded or, with `--check`, if the cluster is
+/// unhealthy.
 pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> Result {
     let mut signals = if args.watch { Some(Signals::new()?) } else { None };
     let mut before = Facts::default();
@@ -48,14 +43,14 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
         let waits = args.check && !args.watch;
         let (facts, judgement) = ask(client, waits, &before).await;
         let fails = args.check || facts.members.iter().all(|seen| seen.report.is_err());
-        // The final problem is printed on standard error, once.
+        // The problem that fails the command is printed only once, on standard error.
         let ends = fails && signals.is_none();
         if args.watch && output.terminal && output.format == Format::Text {
-            // Home and clear: the table stays in its place.
+            // Move the cursor home and clear the screen, to redraw the table in place.
             io::stdout().write_all(b"\x1b[H\x1b[2J")?;
         }
         let problem = judgement.problem().filter(|_| ends);
-        // Programs that read the lines take one for a problem.
+        // Omit the "healthy" line from piped output: scripts treat any finding as a problem.
         let is_shown = |it: &&Finding| output.terminal || it.name != Name::Healthy.as_str();
         let lines = judgement.findings.iter().filter(is_shown).flat_map(|finding| {
             let text = Some(finding.text.clone()).filter(|_| problem != Some(finding));
@@ -76,7 +71,7 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
     }
 }
 
-/// Asks all nodes; again while a new leader is missing that they can still elect, if this `waits`.
+/// Queries and evaluates all nodes. If `waits` is set, polls until a pending election has finished.
 async fn ask(client: &Client, waits: bool, before: &Facts) -> (Facts, Judgement) {
     let deadline = Instant::now() + client.timeout();
     loop {
@@ -93,7 +88,7 @@ async fn ask(client: &Client, waits: bool, before: &Facts) -> (Facts, Judgement)
 
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
-/// The columns, and which are left out first on a narrow terminal.
+/// Columns of the status table, with their drop priority on a narrow terminal.
 const COLUMNS: [Column; 13] = [
     ("NODE", 0),
     ("ROLE", 0),
@@ -110,7 +105,7 @@ const COLUMNS: [Column; 13] = [
     ("WATCHES", 11),
 ];
 
-/// The reasons of a finding, and what to do next.
+/// Returns the detail lines of a finding: its reasons and the suggested next step.
 fn more(finding: &Finding) -> impl Iterator<Item = String> {
     let page = &finding.page;
     let next = match (&finding.command, &finding.place) {
@@ -121,7 +116,7 @@ fn more(finding: &Finding) -> impl Iterator<Item = String> {
     finding.reasons.iter().cloned().chain(next)
 }
 
-/// The table, and these lines below it.
+/// Formats the status table, followed by the lines in `more`.
 fn text(facts: &Facts, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
     let row = |node: &Seen| {
         let name = terminal_text(node.member.name.as_bytes());
@@ -149,13 +144,13 @@ fn text(facts: &Facts, more: impl Iterator<Item = String>, width: Option<u16>) -
 }
 
 fn moment(since_1970_s: u64) -> String {
-    // A node may send any number, and RFC 3339 ends with the year 9999.
+    // Clamp the untrusted value, because RFC 3339 cannot represent years after 9999.
     let seconds = since_1970_s.min(253_402_300_799);
     let moment = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     humantime::format_rfc3339_seconds(moment).to_string()
 }
 
-/// The status of all nodes as one value.
+/// Returns the status of all nodes as JSON.
 pub(crate) async fn json(client: &Client) -> Json {
     let facts = health::look(client).await;
     json_nodes(&facts, &judge(&facts))
@@ -179,7 +174,7 @@ fn json_nodes(facts: &Facts, judgement: &Judgement) -> Json {
     });
     json!({
         "takes_writes": judgement.takes_writes,
-        // Unknown while writes wait.
+        // Null while writes are blocked, because the disk state is then unknown.
         "disks_have_room": judgement.takes_writes.then_some(judgement.disks_have_room),
         "problem": judgement.problem().map(|problem| &problem.text),
         "writes": judgement.writes,
@@ -188,8 +183,8 @@ fn json_nodes(facts: &Facts, judgement: &Judgement) -> Json {
     })
 }
 
-/// The status as the node tells it, but for the fields that people or JSON readers need in another
-/// form.
+/// Converts a node's status to JSON, renaming and reformatting some fields for the documented
+/// output.
 fn json_status(status: &Status) -> Json {
     let mut json = json!(status);
     if let Some(fields) = json.as_object_mut() {
@@ -201,7 +196,7 @@ fn json_status(status: &Status) -> Json {
     json["version"] = version.into();
     json["commit"] = commit.into();
     json["role"] = role(status.role).into();
-    // As text, because most JSON readers cannot hold such a number.
+    // A string, because most JSON parsers cannot represent every 64-bit integer.
     json["state_hash"] = format!("{:016x}", status.state_hash).into();
     let certificates = status.certificates.iter().map(|certificate| {
         json!({
@@ -214,7 +209,7 @@ fn json_status(status: &Status) -> Json {
     json
 }
 
-/// The part of a node. For a learner that is more important than its role: it has no vote.
+/// The ROLE column of a node. A learner is shown as such instead of by its Raft role.
 fn part(kind: MemberKind, name: RoleName) -> &'static str {
     match (kind, name) {
         (_, RoleName::Repairing) => role(name),

@@ -1,6 +1,5 @@
-//! `quicraft token`: lets another machine join, without a copied file.
-//!
-//! **In and out:** the name and the role of the newcomer go in. The command to run there comes out.
+//! `quicraft token`: creates a join token and prints the command that uses it, so that a node or
+//! client can enroll without copying certificate files.
 
 use clap::Subcommand;
 use serde_json::json;
@@ -11,29 +10,26 @@ use crate::client::Client;
 use crate::pki::Role;
 use crate::proto::inspect::{Inspect, Pass};
 
-/// Who shall join.
+/// Subcommands of `quicraft token`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Let a machine join as a node: prints the command to run there
+    /// Create a join token for a node, and print the command to run on its machine
     Node {
-        /// Its name, also that of a member that it replaces [default: the next free one]
+        /// Name of the new node, or of the member that it replaces [default: the next free name]
         name: Option<String>,
     },
-    /// Let a machine or a program in as a client: prints the command to run there
+    /// Create a join token for a client, and print the command to run on its machine
     Client {
-        /// Its name; commands use the client called "client", or the one that --name names
+        /// Name of the client; commands use "client" unless --name selects another one
         #[arg(default_value = "client")]
         name: String,
-        /// What it may do
+        /// Role that determines the client's permissions
         #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: Role,
     },
 }
 
-/// Prints the command for the other machine.
-///
-/// # Errors
-/// As those of the client library.
+/// Runs a `quicraft token` subcommand.
 pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
     let (name, role) = match command {
         TokenCommand::Node { name } => (name.clone(), None),
@@ -50,11 +46,14 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
             json!({"command": line, "address": address, "token": token, "minutes": minutes})
         },
     )?;
-    say(format_args!("Run it on one other machine, within {minutes} minutes."));
+    say(format_args!(
+        "Run this command on the other machine. The token is single-use and expires in {minutes} \
+         minutes."
+    ));
     Ok(())
 }
 
-/// The command with which a node joins.
+/// Formats the command that joins a node with this token.
 pub(crate) fn node_line(Pass { address, token, .. }: &Pass) -> String {
     format!("quicraft node --join {address} --token {token}")
 }

@@ -1,7 +1,7 @@
-//! `quicraft ui`: a link to the status page of a node, with a token in it.
+//! `quicraft ui`: prints a link to a node's status page that includes a UI token.
 //!
-//! **Always:** the token stands behind `#`, which a browser sends to nobody. With `--open` it is in
-//! no command line either, where other users of the machine could read it.
+//! The token is in the URL fragment, which browsers never send to a server. `--open` also keeps it
+//! out of process arguments, where other local users could read it.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -12,10 +12,7 @@ use serde_json::json;
 use crate::cli::tools::{Failure, Output, Result, say};
 use crate::client::Client;
 
-/// Prints a link, and perhaps opens it.
-///
-/// # Errors
-/// [`Failure`] if no node gives a token, or there is no browser.
+/// Prints the link and, if `opens` is set, opens it in a browser.
 pub(crate) async fn run(opens: bool, client: &Client, output: &Output) -> Result {
     let pass = client.browser_pass().await?;
     let link = format!("{}/#token={}", pass.url, pass.token);
@@ -27,14 +24,14 @@ pub(crate) async fn run(opens: bool, client: &Client, output: &Output) -> Result
     if pass.is_remote {
         let port = pass.url.rsplit_once(':').map_or("", |(_, port)| port);
         say(format_args!(
-            "Only the node's own machine reaches it. From another one, first run: ssh -N -L \
-             {port}:127.0.0.1:{port} HOST"
+            "The page is reachable only from the node's own machine. From another machine, first \
+             run: ssh -N -L {port}:127.0.0.1:{port} HOST"
         ));
     }
     if opens { open(&link).await } else { Ok(()) }
 }
 
-/// Opens a file that leads to the link. Only its owner can read it.
+/// Opens the link in a browser through a temporary redirect page that only its owner can read.
 async fn open(link: &str) -> Result {
     let refused = |error| Failure::refused(format!("cannot open a browser: {error}"));
     let mut file = tempfile::Builder::new().suffix(".html").tempfile().map_err(refused)?;
@@ -44,9 +41,9 @@ async fn open(link: &str) -> Result {
     let silent = command.arg(file.path()).stdout(Stdio::null()).stderr(Stdio::null());
     let started = silent.status().map_err(refused)?;
     if !started.success() {
-        return Err(Failure::refused("xdg-open found no browser: open the link yourself"));
+        return Err(Failure::refused("xdg-open found no browser: open the link manually"));
     }
-    // The program ends before the browser has read the file.
+    // Give the browser time to read the temporary file before it is deleted.
     tokio::time::sleep(READING_TIME).await;
     Ok(())
 }

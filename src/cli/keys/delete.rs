@@ -1,11 +1,8 @@
-//! `quicraft del`: removes named keys, or all keys with a prefix.
+//! `quicraft del`: deletes the given keys, or all keys with a prefix.
 //!
-//! **In and out:** keys go in. The revision of the removal comes out, for several keys a row each,
-//! or the number of keys with the prefix; with `--prev` the old values. A missing key has no row.
-//! Of a single missing key the shell itself says so.
-//!
-//! **Always:** a prefix removes nothing without `--yes` or a person's consent. Its keys are removed
-//! together. Several named keys are removed one after the other.
+//! Prints the revision (one row per key if there are several), the number of keys deleted by
+//! prefix, or, with `--prev`, the previous values. A prefix is deleted atomically, and only with
+//! `--yes` or after confirmation. Individually listed keys are deleted one at a time.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -20,27 +17,24 @@ use crate::cli::tools::{
 };
 use crate::client::{Client, Deleted, Error, Removed, ScanMode, ScanRequest, Value, prefix};
 
-/// Which keys to remove.
+/// Arguments of `quicraft del`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DelArgs {
-    /// The key, or several
+    /// Keys to delete
     #[arg(allow_negative_numbers = true, required_unless_present = "prefix", value_name = "KEY")]
     keys: Vec<OsString>,
-    /// All keys that begin with this
+    /// Delete all keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", conflicts_with = "keys")]
     prefix: Option<OsString>,
-    /// Remove the keys with the prefix without asking
+    /// Delete by prefix without asking for confirmation
     #[arg(long, requires = "prefix")]
     yes: bool,
-    /// Print the old values, as `get` does
+    /// Print the previous values instead of the revision
     #[arg(long)]
     prev: bool,
 }
 
-/// Removes the keys.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs `quicraft del`.
 pub(crate) async fn run(args: DelArgs, client: &Client, output: &Output) -> Result {
     let DelArgs { keys, prefix, yes, prev } = args;
     match prefix {
@@ -54,13 +48,14 @@ async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Outpu
     let (mut removed, mut missing) = (0, false);
     for key in names.into_iter().map(OsString::into_vec) {
         let gone = remove(&key, prev, client).await.map_err(|error| {
-            let done = format!("{} removed, then del {}", keys(removed), terminal_text(&key));
+            let done =
+                format!("{} removed, then del {} failed", keys(removed), terminal_text(&key));
             Failure::after(removed, done, error)
         })?;
         removed += gone.count;
         if gone.count == 0 {
             missing = true;
-            // Of a single key the shell says it anyway.
+            // For a single key, the shell prints "not found" itself.
             if !(is_one && output.in_shell) {
                 say(format_args!("not found: {}", terminal_text(&key)));
             }
@@ -111,8 +106,8 @@ async fn with_prefix(
     if !yes {
         let count = ScanRequest { mode: ScanMode::Count, ..ScanRequest::prefix(from.clone()) };
         let count = client.scan(count).await?.finish().await?.rows;
-        // Without a question a key that comes just now stays.
-        let action = || format!("remove {} with '{}'", keys(count), terminal_text(&from));
+        // If the count is 0 there is no prompt, so do not delete: a key may have just been created.
+        let action = || format!("delete {} with prefix '{}'", keys(count), terminal_text(&from));
         if count == 0 || !confirm::ask(&action()).await? {
             return output.line(|| format!("{} removed", keys(0_u64)), || json!({"keys": 0}));
         }

@@ -1,7 +1,7 @@
-//! `quicraft lease`: keys that end together.
+//! `quicraft lease`: grants, renews, lists and revokes leases.
 //!
-//! **In and out:** ids are hexadecimal, as in the names of locks. `grant` prints the id alone, so
-//! that a script can keep it.
+//! Lease IDs are hexadecimal, as in lock keys. `grant` prints only the ID, so that a script can
+//! capture it.
 
 use std::time::Duration;
 
@@ -16,66 +16,63 @@ use crate::cli::tools::{
 use crate::client::{Client, Error, LeaseId, LeaseInfo};
 use crate::config::{LEASE_TIME, WAIT_OR_NONE};
 
-/// What to do with leases.
+/// Subcommands of `quicraft lease`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
-    /// Make a lease; prints its id
+    /// Create a lease and print its ID
     Grant {
-        /// How long it lives without a sign of life
+        /// Time to live (TTL): the lease expires if it gets no keep-alive for this long
         #[arg(value_name = "TIME", value_parser = LEASE_TIME, allow_hyphen_values = true)]
         time: Duration,
     },
     /// Keep a lease alive until Ctrl-C
     Keep {
-        /// Its id
+        /// Lease ID
         #[arg(value_name = "ID", value_parser = id)]
         id: LeaseId,
-        /// Give it its whole time once, and end
+        /// Send a single keep-alive and exit
         #[arg(long)]
         once: bool,
     },
-    /// Show the time that a lease has left, and the number of its keys
+    /// Show a lease's remaining TTL and its number of keys
     Show {
-        /// Its id
+        /// Lease ID
         #[arg(value_name = "ID", value_parser = id)]
         id: LeaseId,
-        /// List its keys
+        /// List the keys attached to the lease
         #[arg(long)]
         keys: bool,
     },
     /// List all leases
     List,
-    /// End a lease and remove its keys, or end all leases that nobody uses
+    /// Revoke a lease and delete its keys, or revoke all unused leases
     Revoke {
-        /// Its id
+        /// Lease ID
         #[arg(value_name = "ID", value_parser = id, required_unless_present = "unused")]
         id: Option<LeaseId>,
-        /// All leases that have no keys, and had no sign of life for this time
+        /// Revoke all leases that have no keys and have had no keep-alive for this long
         #[arg(long, value_name = "TIME", value_parser = WAIT_OR_NONE, conflicts_with = "id")]
         unused: Option<Duration>,
-        /// End them without asking
+        /// Revoke unused leases without asking for confirmation
         #[arg(long, requires = "unused")]
         yes: bool,
     },
 }
 
 impl LeaseCommand {
-    /// Whether it changes nothing.
+    /// Whether the subcommand is read-only.
     pub(crate) fn reads(&self) -> bool {
         matches!(self, LeaseCommand::Show { .. } | LeaseCommand::List)
     }
 }
 
-/// The id that a text names.
+/// Parses a hexadecimal lease ID.
 pub(crate) fn id(text: &str) -> Result<LeaseId, String> {
     let id = u64::from_str_radix(text, 16).ok().map(LeaseId).filter(|id| id.is_some());
-    id.ok_or_else(|| "give an id as `quicraft lease list` shows it".to_owned())
+    id.ok_or_else(|| "expected a lease ID as shown by `quicraft lease list`".to_owned())
 }
 
-/// Runs the subcommand.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs a `quicraft lease` subcommand.
 pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output) -> Result {
     let leases = client.leases();
     match command {
@@ -87,7 +84,7 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
         LeaseCommand::Keep { id, once } => {
             let mut ttl = leases.keep(id).await?;
             let json = || json!({"lease": id.to_string(), "ttl_s": ttl.as_secs()});
-            output.line(|| format!("{id} has {} again", time_text(ttl)), json)?;
+            output.line(|| format!("lease {id} renewed with TTL {}", time_text(ttl)), json)?;
             if !once {
                 loop {
                     tokio::time::sleep(ttl / 3).await;
@@ -124,14 +121,14 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
     Ok(())
 }
 
-/// Renews a lease. Goes on while the cluster does not answer, as the lease may outlive that.
+/// Renews a lease, retrying while the cluster is unavailable: the lease may survive the outage.
 async fn keep(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> {
     loop {
         match client.leases().keep(id).await {
             Ok(ttl) => return Ok(ttl),
             Err(Error::LeaseUnknown) => return Err(Error::LeaseUnknown.into()),
             Err(error) if error.is_retryable() => {
-                say(format_args!("{error}: trying again"));
+                say(format_args!("{error}; retrying"));
                 tokio::time::sleep(ttl / 10).await;
             }
             Err(error) => return Err(error.into()),
@@ -139,7 +136,7 @@ async fn keep(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> {
     }
 }
 
-/// Ends the leases without keys that had no sign of life for this time.
+/// Revokes the leases that have no keys and have had no keep-alive for `time`.
 async fn revoke_unused(time: Duration, yes: bool, client: &Client, output: &Output) -> Result {
     let is_unused = |lease: &LeaseInfo| {
         let silent_ms = (lease.ttl_s * 1000).saturating_sub(lease.left_ms);
@@ -148,7 +145,7 @@ async fn revoke_unused(time: Duration, yes: bool, client: &Client, output: &Outp
     let mut found = client.leases().list().await?;
     found.retain(is_unused);
     let all = counted(found.len() as u64, "lease");
-    if !(yes || found.is_empty() || confirm::ask(&format!("end {all} without keys")).await?) {
+    if !(yes || found.is_empty() || confirm::ask(&format!("revoke {all} without keys")).await?) {
         found.clear();
     }
     let (mut ending, mut ended) = (JoinSet::new(), 0);
@@ -162,18 +159,18 @@ async fn revoke_unused(time: Duration, yes: bool, client: &Client, output: &Outp
         match next_result(&mut ending).await {
             None => break,
             Some(Ok(has_ended)) => ended += u64::from(has_ended),
-            // Its time was up meanwhile.
+            // The lease expired in the meantime.
             Some(Err(Error::LeaseUnknown)) => {}
             Some(Err(error)) => {
-                let done = format!("{} ended, then", counted(ended, "lease"));
+                let done = format!("{} revoked before an error", counted(ended, "lease"));
                 return Err(Failure::after(ended, done, error));
             }
         }
     }
-    output.line(|| format!("{} ended", counted(ended, "lease")), || json!({"leases": ended}))
+    output.line(|| format!("{} revoked", counted(ended, "lease")), || json!({"leases": ended}))
 }
 
-/// The time that a lease has left, and its whole time.
+/// Formats a lease's remaining time and its TTL.
 fn times(info: &LeaseInfo) -> [String; 2] {
     [info.left_ms.div_ceil(1000), info.ttl_s].map(|it| time_text(Duration::from_secs(it)))
 }
@@ -190,8 +187,8 @@ fn json_of(info: &LeaseInfo) -> Json {
     })
 }
 
-/// The columns, and which are left out first on a narrow terminal.
-const COLUMNS: [Column; 4] = [("LEASE", 0), ("LEFT", 0), ("OF", 2), ("KEYS", 1)];
+/// Columns of `lease list`, with their drop priority on a narrow terminal.
+const COLUMNS: [Column; 4] = [("LEASE", 0), ("LEFT", 0), ("TTL", 2), ("KEYS", 1)];
 
 fn list(leases: &[LeaseInfo], output: &Output) -> Result {
     let text = || {
@@ -206,10 +203,10 @@ fn list(leases: &[LeaseInfo], output: &Output) -> Result {
     output.line(text, json)
 }
 
-/// Leases that are ended at the same time.
+/// Maximum number of concurrent revocations.
 const ENDINGS_MAX: usize = 256;
 
-/// The two greatest units are exact enough.
+/// Formats a duration with only its two largest units.
 fn time_text(time: Duration) -> String {
     let text = humantime::format_duration(time).to_string();
     text.split(' ').take(2).collect::<Vec<_>>().join(" ")

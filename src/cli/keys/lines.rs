@@ -1,14 +1,11 @@
-//! `quicraft export` and `quicraft import`: keys and values as JSON, one object a line.
+//! `quicraft export` and `quicraft import`: keys and values as JSON lines.
 //!
-//! **In and out:** `{"key": …, "value": …}`, each a string, or `{"b64": "…"}` for bytes that are
-//! not UTF-8. An import takes the lines of `scan -o json`, too.
+//! Each line is `{"key": …, "value": …}`, where a field is a string, or `{"b64": "…"}` if it is not
+//! valid UTF-8. `import` also accepts the output of `scan -o json`. Keys with a lease are skipped
+//! by default (`leased`). To preserve revisions, sessions and history, use `quicraft snapshot`.
 //!
-//! **Always:** keys with a lease are left out (`leased`): an export does not write their lines, and
-//! an import skips lines with `"lease"`. An export is of one revision. Of two imported lines with
-//! the same key the later counts. An import stops at the first line that cannot be written, names
-//! it, and has written all lines before it.
-//!
-//! **Left out:** revisions, sessions and history, which `quicraft snapshot` saves.
+//! An export reads a single revision. If an import contains a key twice, the later line wins. An
+//! import stops at the first line that fails and reports it; all earlier lines have been written.
 
 mod foreign;
 
@@ -29,19 +26,19 @@ use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
 use crate::proto::limits::key_is_valid;
 
-/// The keys to export, and the target.
+/// Arguments of `quicraft export`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ExportArgs {
-    /// The file, - for standard output
+    /// Output file, or - for standard output
     #[arg(value_name = "FILE|-", default_value = "-")]
     file: PathBuf,
-    /// Replace the file if it exists, when the new one is complete
+    /// Replace FILE if it exists, once the export is complete
     #[arg(long)]
     overwrite: bool,
-    /// Only keys that begin with this
+    /// Export only keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", default_value = "")]
     prefix: OsString,
-    /// As it was at this revision
+    /// Export at this revision instead of the latest
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     rev: Option<u64>,
     #[command(flatten)]
@@ -49,22 +46,19 @@ pub(crate) struct ExportArgs {
 }
 
 impl ExportArgs {
-    /// Checks whether the file can be written, before any request to the cluster.
-    ///
-    /// # Errors
-    /// [`Failure`] with the reason.
+    /// Checks that the output file can be written, before connecting to the cluster.
     pub(crate) fn check(&self) -> Result {
         Target::open(&self.file, self.overwrite).map(drop)
     }
 }
 
-/// The source of an import.
+/// Arguments of `quicraft import`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// The file, - for standard input
+    /// Input file, or - for standard input
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
-    /// Check all lines, and write nothing
+    /// Validate the input without writing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -72,15 +66,12 @@ pub(crate) struct ImportArgs {
 }
 
 impl ImportArgs {
-    /// Checks whether the file exists, before any request to the cluster.
-    ///
-    /// # Errors
-    /// [`Failure`] that names it.
+    /// Checks that the input file exists, before connecting to the cluster.
     pub(crate) fn check(&self) -> Result {
         if source::is_stdin(&self.file) {
             return Ok(());
         }
-        // Not opened yet: opening a pipe would consume its writer's data.
+        // Do not open the file yet: opening and closing a pipe would lose its writer's data.
         let about = fs::metadata(&self.file);
         about.map(drop).map_err(Failure::io("read", &self.file))
     }
@@ -90,7 +81,7 @@ impl ImportArgs {
             (true, true) => source::Lines::start(io::stdin()),
             (true, false) => {
                 return Err(Failure::usage(
-                    "'-' is standard input, which the shell itself reads: give a file",
+                    "'-' is standard input, which is already used for commands: specify a file",
                 ));
             }
             (false, _) => source::open(&self.file).and_then(source::Lines::start),
@@ -99,11 +90,8 @@ impl ImportArgs {
     }
 }
 
-/// Writes all rows.
-///
-/// # Errors
-/// [`Failure`]. A new file does not appear then. Lines that were written elsewhere before it are
-/// right.
+/// Runs `quicraft export`. On failure no new file is created; lines already written to a pipe or
+/// device are valid.
 pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -> Result {
     let target = Target::open(&args.file, args.overwrite)?;
     let request = ScanRequest { revision: args.rev, ..ScanRequest::prefix(args.prefix.into_vec()) };
@@ -134,10 +122,7 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
     told.map_err(Failure::after_change)
 }
 
-/// Writes all lines to the cluster.
-///
-/// # Errors
-/// [`Failure`] with the number of written lines, and the first one that was not written.
+/// Runs `quicraft import`. A failure reports the first line that was not written and how many were.
 pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -> Result {
     let mut lines = args.lines(!output.in_shell)?;
     let (mut leased, mut checked) = (args.leased, 0_u64);
@@ -148,7 +133,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
         let line = match lines.next().await {
             Ok(Some(line)) => line,
             Ok(None) => break None,
-            Err(error) => break Some(format!("cannot read it: {error}")),
+            Err(error) => break Some(format!("cannot read the line: {error}")),
         };
         let line = match line.strip_prefix(BYTE_ORDER_MARK) {
             Some(line) if number == 1 => line,
@@ -175,7 +160,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
     writes.drain(0).await;
     leased.tell();
     let done = writes.done;
-    // All writes are of lines before the invalid one.
+    // A failed write takes precedence, because it comes from a line before the invalid one.
     let (line, before, cause) = match (writes.failed, bad) {
         (Some((first, error)), _) => (first.line, first.before, Failure::Client(error)),
         (None, Some(reason)) => (number, done, Failure::usage(reason)),
@@ -192,33 +177,33 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
     Err(stopped(place, cause, before, done - before))
 }
 
-/// The failure of an import that ended at `place`.
+/// Builds the failure of an import, given the number of lines written before and after `location`.
 fn stopped(place: String, cause: Failure, before: u64, after: u64) -> Failure {
     let written = match (before, after) {
-        (0, 0) => "no other line is written".to_owned(),
-        (before, 0) => format!("the lines before it are written ({before})"),
+        (0, 0) => "no other lines were imported".to_owned(),
+        (before, 0) => format!("all earlier lines were imported ({before})"),
         (before, after) => {
-            format!("the lines before it are written ({before}), and {after} of those after it")
+            format!("all earlier lines were imported ({before}), and {after} of the later lines")
         }
     };
     let failure = Failure::At { place, cause: Box::new(cause), rest: written };
     if before + after == 0 { failure } else { Failure::Partial(failure.to_string()) }
 }
 
-/// Writes that are under way, no two of them to the same key.
+/// The in-flight writes of an import. No two of them are for the same key.
 struct Writes<'a> {
     client: &'a Client,
     running: JoinSet<(Begun, Result<u64, Error>)>,
-    /// Bytes of the keys and values that are under way.
+    /// Total size of the keys and values in flight.
     bytes: usize,
     keys: HashSet<Vec<u8>>,
     begun: u64,
     done: u64,
-    /// The first one in the file that failed. All before it have succeeded once none is under way.
+    /// The earliest failed write. Once none is in flight, all writes before it have succeeded.
     failed: Option<(Begun, Error)>,
 }
 
-/// A write: its line, how many writes were begun before it, and its size.
+/// An in-flight write: its line number, the number of writes started before it, and its size.
 #[derive(Clone, Copy)]
 struct Begun {
     line: u64,
@@ -232,14 +217,14 @@ impl Writes<'_> {
         Writes { client, running, bytes: 0, keys, begun: 0, done: 0, failed: None }
     }
 
-    /// Begins to write a line, after earlier ones of the same key.
+    /// Starts the write for one line, after any earlier write to the same key has completed.
     async fn put(&mut self, line: u64, key: Vec<u8>, value: Vec<u8>) {
         if self.keys.contains(&key) || self.keys.len() >= KEYS_MAX {
             self.drain(0).await;
         }
         self.drain(WRITES_MAX - 1).await;
         let bytes = key.len() + value.len();
-        // A value that is longer than the limit goes alone.
+        // A value larger than the byte limit is sent when nothing else is in flight.
         while self.bytes + bytes > BYTES_MAX && !self.running.is_empty() {
             self.drain(self.running.len() - 1).await;
         }
@@ -254,7 +239,7 @@ impl Writes<'_> {
         self.running.spawn(async move { (begun, client.put(key, value).await) });
     }
 
-    /// Collects finished writes, and waits until at most `count` are under way.
+    /// Collects completed writes, waiting until at most `count` are in flight.
     async fn drain(&mut self, count: usize) {
         loop {
             let joined = match self.running.len() > count {
@@ -282,7 +267,7 @@ impl Writes<'_> {
     }
 }
 
-/// The content of a line.
+/// A parsed line of an import.
 #[derive(Debug, PartialEq, Eq)]
 struct Line {
     key: Vec<u8>,
@@ -292,10 +277,10 @@ struct Line {
 
 fn parse(line: &[u8]) -> Result<Line, String> {
     if let Err(error) = std::str::from_utf8(line) {
-        return Err(format!("no UTF-8 at byte {} of the line", error.valid_up_to() + 1));
+        return Err(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1));
     }
     let json: Json = serde_json::from_slice(line)
-        .map_err(|error| format!("no JSON at byte {} of the line", error.column()))?;
+        .map_err(|error| format!("invalid JSON at byte {} of the line", error.column()))?;
     let (key, value) = (bytes(&json, "key")?, bytes(&json, "value")?);
     if !key_is_valid(&key) {
         return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
@@ -305,18 +290,18 @@ fn parse(line: &[u8]) -> Result<Line, String> {
 }
 
 fn bytes(json: &Json, name: &str) -> Result<Vec<u8>, String> {
-    let field = json.get(name).ok_or_else(|| format!("no {name:?}"))?;
+    let field = json.get(name).ok_or_else(|| format!("missing field {name:?}"))?;
     bytes_of(field).map_err(|why| format!("{name:?} is {why}"))
 }
 
-/// A mark that some programs write before the first line of UTF-8.
+/// The UTF-8 byte order mark, which some programs write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// Keys that are remembered, to keep writes of the same one in order.
+/// Maximum number of keys tracked to keep writes to the same key in order.
 const KEYS_MAX: usize = 64 * WRITES_MAX;
-/// Writes of an import that are under way at the same time.
+/// Maximum number of in-flight writes during an import.
 const WRITES_MAX: usize = 256;
-/// Their bytes together. Many long values at the same time would each take longer than the time
-/// limit of an operation.
+/// Maximum total size of in-flight writes. Without it, many concurrent large values would all
+/// exceed the operation timeout.
 const BYTES_MAX: usize = 4 << 20;
 
 #[cfg(test)]
@@ -334,12 +319,12 @@ mod tests {
         }
         let long = format!("{{\"key\": \"{}\", \"value\": \"\"}}", "k".repeat(4097));
         for (line, reason) in [
-            (&b"{\"key\""[..], "no JSON at byte 6 of the line"),
-            (b"[]", "no \"key\""),
-            (b"{\"key\": \"a\"}", "no \"value\""),
-            (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither text nor"),
-            (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is no base64"),
-            (b"{\"key\": \"\xff\"}", "no UTF-8 at byte 10 of the line"),
+            (&b"{\"key\""[..], "invalid JSON at byte 6 of the line"),
+            (b"[]", "missing field \"key\""),
+            (b"{\"key\": \"a\"}", "missing field \"value\""),
+            (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither a string nor"),
+            (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is not valid base64"),
+            (b"{\"key\": \"\xff\"}", "invalid UTF-8 at byte 10 of the line"),
             (long.as_bytes(), "a key has 1 to 4096 bytes, this one has 4097"),
         ] {
             let error = parse(line).unwrap_err();
@@ -355,11 +340,11 @@ mod tests {
         };
         let late = || Failure::Client(Error::Timeout { may_have_happened: true, last: None });
         let bad = || Failure::usage("bad");
-        assert_eq!(stop(bad(), 0, 0), (2, "f line 9: bad; no other line is written".into()));
+        assert_eq!(stop(bad(), 0, 0), (2, "f line 9: bad; no other lines were imported".into()));
         assert_eq!(stop(late(), 0, 0).0, 5);
-        let text = "f line 9: bad; the lines before it are written (8)";
+        let text = "f line 9: bad; all earlier lines were imported (8)";
         assert_eq!(stop(bad(), 8, 0), (7, text.into()));
         assert_eq!(stop(late(), 8, 3).0, 7);
-        assert!(stop(late(), 8, 3).1.ends_with("(8), and 3 of those after it"));
+        assert!(stop(late(), 8, 3).1.ends_with("(8), and 3 of the later lines"));
     }
 }

@@ -1,7 +1,7 @@
-//! Local reads: they show what one node has applied, which may be less than its log has.
+//! Support for `--local` reads, which see only the Raft log entries that one node has applied.
 //!
-//! **Always:** what is missing is told on standard error. A file that is saved from a local read is
-//! never short without a word.
+//! Unapplied entries are reported on standard error, so that data saved from a local read is never
+//! silently incomplete.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,7 @@ use tokio::time::sleep;
 use crate::cli::tools::{Result, say, terminal_text};
 use crate::client::{Client, Status};
 
-/// Waits for the entries that the node is about to apply, and names those that will be missing.
-///
-/// # Errors
-/// [`Failure`](crate::cli::tools::Failure) if the node does not answer.
+/// Waits briefly for the node to apply its Raft log, and warns about entries that stay unapplied.
 pub(crate) async fn catch_up(client: &Client) -> Result {
     let mut status = client.local_status().await?;
     let (wanted, begun) = (status.last_log_index, Instant::now());
@@ -27,28 +24,30 @@ pub(crate) async fn catch_up(client: &Client) -> Result {
     Ok(())
 }
 
-/// Whether the node goes on applying entries up to this one.
+/// Whether the node can still be expected to apply more entries up to the index `wanted`.
 fn is_busy(status: &Status, wanted: u64) -> bool {
     let known = if status.leader.is_some() { wanted } else { wanted.min(status.commit_index) };
     status.applied_index < known
 }
 
-/// What a read at this node leaves out.
+/// Returns a warning if the node has not applied all entries up to the index `wanted`.
 fn missing(status: &Status, wanted: u64) -> Option<String> {
     let count = wanted.checked_sub(status.applied_index).filter(|&count| count > 0)?;
     let name = terminal_text(status.name.as_bytes());
     let entries = if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") };
     Some(match is_busy(status, wanted) {
-        true => format!("{name} is behind: {entries} of its log are not shown yet; run this again"),
+        true => format!(
+            "{name} is lagging: the result omits {entries} not yet applied; run the command again"
+        ),
         false => format!(
-            "{name} has no leader, and does not know whether the last {entries} of its log are \
-             committed: they are not shown. If the other nodes are lost for good, stop it, and \
-             `quicraft log salvage DIR --keys FILE` writes all keys of its data directory"
+            "{name} has no leader, so the result omits the last {entries} of its Raft log, which \
+             may be uncommitted. If the other nodes are permanently lost, stop it and run \
+             `quicraft log salvage DIR --keys FILE` to export all keys from its data directory"
         ),
     })
 }
 
-/// Entries that are under way are applied long before this.
+/// How long to wait for the node to apply pending entries, which normally takes far less.
 const PATIENCE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 
@@ -64,12 +63,20 @@ mod tests {
             (is_busy(&status, wanted), missing(&status, wanted))
         };
         assert_eq!(of(None, 7, 7, 7), (false, None));
-        assert_eq!(of(Some(1), 9, 9, 7), (false, None), "more came meanwhile");
-        let (false, Some(text)) = of(None, 7, 7, 8) else { panic!("nothing is missing") };
+        assert_eq!(
+            of(Some(1), 9, 9, 7),
+            (false, None),
+            "more entries were applied in the meantime"
+        );
+        let (false, Some(text)) = of(None, 7, 7, 8) else {
+            panic!("expected a warning about an idle node")
+        };
         assert!(text.contains("the last 1 entry") && text.contains("salvage"), "{text}");
         for (leader, commit) in [(Some(1), 7), (None, 9)] {
-            let (true, Some(text)) = of(leader, 7, commit, 9) else { panic!("it goes on") };
-            assert!(text.contains("2 entries") && text.contains("run this again"), "{text}");
+            let (true, Some(text)) = of(leader, 7, commit, 9) else {
+                panic!("expected a lag warning")
+            };
+            assert!(text.contains("2 entries") && text.contains("command again"), "{text}");
         }
     }
 }

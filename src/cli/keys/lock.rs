@@ -1,12 +1,12 @@
-//! `quicraft lock` and `quicraft elect`: one process at a time has a name.
+//! `quicraft lock` and `quicraft elect`: distributed locks and leader elections.
 //!
-//! **In and out:** the fencing revision comes out when it is this process's turn. Until then it
-//! says for whom it waits. The lock lasts until Ctrl-C, or for as long as a given command runs. The
-//! command's exit code is passed on.
+//! While waiting, both commands report the current holder. Once they acquire the lock, they print
+//! the fencing revision and hold the lock until Ctrl-C or until the user's command exits, whose
+//! exit code is passed through.
 //!
-//! **Always:** a command never runs longer than its lock, by this machine's clock. When the cluster
-//! was not reached for long, the command is asked to end (SIGTERM). At the end of the lock's time
-//! it is killed, with all that it has started.
+//! The user's command never outlives the lock, as measured by this machine's clock. If the lease
+//! cannot be renewed, the command receives SIGTERM shortly before the lease expires, and it is
+//! killed together with its descendants at expiry.
 
 mod holder;
 
@@ -26,31 +26,30 @@ use crate::cli::tools::{
 };
 use crate::client::{Client, Error, Lock};
 use crate::config::LEASE_TIME;
-use crate::task::LocalBoxed;
 
-/// A lock, and what to do under it.
+/// Arguments of `quicraft lock`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LockArgs {
-    /// The lock's name
+    /// Name of the lock
     #[arg(value_name = "LOCK")]
     lock: OsString,
-    /// End with 8 if others have the lock, instead of waiting
+    /// Exit with code 8 instead of waiting if the lock is already held
     #[arg(long)]
     now: bool,
     #[command(flatten)]
     under: UnderArgs,
 }
 
-/// An election, and what to do as its leader.
+/// Arguments of `quicraft elect`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ElectArgs {
-    /// The election's name
+    /// Name of the election
     #[arg(value_name = "ELECTION")]
     election: OsString,
-    /// What others see of this leader, such as an address
+    /// Value to publish while this process is the leader, such as its address
     #[arg(required_unless_present = "observe")]
     value: Option<OsString>,
-    /// Do not run, but print the value of each leader
+    /// Print the value of each successive leader instead of campaigning
     #[arg(long, conflicts_with_all = ["value", "command"])]
     observe: bool,
     #[command(flatten)]
@@ -59,31 +58,25 @@ pub(crate) struct ElectArgs {
 
 #[derive(Clone, Debug, Args)]
 struct UnderArgs {
-    /// How long others wait if this process is lost
+    /// Lease TTL: how long the lock stays held if this process dies or loses its connection
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = LEASE_TIME)]
     #[arg(allow_hyphen_values = true)]
     ttl: Duration,
-    /// Run this, and give the lock back when it ends
+    /// Command to run; the lock is released when it exits
     #[arg(last = true)]
     command: Vec<OsString>,
 }
 
-/// Takes a lock, and holds it. Returns the exit code.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs `quicraft lock` and returns the exit code.
 pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
-        // It is a leadership whose value tells others who has the lock.
+        // A lock is an election whose value identifies the holder.
         let (name, value) = (&args.lock, holder::this_process());
         lead(name, value.as_bytes(), args.now, &args.under, client, output).await
     })
 }
 
-/// Runs for leader, or observes. Returns the exit code.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs `quicraft elect` and returns the exit code.
 pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| match &args.value {
         Some(value) => {
@@ -93,40 +86,40 @@ pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
     })
 }
 
-/// Waits until this process leads, and says for whom if it takes long. Does what is to be done
-/// then, and gives the leadership back. With `now` it does not wait.
-fn lead<'a>(
-    name: &'a OsString,
-    value: &'a [u8],
+/// Campaigns for leadership, holds it, and then resigns. While waiting, reports the current holder.
+/// If `now` is set, fails instead of waiting.
+async fn lead(
+    name: &OsString,
+    value: &[u8],
     now: bool,
-    under: &'a UnderArgs,
-    client: &'a Client,
-    output: &'a Output,
-) -> LocalBoxed<'a, Result<u8>> {
-    Box::pin(async move {
-        let client = client.with_lock_ttl(under.ttl);
-        let mut signals = Signals::new()?;
-        let bytes = name.as_bytes();
-        let taken = async {
-            match now {
-                true => client.try_elect(bytes, value).await,
-                false => client.elect(bytes, value).await.map(Some),
-            }
-        };
-        let taken = tokio::select! {
-            taken = taken => taken?,
-            () = signals.next() => return Err(Failure::interrupted()),
-            never = holder::tell(&client, bytes) => match never {},
-        };
-        let Some(lock) = taken else {
-            return Err(Failure::new(8, holder::refusal(&client, bytes).await));
-        };
-        let done = hold(&lock, (name, under), &mut signals, output).await;
-        if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
-            say(format_args!("others wait until the lock's time is up: {error}"));
+    under: &UnderArgs,
+    client: &Client,
+    output: &Output,
+) -> Result<u8> {
+    let client = client.with_lock_ttl(under.ttl);
+    let mut signals = Signals::new()?;
+    let bytes = name.as_bytes();
+    let taken = async {
+        match now {
+            true => client.try_elect(bytes, value).await,
+            false => client.elect(bytes, value).await.map(Some),
         }
-        done
-    })
+    };
+    let taken = tokio::select! {
+        taken = taken => taken?,
+        () = signals.next() => return Err(Failure::interrupted()),
+        never = holder::tell(&client, bytes) => match never {},
+    };
+    let Some(lock) = taken else {
+        return Err(Failure::new(8, holder::refusal(&client, bytes).await));
+    };
+    let done = hold(&lock, (name, under), &mut signals, output).await;
+    if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
+        say(format_args!(
+            "cannot release the lock, so it stays held until its TTL expires: {error}"
+        ));
+    }
+    done
 }
 
 async fn observe(election: &OsString, client: &Client, output: &Output) -> Result<u8> {
@@ -135,7 +128,7 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
         let leader = match leaders.next().await {
             Ok(leader) => leader,
             Err(error) if error.is_retryable() => {
-                say(format_args!("{error}: trying again"));
+                say(format_args!("{error}; retrying"));
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -150,30 +143,28 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
     }
 }
 
-/// Holds the lock until a signal comes, or while the command runs.
-fn hold<'a>(
-    lock: &'a Lock,
-    (name, under): (&'a OsString, &'a UnderArgs),
-    signals: &'a mut Signals,
-    output: &'a Output,
-) -> LocalBoxed<'a, Result<u8>> {
-    Box::pin(async move {
-        let revision = lock.fencing_revision();
-        if !under.command.is_empty() {
-            say(format_args!("{}: fencing revision {revision}", terminal_text(name.as_bytes())));
-            return run(lock, (name, under), signals).await;
-        }
-        let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
-        output.line(|| revision.to_string(), json)?;
-        tokio::select! {
-            () = lock.lost() => Err(Error::Lost.into()),
-            () = signals.next() => Ok(0),
-        }
-    })
+/// Holds the lock until the user's command exits or, without a command, until a signal arrives.
+async fn hold(
+    lock: &Lock,
+    (name, under): (&OsString, &UnderArgs),
+    signals: &mut Signals,
+    output: &Output,
+) -> Result<u8> {
+    let revision = lock.fencing_revision();
+    if !under.command.is_empty() {
+        say(format_args!("{}: fencing revision {revision}", terminal_text(name.as_bytes())));
+        return run(lock, (name, under), signals).await;
+    }
+    let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
+    output.line(|| revision.to_string(), json)?;
+    tokio::select! {
+        () = lock.lost() => Err(Error::Lost.into()),
+        () = signals.next() => Ok(0),
+    }
 }
 
-/// Runs the command under the lock. The reason of its end decides the result, whatever its exit
-/// code is.
+/// Runs the user's command under the lock. If the lock is lost, the result is a failure regardless
+/// of the command's exit code.
 async fn run(
     lock: &Lock,
     (name, under): (&OsString, &UnderArgs),
@@ -199,7 +190,7 @@ async fn run(
             },
             () = running.gone(), if is_told_to_end => break Failure::new(9, STOPPED),
             () = nearly_lost(lock, under.ttl / GRACE), if !is_told_to_end => {
-                say("the cluster does not answer: the command shall end before the lock does");
+                say("cannot renew the lock: stopping the command before the lock expires");
                 running.signal(Signal::TERM);
                 is_told_to_end = true;
             }
@@ -211,7 +202,7 @@ async fn run(
     Err(reason)
 }
 
-/// Returns when only this much of the lock's time is left.
+/// Completes when the lock is within `grace` of expiring.
 async fn nearly_lost(lock: &Lock, grace: Duration) {
     loop {
         let left = lock.safe_until().saturating_duration_since(Instant::now());
@@ -222,8 +213,8 @@ async fn nearly_lost(lock: &Lock, grace: Duration) {
     }
 }
 
-const STOPPED: &str = "the command was stopped, because the lock was about to be lost";
-/// The part of the lock's time that a command has to end by itself: a fifth.
+const STOPPED: &str = "the command was stopped because the lock was about to expire";
+/// The command receives SIGTERM when 1/`GRACE` of the lock's TTL remains.
 const GRACE: u32 = 5;
-/// How often in the lock's time the command's guard hears how long the lock lasts.
+/// How many times per TTL the watchdog process is sent the lock's current deadline.
 const RENEWALS: u32 = 8;

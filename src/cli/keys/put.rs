@@ -1,8 +1,7 @@
-//! `quicraft put`: writes a value, perhaps only under a condition, or with a lease.
+//! `quicraft put`: writes a value, optionally with a condition or a lease.
 //!
-//! **In and out:** a key and a value go in. The revision comes out, or with `--prev` the old value.
-//!
-//! **Always:** a lease that `--ttl` makes is the key's own, and ends with it.
+//! Prints the revision, or the previous value with `--prev`. `--ttl` creates a dedicated lease that
+//! is revoked when the key is deleted.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -16,41 +15,37 @@ use crate::cli::tools::{Output, Result, json_value, print_line, read_value};
 use crate::client::{Client, LeaseId, Write};
 use crate::config::{LEASE_TIME, REVISION};
 
-/// A key, what to write to it, and when.
+/// Arguments of `quicraft put`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PutArgs {
-    /// 1 to 4096 bytes
+    /// Key to write (1 to 4096 bytes)
     #[arg(allow_negative_numbers = true)]
     pub(crate) key: OsString,
-    /// The value; @FILE for the content of a file, - for standard input, @@… for text that begins
-    /// with @
+    /// Value to write; @FILE reads a file, - reads standard input, and @@ escapes a leading @
     #[arg(allow_negative_numbers = true, value_name = "VALUE|@FILE|-")]
     pub(crate) value: OsString,
-    /// Only if the key is not there
+    /// Write only if the key does not exist
     #[arg(long, group = "condition")]
     if_absent: bool,
-    /// Only if this revision wrote the key last
+    /// Write only if the key was last modified at this revision
     #[arg(long, group = "condition", value_name = "REVISION", value_parser = REVISION)]
     if_revision: Option<u64>,
-    /// Only if the key has this value, or that of @FILE
+    /// Write only if the key currently has this value (compare-and-swap)
     #[arg(long, group = "condition", value_name = "VALUE|@FILE", allow_hyphen_values = true)]
     if_value: Option<OsString>,
-    /// The key ends after this time. For that it gets a lease of its own, which ends with it
+    /// Delete the key after this time, using a dedicated lease
     #[arg(long, value_name = "TIME", value_parser = LEASE_TIME, allow_hyphen_values = true)]
     #[arg(conflicts_with = "lease")]
     ttl: Option<Duration>,
-    /// The key ends with this lease
+    /// Attach the key to an existing lease; the key is deleted when the lease expires
     #[arg(long, value_name = "ID", value_parser = id)]
     lease: Option<LeaseId>,
-    /// Print the old value instead of the revision, as `get` does
+    /// Print the previous value instead of the revision
     #[arg(long)]
     prev: bool,
 }
 
-/// Writes the key.
-///
-/// # Errors
-/// [`Failure`](crate::cli::tools::Failure) with the exit code that fits.
+/// Runs `quicraft put`.
 pub(crate) async fn run(args: PutArgs, client: &Client, output: &Output) -> Result {
     let PutArgs { key, value, if_absent, if_revision, if_value, ttl, lease, prev } = args;
     let value = read_value(&value, !output.in_shell)?;

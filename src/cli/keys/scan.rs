@@ -1,12 +1,10 @@
-//! `quicraft scan`: a range of keys, one row per line.
+//! `quicraft scan`: lists a key range, one row per line.
 //!
-//! **In and out:** a range goes in. `key TAB value` lines come out, keys alone with `--keys-only`,
-//! a number with `--count`, or one JSON object per line. Rows are escaped so that each is one line
-//! (`output`). A terminal shows only the beginning of long values. JSON has the numbers of each
-//! key, too.
+//! A row is `key TAB value` (escaped by `output`), only the key with `--keys-only`, or a JSON
+//! object that includes the key's metadata. Long values are truncated on a terminal.
 //!
-//! **Always:** rows are written as they arrive. So a scan of any size needs the memory of a few
-//! pages, and its reader may pause.
+//! Rows are streamed as they arrive, so a scan of any size needs only a few pages of memory, and
+//! the reader may pause.
 
 use std::ffi::OsString;
 use std::io;
@@ -26,20 +24,20 @@ use crate::client::{
 };
 use crate::config::{REVISION, count};
 
-/// The property by which rows are ordered.
+/// The sort order selected by `--sort`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Order {
-    /// The key
+    /// By key
     #[default]
     Key,
-    /// How many times the key was written since it was created
+    /// By the number of writes since the key was created
     Version,
-    /// The revision that created the key
+    /// By the revision that created the key
     Created,
-    /// The revision that wrote the value
+    /// By the revision that last modified the key
     Revision,
-    /// The value
+    /// By value
     Value,
 }
 
@@ -55,20 +53,20 @@ impl Order {
     }
 }
 
-/// Bounds for the revisions of rows.
+/// Flags that filter rows by revision.
 #[derive(Clone, Debug, Default, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct FilterArgs {
-    /// Only values that this revision or a later one wrote
+    /// Only keys last modified at or after this revision
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     min_revision: Option<u64>,
-    /// Only values that this revision or an earlier one wrote
+    /// Only keys last modified at or before this revision
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     max_revision: Option<u64>,
-    /// Only keys that this revision or a later one created
+    /// Only keys created at or after this revision
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     min_created: Option<u64>,
-    /// Only keys that this revision or an earlier one created
+    /// Only keys created at or before this revision
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     max_created: Option<u64>,
 }
@@ -84,48 +82,48 @@ impl FilterArgs {
     }
 }
 
-/// The range, and the parts of its rows.
+/// Arguments of `quicraft scan`.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct ScanArgs {
-    /// The same as --prefix
+    /// Same as --prefix
     #[arg(value_name = "PREFIX", conflicts_with_all = ["prefix", "from", "to"])]
     pub(crate) start: Option<OsString>,
-    /// Only keys that begin with this
+    /// Only keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["from", "to"])]
     pub(crate) prefix: Option<OsString>,
-    /// First key of the range
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY")]
     pub(crate) from: Option<OsString>,
-    /// End of the range: the first key that is not in it
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY")]
     pub(crate) to: Option<OsString>,
-    /// Rows at most
+    /// Maximum number of rows to print
     #[arg(long, value_name = "N", value_parser = count(0, u64::MAX))]
     pub(crate) limit: Option<u64>,
-    /// The order of the rows. Any but the first needs all rows before it prints one
+    /// Sort order; any order other than `key` reads all rows before printing the first
     #[arg(long, value_enum, value_name = "PROPERTY", default_value_t = Order::Key)]
     pub(crate) sort: Order,
-    /// From the last row to the first
+    /// Reverse the sort order
     #[arg(long)]
     pub(crate) reverse: bool,
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
-    /// Keys without their values
+    /// Print keys without their values
     #[arg(long)]
     pub(crate) keys_only: bool,
-    /// Only how many there are
+    /// Print only the number of keys
     #[arg(long, conflicts_with = "keys_only")]
     pub(crate) count: bool,
-    /// As one node has them, perhaps old, without asking the others
+    /// Read from a single node without requiring a quorum; the result may be stale
     #[arg(long)]
     pub(crate) local: bool,
-    /// As it was at this revision
+    /// Read at this revision instead of the latest
     #[arg(long, value_name = "REVISION", conflicts_with = "local", value_parser = REVISION)]
     pub(crate) rev: Option<u64>,
 }
 
 impl ScanArgs {
-    /// The request that they mean.
+    /// Converts the arguments to a scan request.
     pub(crate) fn request(self) -> ScanRequest {
         let keys = named_keys(None, self.prefix.or(self.start), self.from, self.to);
         let (from, to) = keys.bounds();
@@ -148,7 +146,7 @@ impl ScanArgs {
     }
 }
 
-/// The parts of rows that these flags ask for.
+/// Returns the scan mode selected by `--count` and `--keys-only`.
 pub(crate) fn mode(count: bool, keys_only: bool) -> ScanMode {
     match (count, keys_only) {
         (true, _) => ScanMode::Count,
@@ -157,7 +155,7 @@ pub(crate) fn mode(count: bool, keys_only: bool) -> ScanMode {
     }
 }
 
-/// The keys that the flags of a command name: one, those with a prefix, or a range.
+/// Converts a command's key arguments to a single key, a prefix or a range.
 pub(crate) fn named_keys(
     one: Option<OsString>,
     start: Option<OsString>,
@@ -173,10 +171,7 @@ pub(crate) fn named_keys(
     }
 }
 
-/// Reads the range and writes it to standard output.
-///
-/// # Errors
-/// [`Failure`](crate::cli::tools::Failure). Rows that were written before it are right.
+/// Runs `quicraft scan`. Rows printed before a failure are valid.
 pub(crate) async fn run(args: ScanArgs, client: &Client, output: &Output) -> Result {
     let request = args.request();
     let mode = request.mode;
@@ -193,27 +188,24 @@ pub(crate) async fn run(args: ScanArgs, client: &Client, output: &Output) -> Res
     write_rows(&mut stream, writer, |line, row| write_row(line, row, mode, output)).await
 }
 
-/// The part of a long value that a terminal shows. Pipes and JSON get all of it.
+/// Values are truncated to this length on a terminal. Pipes and JSON get the full value.
 const SHOWN_BYTES_MAX: usize = 200;
 
-/// Writes rows to standard output, at once.
-///
-/// # Errors
-/// Errors of standard output.
+/// Prints rows on standard output and flushes it.
 pub(crate) fn print_rows(rows: &[Row], output: &Output) -> Result {
     let mut lines = Vec::new();
     rows.iter().for_each(|row| write_row(&mut lines, row, ScanMode::Rows, output));
     print_bytes(&lines)
 }
 
-/// A row as JSON.
+/// Converts a row, with its metadata, to JSON.
 pub(crate) fn json_row(row: &Row) -> Json {
     let mut json = json_key(row);
     json["value"] = json_bytes(&row.value);
     json
 }
 
-/// A key with its numbers as JSON, without the value.
+/// Converts a row's key and metadata to JSON, without the value.
 fn json_key(row: &Row) -> Json {
     let mut json = json!({
         "key": json_bytes(&row.key), "revision": row.revision, "created": row.create_revision,
@@ -225,7 +217,7 @@ fn json_key(row: &Row) -> Json {
     json
 }
 
-/// Appends a line for a row.
+/// Formats a row and appends it to `line`, with a trailing newline.
 pub(crate) fn write_row(line: &mut Vec<u8>, row: &Row, mode: ScanMode, output: &Output) {
     match output.format {
         Format::Json => {
@@ -243,7 +235,7 @@ pub(crate) fn write_row(line: &mut Vec<u8>, row: &Row, mode: ScanMode, output: &
     line.push(b'\n');
 }
 
-/// Appends a value. A terminal gets the beginning of a long one.
+/// Appends an escaped value to `line`, truncating long values on a terminal.
 pub(crate) fn push_value(line: &mut Vec<u8>, value: &[u8], output: &Output) {
     let shown = if output.terminal { value.len().min(SHOWN_BYTES_MAX) } else { value.len() };
     push_field(line, &value[..shown], output.terminal);

@@ -1,10 +1,7 @@
-//! `quicraft txn`: several steps that happen together, or not at all.
+//! `quicraft txn`: runs an atomic transaction and prints its revision and results.
 //!
-//! **In and out:** lines that people write (`script`), or JSON of programs (`json`), come from a
-//! file, from standard input or from the shell. The revision and the results of all steps come out.
-//! `--dry-run` says what would be done (`dry_run`).
-//!
-//! **Always:** nothing is sent before the whole text was read without a mistake.
+//! The transaction is read from a file, standard input or the shell, in the line syntax (`script`)
+//! or as JSON (`json`). Nothing is sent until the entire input has been parsed successfully.
 
 mod dry_run;
 mod json;
@@ -22,25 +19,22 @@ use crate::cli::tools::{Failure, Output, Result, keys, print_bytes, print_line, 
 use crate::client::{Action, Client, Row, ScanMode, StepResult, Txn};
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
-/// The transaction's text.
+/// Arguments of `quicraft txn`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TxnArgs {
-    /// The file, - for standard input. In the shell: the lines after this one, up to `commit`
+    /// Input file, or - for standard input (in the shell: the following lines, up to `commit`)
     #[arg(value_name = "FILE|-", default_value = "-")]
     file: PathBuf,
-    /// Change nothing, and say what would be done
+    /// Show what the transaction would do, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// The lines that were typed in the shell.
+    /// The transaction entered in the shell, if any.
     #[arg(skip)]
     typed: Option<Txn>,
 }
 
 impl TxnArgs {
-    /// Checks whether the file exists, before any request to the cluster.
-    ///
-    /// # Errors
-    /// [`Failure`] that names it.
+    /// Checks that the input file can be read, before connecting to the cluster.
     pub(crate) fn check(&self) -> Result {
         match self.is_typed() {
             true => Ok(()),
@@ -48,21 +42,18 @@ impl TxnArgs {
         }
     }
 
-    /// Whether the text is on standard input, or in the lines of the shell.
+    /// Whether the transaction comes from standard input or the shell rather than from a file.
     pub(crate) fn is_typed(&self) -> bool {
         source::is_stdin(&self.file)
     }
 
-    /// These arguments with the transaction that was typed.
+    /// Attaches a transaction that was entered in the shell.
     pub(crate) fn typed(self, txn: Txn) -> TxnArgs {
         TxnArgs { typed: Some(txn), ..self }
     }
 }
 
-/// Applies the transaction.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs `quicraft txn`.
 pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Result {
     let txn = match args.typed {
         Some(txn) => txn,
@@ -86,7 +77,7 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
         print_bytes(&lines)?;
     }
     if results.is_none() {
-        say("it was applied, but the results are too long, or gone");
+        say("the transaction was applied, but its results are too large or no longer available");
     }
     if done.succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
 }
@@ -94,7 +85,7 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
 fn read(path: &Path) -> Result<Txn> {
     let is_stdin = source::is_stdin(path);
     if is_stdin && io::stdin().is_terminal() {
-        say("lines such as `if missing a`, `then`, `put a 1`; Ctrl-D sends them");
+        say("enter lines such as `if missing a`, `then`, `put a 1`, and press Ctrl-D to send");
     }
     let mut text = Vec::new();
     let limit = TEXT_BYTES_MAX + 1;
@@ -105,7 +96,7 @@ fn read(path: &Path) -> Result<Txn> {
     read.map_err(Failure::io("read", path))?;
     if text.len() as u64 > TEXT_BYTES_MAX {
         let reason =
-            format!("it is longer than {TEXT_BYTES_MAX} bytes: long values come from @FILE");
+            format!("the transaction exceeds {TEXT_BYTES_MAX} bytes: pass large values as @FILE");
         return Err(Failure::io("read", path)(io::Error::other(reason)));
     }
     let parsed = match text.trim_ascii_start().first() {
@@ -116,7 +107,7 @@ fn read(path: &Path) -> Result<Txn> {
     parsed.map_err(|reason| Failure::usage(format!("{name}, {reason}")))
 }
 
-/// The name of the case that was done, and its steps.
+/// Returns the name and the operations of the branch that was taken.
 fn case_of(txn: &Txn, succeeded: bool) -> (&'static str, &[Action]) {
     match succeeded {
         true if txn.is_conditional() => ("then", &txn.then),
@@ -125,7 +116,7 @@ fn case_of(txn: &Txn, succeeded: bool) -> (&'static str, &[Action]) {
     }
 }
 
-/// A line for each row that was read or returned, and for each number of keys.
+/// Formats the results of the operations: one line per returned row or key count.
 fn write_results(
     lines: &mut Vec<u8>,
     steps: &[Action],
@@ -176,5 +167,5 @@ fn result_json(result: &StepResult) -> Json {
     }
 }
 
-/// Nobody types more. Values of this length come from files.
+/// Maximum size of a transaction's text. Large values should be passed as `@FILE`.
 const TEXT_BYTES_MAX: u64 = 2 * VALUE_BYTES_CEILING as u64;

@@ -1,11 +1,8 @@
-//! `quicraft undelete`: brings removed keys back, as an older revision has them.
+//! `quicraft undelete`: restores deleted keys from an earlier revision.
 //!
-//! **In and out:** a prefix and a revision or a time go in. The number of keys that are missing now
-//! comes out. They are written with `--yes`, or if a person at the terminal agrees.
-//!
-//! **Always:** keys that had a lease are left out (`leased`). A key that is there stays as it is,
-//! also if somebody writes it meanwhile: each key is written under the condition that it is
-//! missing. The keys of a page are written together.
+//! Keys are written with `--yes` or after confirmation, one transaction per page of keys. Keys that
+//! had a lease are skipped by default (`leased`). Each write is conditional on the key being
+//! absent, so an existing key is never overwritten, even if it is created concurrently.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -16,40 +13,37 @@ use serde_json::json;
 use crate::cli::tools::{Failure, Leased, Moment, Output, Result, confirm, keys, terminal_text};
 use crate::client::{Client, Error, Row, ScanMode, ScanRequest, ScanStream, StepResult, Txn, key};
 
-/// The keys, and the moment whose values they get.
+/// Arguments of `quicraft undelete`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UndeleteArgs {
-    /// All keys that begin with this
+    /// Restore deleted keys that start with PREFIX
     #[arg(long, value_name = "PREFIX")]
     prefix: OsString,
-    /// A revision, a time such as 2026-01-31T12:00:00Z, or how long ago, such as 10m
+    /// Point to restore from: a revision, a timestamp (2026-01-31T12:00:00Z) or an age (10m)
     #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
     at: Moment,
-    /// Write the keys without asking
+    /// Restore the keys without asking for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
     leased: Leased,
 }
 
-/// Writes the keys that are missing.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs `quicraft undelete`.
 pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
     let revision = args.at.revision(client).await?;
     let prefix = args.prefix.into_vec();
     let find = async |mode| Missing::find(client, &prefix, revision, (mode, args.leased)).await;
     let report = |written: u64, Leased { left_out, .. }| {
         let json = || json!({"keys": written, "of_revision": revision, "left_out": left_out});
-        output.line(|| format!("{} of revision {revision} written", keys(written)), json)
+        output.line(|| format!("{} restored from revision {revision}", keys(written)), json)
     };
     if !args.yes {
         let mut missing = find(ScanMode::Keys).await?;
         let count = missing.count().await?;
         missing.leased.tell();
         let (all, prefix) = (keys(count), terminal_text(&prefix));
-        let action = || format!("bring back {all} with '{prefix}' of revision {revision}");
+        let action = || format!("restore {all} with prefix '{prefix}' from revision {revision}");
         if count == 0 || !confirm::ask(&action()).await? {
             return report(0, missing.leased);
         }
@@ -62,11 +56,11 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
     report(written, missing.leased)
 }
 
-/// Writes the missing keys, page by page. Returns their number.
+/// Restores the deleted keys page by page, and returns how many were written.
 async fn write(client: &Client, missing: &mut Missing) -> Result<u64> {
     let mut written = 0;
     let stopped = |written, error| {
-        Failure::after(written, format_args!("{} written, then", keys(written)), error)
+        Failure::after(written, format_args!("{} restored before an error", keys(written)), error)
     };
     loop {
         let page = missing.page().await.map_err(|error| stopped(written, error))?;
@@ -77,7 +71,7 @@ async fn write(client: &Client, missing: &mut Missing) -> Result<u64> {
         while let Some(mut part) = parts.pop() {
             match restore(client, &part).await {
                 Ok(count) => written += count,
-                // The nodes may have a lower `txn_max`. Nothing was written then.
+                // The nodes may have a lower `txn_max`. Nothing was written, so retry in halves.
                 Err(Error::Invalid { .. }) if part.len() > 1 => {
                     let rest = part.split_off(part.len() / 2);
                     parts.extend([rest, part]);
@@ -88,7 +82,7 @@ async fn write(client: &Client, missing: &mut Missing) -> Result<u64> {
     }
 }
 
-/// Writes each key that is still missing, all of them together. Returns their number.
+/// Writes the keys of `page` that are still absent in one transaction, and returns their number.
 async fn restore(client: &Client, page: &[Row]) -> Result<u64, Error> {
     let each = page.iter().map(|Row { key: name, value, .. }| {
         Txn::new().when(key(&**name).is_missing()).then(key(&**name).put(&**value))
@@ -101,11 +95,11 @@ async fn restore(client: &Client, page: &[Row]) -> Result<u64, Error> {
     Ok(results.iter().filter(written).count() as u64)
 }
 
-/// The rows of an old revision whose keys are missing now. Both are read side by side.
+/// Yields the rows of an old revision whose keys no longer exist, by merging two sorted scans.
 struct Missing {
     old: ScanStream,
     now: ScanStream,
-    /// The next key that is there now.
+    /// The next row from the scan of the latest revision.
     present: Option<Row>,
     leased: Leased,
 }
@@ -146,7 +140,7 @@ impl Missing {
         Ok(count)
     }
 
-    /// The rows of the next transaction.
+    /// Returns the next batch of rows to restore in one transaction.
     async fn page(&mut self) -> Result<Vec<Row>, Error> {
         let (mut page, mut bytes) = (Vec::new(), 0);
         while page.len() < PAGE_KEYS && bytes < PAGE_BYTES {
@@ -158,7 +152,7 @@ impl Missing {
     }
 }
 
-/// Keys in one transaction: as many as the usual `txn_max` allows.
+/// Maximum number of keys per transaction: the default `txn_max`.
 const PAGE_KEYS: usize = 128;
-/// Bytes in one transaction, but for the last key.
+/// Size limit per transaction. The last row may exceed it.
 const PAGE_BYTES: usize = 256 << 10;

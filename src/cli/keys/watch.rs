@@ -1,12 +1,11 @@
-//! `quicraft watch`: the changes of some keys, as they happen.
+//! `quicraft watch`: prints changes to a key range as they happen, or runs a command for each.
 //!
-//! **In and out:** keys go in. Each change is a line, escaped as in `scan`: the revision, `put` or
-//! `del`, the key, the value. Or it is a JSON object. With a command there are no lines. It runs
-//! once for each change, with the value on its standard input.
+//! Each change is one line (revision, `put` or `del`, key and value, escaped as in `scan`) or one
+//! JSON object. The output is flushed whenever no further change is pending.
 //!
-//! **Always:** the watch goes on until a signal, whatever happens to the cluster or to the command.
-//! Where changes are missing, it reports what they have led to. A command that cannot be started is
-//! tried again, and its change is not lost. Lines are written as soon as no further change waits.
+//! The watch runs until a signal arrives, and survives cluster and command failures. If the
+//! revisions it missed were compacted, it reports their net effect. A command that cannot be
+//! started is retried, so its change is not lost.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -34,40 +33,37 @@ use crate::cli::tools::{
 use crate::client::{Change, Client, Error, Value, Watch, WatchStream};
 use crate::config::REVISION;
 
-/// Which keys to watch, from when on, and what to do.
+/// Arguments of `quicraft watch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// The key
+    /// Key to watch
     #[arg(allow_negative_numbers = true, required_unless_present_any = ["prefix", "from", "to"])]
     key: Option<OsString>,
-    /// All keys that begin with this
+    /// Watch all keys that start with PREFIX
     #[arg(long, value_name = "PREFIX", conflicts_with_all = ["key", "from", "to"])]
     prefix: Option<OsString>,
-    /// First key of a range
+    /// Start of the key range (inclusive)
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     from: Option<OsString>,
-    /// End of the range: the first key that is not in it
+    /// End of the key range (exclusive)
     #[arg(long, value_name = "KEY", conflicts_with = "key")]
     to: Option<OsString>,
-    /// Begin with this revision instead of the next one
+    /// Start at this revision instead of with the next change
     #[arg(long, value_name = "REVISION", value_parser = REVISION)]
     rev: Option<u64>,
-    /// Begin with the present values. A single key that is not there counts as removed
+    /// Report the current values first; a single key that does not exist is reported as deleted
     #[arg(long, conflicts_with = "rev")]
     present: bool,
-    /// Show the old values, too
+    /// Also print the previous value of each changed key
     #[arg(long)]
     prev: bool,
-    /// Run this for each change, one after the other
+    /// Command to run for each change, one at a time
     #[arg(last = true)]
     command: Vec<OsString>,
 }
 
-/// Watches until a signal comes.
-///
-/// # Errors
-/// [`Failure`] if no node answers at the beginning, the cluster refuses the watch, or the output
-/// cannot be written.
+/// Runs `quicraft watch` until a signal arrives. Fails if the cluster is unreachable at the start,
+/// if it rejects the watch, or if the output cannot be written.
 pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Result {
     let mut signals = Signals::new()?;
     let keys = named_keys(args.key, args.prefix, args.from, args.to);
@@ -95,14 +91,13 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
     }
 }
 
-/// The change, or `None` after a message about changes that are missing.
+/// Returns the change. For a compaction error, prints a warning and returns `None`.
 fn heard(change: Result<Change, Error>) -> Result<Option<Change>> {
     match change {
         Ok(change) => Ok(Some(change)),
         Err(Error::Compacted { oldest }) => {
             say(format_args!(
-                "changes are missing, because the history begins with revision {oldest}: what they \
-                 have led to follows"
+                "revisions before {oldest} were compacted; resynchronizing from the current state"
             ));
             Ok(None)
         }
@@ -123,7 +118,7 @@ async fn print(
         let change = tokio::select! {
             biased;
             change = changes.next() => change,
-            // None is there yet.
+            // No change is pending, so flush the output before waiting.
             () = ready(()) => {
                 writer.flush().await?;
                 tokio::select! {
@@ -140,26 +135,26 @@ async fn print(
             writer.write(&line).await?;
         }
     }
-    // The reader may be slow. Another signal ends the waiting for it.
+    // Drain the output. The reader may be slow, so a second signal cancels the wait.
     tokio::select! {
         written = writer.finish() => Ok(written?),
         () = signals.next() => Ok(()),
     }
 }
 
-/// Returns when nobody reads standard output any more. Only a pipe tells so.
+/// Completes when the reader closes standard output, which is detectable only for a pipe.
 async fn reader_is_gone() {
-    // It waits for the pipe's state and never writes, so the pipe may stay a blocking one.
+    // This only polls for readiness and never writes, so the pipe can stay in blocking mode.
     let stdout =
         io::stdout().as_fd().try_clone_to_owned().and_then(Sender::from_owned_fd_unchecked);
     match stdout {
-        // An error of the wait itself means the same.
+        // Treat a failure to poll as a closed pipe too.
         Ok(stdout) => drop(stdout.ready(Interest::ERROR).await),
         Err(_) => pending().await,
     }
 }
 
-/// Appends a line for a change.
+/// Formats a change and appends it to `line`, with a trailing newline.
 fn write_change(line: &mut Vec<u8>, change: &Change, prev: bool, output: &Output) {
     if output.is_json() {
         line.extend_from_slice(output.json(&json_change(change, prev)).as_bytes());
@@ -191,8 +186,8 @@ fn kind(change: &Change) -> &'static str {
     if change.now.is_some() { "put" } else { "del" }
 }
 
-/// Runs the command for a change. A failure is reported and changes nothing. False if a signal came
-/// meanwhile.
+/// Runs the user's command for one change. A failure is only reported. Returns `false` if a signal
+/// arrived in the meantime.
 async fn react(command: &[OsString], change: &Change, signals: &mut Signals) -> bool {
     let report = |reason: &str| say(format_args!("revision {}: {reason}", change.revision));
     let running = tokio::select! {
@@ -212,14 +207,14 @@ async fn react(command: &[OsString], change: &Change, signals: &mut Signals) -> 
     }
     match running.code() {
         Ok(0) => {}
-        Ok(code) => report(&format!("the command ended with {code}")),
+        Ok(code) => report(&format!("the command exited with code {code}")),
         Err(error) => report(&error.to_string()),
     }
     goes_on
 }
 
-/// Starts the command. Goes on until the machine can: the program is being replaced, for example,
-/// or memory is short.
+/// Starts the user's command, retrying with backoff until it succeeds. A start can fail temporarily
+/// while the executable is being replaced or memory is low.
 async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> Running {
     let input = change.now.as_ref().map_or(&[][..], |row| &row.value);
     let (mut pause, mut told) = (PAUSE_MIN, String::new());
@@ -232,7 +227,7 @@ async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> 
             Err(failure) => failure.to_string(),
         };
         if reason != told {
-            report(&format!("{reason}: trying again"));
+            report(&format!("{reason}; retrying"));
             told = reason;
         }
         sleep(pause).await;
@@ -240,10 +235,10 @@ async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> 
     }
 }
 
-/// A file that is only in memory, to be read from its start.
+/// Returns an in-memory file that contains `bytes`, positioned at its start.
 fn file_of(bytes: &[u8]) -> io::Result<File> {
     let make = |flags| memfd_create("quicraft-watch", MemfdFlags::CLOEXEC | flags);
-    // Some systems insist that it cannot be executed. Older ones do not know the flag.
+    // Some kernels require `MFD_NOEXEC_SEAL`; older ones reject it as unknown.
     let made = match make(MemfdFlags::NOEXEC_SEAL) {
         Err(Errno::INVAL) => make(MemfdFlags::empty()),
         made => made,
@@ -254,7 +249,7 @@ fn file_of(bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-/// The variables of the command. Those without a value are removed.
+/// Returns the environment variables for the user's command. `None` unsets a variable.
 fn variables(change: &Change) -> [(&'static str, Option<OsString>); 6] {
     let text = |bytes: &[u8]| {
         let fits = bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0);
@@ -271,10 +266,10 @@ fn variables(change: &Change) -> [(&'static str, Option<OsString>); 6] {
     ]
 }
 
-/// The pause after a start that failed. It doubles.
+/// Initial backoff after the command fails to start. It doubles on each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Linux takes variables of 128 KiB, and two of them must leave room for the others.
+/// Maximum size of an environment variable: half of Linux's 128 KiB, as two can hold values.
 const VARIABLE_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]

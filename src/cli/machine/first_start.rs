@@ -1,8 +1,8 @@
-//! `quicraft node --new`, and `--join` with `--token`: the first start of a machine that has
-//! neither certificates nor a configuration.
+//! `quicraft node --new` and `--join --token`: the first start of a node that has neither
+//! certificates nor a configuration file.
 //!
-//! **Always:** `node.toml` comes last. Once it is there, the same line only starts the node. An
-//! interrupted first start goes on where it was.
+//! `node.toml` is written last. Once it exists, the same command simply starts the node; until
+//! then, the command resumes an interrupted first start.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::sync::Arc;
@@ -22,10 +22,8 @@ use crate::proto::client::Refusal;
 use crate::server::{self, Member, Overview, Phase, Settings};
 use crate::task;
 
-/// Founds a cluster of this one node, unless that is done. Returns whether it has done so.
-///
-/// # Errors
-/// [`Failure`] if the directories belong to another node, or cannot be written.
+/// Bootstraps a single-node cluster and returns `true`, or returns `false` if the configuration
+/// file already exists. Fails if the directories belong to another node.
 pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
     let (file, is_there) = keys.file();
     if is_there {
@@ -33,7 +31,7 @@ pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
     }
     let host = host.ok_or_else(|| {
         Failure::usage(
-            "--new needs --host HOST: the address at which other machines reach this one",
+            "--new requires --host HOST, the address at which other machines can reach this one",
         )
     })?;
     let given = keys.load_without_file()?;
@@ -51,57 +49,57 @@ pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
     client_file::write(&settings.certs, &endpoints)?;
     write_text(&file, &text)?;
     say(format_args!(
-        "A new cluster begins. The nodes do not need {}: keep it in a safe place.",
+        "Bootstrapped a new cluster. The nodes do not need {}: move it to a safe place.",
         settings.certs.join("ca.key").display()
     ));
     Ok(true)
 }
 
-/// Refuses directories with a node or a cluster that this first start has not made.
+/// Rejects directories that hold a node or cluster not created by an interrupted `--new`.
 fn check_new(settings: &Settings) -> Result {
     let Settings { certs, data, .. } = settings;
     let holds_data = node::holds_data(&OsDisk, data).map_err(server::Error::from)?;
     let has = |file: &str| certs.join(file).exists();
     if holds_data && !has_signer(certs) {
         return Err(Failure::usage(format!(
-            "{} holds a node already, which was not begun with --new: start it with `quicraft \
-             node`, or begin in an empty directory",
+            "{} already contains a node that was not created with --new: start it with `quicraft \
+             node`, or run --new in an empty directory",
             data.display()
         )));
     }
-    // The list for clients is written once there is data.
+    // `client.toml` is written after the data directory, so without data it implies data loss.
     if !holds_data && (has(CLIENT_FILE) || has_signer(certs) && !has("ca.key")) {
         return Err(Failure::usage(format!(
-            "{} is of a cluster that was begun already: begin another one in an empty directory. \
-             If this node has lost its data, see `quicraft node --rejoin`",
+            "{} belongs to an existing cluster: to bootstrap another cluster, use an empty \
+             directory. If this node has lost its data, see `quicraft node --rejoin`",
             certs.display()
         )));
     }
     Ok(())
 }
 
-/// Refuses another address than the one in the configuration.
+/// Rejects a `--host` that differs from the node's address in the configuration file.
 fn check_host(keys: &NodeKeys, host: Option<&str>) -> Result {
     let (Some(host), settings) = (host, keys.clone().load()?.settings) else { return Ok(()) };
     let own = settings.members.iter().find(|member| member.name == settings.name);
     let known = own.and_then(|own| own.peer_address.rsplit_once(':')).map(|(host, _)| host);
     match known.map(|known| known.trim_matches(['[', ']'])) {
         Some(known) if known != host => Err(Failure::usage(format!(
-            "--host is {host}, and {} says that others reach this node at {known}: change it \
-             there, or leave --host out",
+            "--host is {host}, but {} gives this node's address as {known}: edit the file, or \
+             omit --host",
             keys.file().0.display()
         ))),
         _ => Ok(()),
     }
 }
 
-/// The authority, its signer, this node, and the operator of this machine.
+/// Creates the CA, the intermediate CA, this node's certificate and an admin client certificate.
 fn make_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
     let Settings { certs, name, certificate_life, .. } = settings;
     if !has_signer(certs) {
         let key = certs.join("ca.key");
         if key.exists() && !certs.join("ca.crt").exists() {
-            // An earlier try ended between the two files. The key has signed nothing, and is kept.
+            // An earlier attempt stopped before writing ca.crt. Its key is unused; move it aside.
             let old = key.with_extension("key.old");
             fs::rename(&key, old).map_err(|source| Error::Io {
                 op: "rename",
@@ -128,10 +126,8 @@ fn make_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Gets this node's certificate for a token, unless it has one. Returns whether it has done so.
-///
-/// # Errors
-/// [`Failure`] if the token does not count, or no node answers.
+/// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
+/// node already has one.
 pub(crate) async fn enroll(
     keys: &NodeKeys,
     host: Option<&str>,
@@ -146,7 +142,7 @@ pub(crate) async fn enroll(
     }
     let token = token(text, Joins::Node)?;
     let host = host.map_or_else(|| own_address(via), |host| Ok(host.to_owned()))?;
-    // The addresses are checked before the token is used.
+    // Validate the addresses first, because the token is single-use.
     first_config(&given, name, &host, JOINER)?;
     let key = NewKey::load_or_make(certs)?;
     let request = Request {
@@ -164,14 +160,14 @@ pub(crate) async fn enroll(
     Ok(true)
 }
 
-/// The name of this machine, if a node can have it.
+/// Returns this machine's short host name, if it is a valid node name.
 fn host_name() -> Option<String> {
     let whole = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     let name = whole.trim().split('.').next()?.to_ascii_lowercase();
     (check_name(&name).is_ok() && name != "localhost").then_some(name)
 }
 
-/// Prints the command for the next machine, once this node is a member.
+/// Waits until this node is a member, then prints the join command for the next machine.
 pub(crate) async fn tell_next(overview: Arc<Overview>) {
     loop {
         tokio::time::sleep(PAUSE).await;
@@ -184,22 +180,22 @@ pub(crate) async fn tell_next(overview: Arc<Overview>) {
         let pass = match service.invite(None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
-                return tracing::warn!("there is no token for the next machine: {reason}");
+                return tracing::warn!("cannot create a join token for the next machine: {reason}");
             }
-            // A new cluster takes a moment until it can write tokens.
+            // Retry: a new cluster needs a moment before it can commit the token.
             Err(_) => continue,
         };
-        // The reader of the output may be slow, or gone.
+        // Print on another thread, because standard output may block.
         let told = task::spawn_blocking(move || {
-            say("The next machine joins with this command, within an hour. `quicraft token node` \
-                 makes another one:");
+            say("To add a node, run this command on its machine within 1 hour (`quicraft token \
+                 node` creates another token):");
             print_line(node_line(&pass))
         });
         return drop(told.await);
     }
 }
 
-/// The configuration of a node at its first start.
+/// Renders the configuration file that a node writes on its first start.
 fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<String> {
     let Settings { client_listen, peer_listen, data, .. } = &config.settings;
     let listen = |key: &str, usual: &SocketAddr| match config.is_given(key) {
@@ -215,7 +211,7 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
         client_address: with_port(host, client.port()),
     };
     check_address(&member.peer_address).map_err(|why| {
-        Failure::usage(format!("--host {host}: other machines cannot reach it: {why}"))
+        Failure::usage(format!("--host {host} is not reachable from other machines: {why}"))
     })?;
     let data = match config.is_given("data") {
         true => data.display().to_string(),
@@ -231,7 +227,7 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
     Ok(config.first_file(&keys, &[member]))
 }
 
-/// `HOST:PORT`, also for an IPv6 address.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(super) fn with_port(host: &str, port: u16) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(ip) => format!("[{ip}]:{port}"),
@@ -239,8 +235,8 @@ pub(super) fn with_port(host: &str, port: u16) -> String {
     }
 }
 
-/// Where to listen so that others reach `host`. An address of this machine alone stands for a
-/// machine of its own.
+/// Returns the listen IP for a node reachable at `host`: the wildcard address of the same family,
+/// or `host` itself if it is a loopback address, so that several nodes can share one machine.
 pub(super) fn everywhere(host: &str) -> IpAddr {
     if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
         return ip;
@@ -252,17 +248,19 @@ pub(super) fn everywhere(host: &str) -> IpAddr {
     }
 }
 
-/// The names in a node's certificate, for clients of etcd.
+/// The subject alternative names of a node certificate, which etcd clients verify.
 pub(super) fn certificate_hosts(host: &str) -> Vec<String> {
     let here = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
     let others = here.into_iter().filter(|other| other != host);
     [host.to_owned()].into_iter().chain(others).collect()
 }
 
-/// The address from which this machine reaches the cluster.
+/// Returns the local IP address that this machine uses to reach `via`.
 fn own_address(via: &str) -> Result<String> {
     let bad = |error: io::Error| {
-        Failure::usage(format!("cannot find a way to {via}: {error}. Give this machine's --host"))
+        Failure::usage(format!(
+            "no route to {via}: {error}. Specify this machine's address with --host"
+        ))
     };
     let to = via.to_socket_addrs().map_err(bad)?.next();
     let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
@@ -270,18 +268,18 @@ fn own_address(via: &str) -> Result<String> {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    // Nothing is sent.
+    // Connecting a UDP socket selects a route without sending anything.
     let socket = UdpSocket::bind((from, 0)).map_err(bad)?;
     socket.connect(to).map_err(bad)?;
     Ok(socket.local_addr().map_err(bad)?.ip().to_string())
 }
 
-/// The name of a cluster, before its random part.
+/// The default cluster name, to which a random suffix is added.
 pub(super) const CLUSTER_NAME: &str = "quicraft";
-/// The id in the configuration of a node that founds a cluster. A node that joins gets its id from
-/// the cluster. It must not have this one, with which it could found a cluster of its own.
+/// The member ID in the configuration of a node that bootstraps a cluster. A joining node gets its
+/// real ID from the cluster, and must use a different placeholder so that it never bootstraps.
 const FOUNDER: u64 = 1;
 const JOINER: u64 = 2;
-/// The list of nodes for clients, among the certificates.
+/// The endpoint list for clients, stored in the certificate directory.
 const CLIENT_FILE: &str = "client.toml";
 const PAUSE: Duration = Duration::from_millis(200);

@@ -1,9 +1,9 @@
-//! `quicraft node --init`, `--join`, `--rejoin` and `--init-or-join`: a node gets its place in a
-//! cluster before it starts.
+//! `quicraft node --init`, `--join`, `--rejoin` and `--init-or-join`: establishes a node's
+//! membership before the node starts.
 //!
-//! **Always:** the cluster that is joined decides who is a member. What the node's own directory
-//! says of another cluster does not count. No cluster is changed before a member has reached the
-//! node at its own address.
+//! The cluster being joined is authoritative for membership, whatever the node's data directory
+//! says about another cluster. The membership is not changed until the leader has reached the node
+//! at its advertised address.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,63 +17,57 @@ use crate::node;
 use crate::proto::address::check_address;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
 use crate::server::{self, Admitted, Asked, Known, Member, Overview, Phase, Settings, Waiting};
-use crate::task::LocalBoxed;
 
-/// Makes the data directory of a new member, unless it is there; `via` is a node of the cluster.
-pub(crate) fn join(
-    settings: &Settings,
-    via: Option<String>,
-    rejoins: bool,
-) -> LocalBoxed<'_, Result> {
-    Box::pin(async move {
-        let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
-        let is_foreign = has_foreign_data(settings, &endpoints).await?;
-        if is_foreign && !rejoins {
-            let at = endpoints.concat();
-            let text = format!(
-                "{} holds data that has no place in the cluster at {at}: it is of another cluster, or \
-             of this node's former life. `quicraft node --join {at} --rejoin` joins and keeps that \
-             data beside. Did clients write to it? Then save their keys first: `quicraft export`",
-                settings.data.display()
-            );
-            return Err(Failure::new(EXIT_NO_PLACE, text));
-        }
-        let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
-            info!("{} is a member already: it starts with the data that it has", settings.name);
-            return Ok(());
-        };
-        if endpoints.is_empty() {
-            return Err(Failure::usage(
-                "--rejoin needs --join HOST:PORT, or the other members in [[members]]",
-            ));
-        }
-        for own in settings.members.iter().filter(|member| member.name == settings.name) {
-            for address in [&own.peer_address, &own.client_address] {
-                if check_address(address).is_err() {
-                    return Err(Failure::usage(format!(
-                        "cannot join with {address} as its address: other nodes cannot reach that; \
-                     give this node's own entry in [[members]] the address where they can"
-                    )));
-                }
+/// Joins the cluster through `via` and creates the data directory, unless already a member.
+pub(crate) async fn join(settings: &Settings, via: Option<String>, rejoins: bool) -> Result {
+    let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
+    let is_foreign = has_foreign_data(settings, &endpoints).await?;
+    if is_foreign && !rejoins {
+        let at = endpoints.concat();
+        let text = format!(
+            "{} contains data that does not belong to the cluster at {at}: it is from another \
+             cluster or from a former membership of this node. To join and move that data aside, \
+             run `quicraft node --join {at} --rejoin`. If clients wrote to it, save their keys \
+             first with `quicraft export`",
+            settings.data.display()
+        );
+        return Err(Failure::new(EXIT_NO_PLACE, text));
+    }
+    let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
+        info!("{} is already a member; starting with its existing data", settings.name);
+        return Ok(());
+    };
+    if endpoints.is_empty() {
+        return Err(Failure::usage(
+            "--rejoin requires --join HOST:PORT, or the other members listed in [[members]]",
+        ));
+    }
+    for own in settings.members.iter().filter(|member| member.name == settings.name) {
+        for address in [&own.peer_address, &own.client_address] {
+            if check_address(address).is_err() {
+                return Err(Failure::usage(format!(
+                    "cannot join with the address {address}, which other nodes cannot connect to: \
+                     set a reachable address in this node's [[members]] entry"
+                )));
             }
-            try_addresses(settings, own, &endpoints).await?;
         }
-        let give_up = Instant::now() + PATIENCE;
-        let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
-        let admitted = admitted.map_err(refused)?;
-        let id = admitted.id;
-        server::init_joined(settings, &node, admitted)?;
-        info!("joined the cluster as member {id}");
-        Ok(())
-    })
+        try_addresses(settings, own, &endpoints).await?;
+    }
+    let give_up = Instant::now() + PATIENCE;
+    let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
+    let admitted = admitted.map_err(refused)?;
+    let id = admitted.id;
+    server::init_joined(settings, &node, admitted)?;
+    info!("joined the cluster as member {id}");
+    Ok(())
 }
 
 fn refused(error: ClientError) -> Failure {
     Failure::new(1, format!("cannot join: {error}"))
 }
 
-/// Whether the node's data has no place in the cluster at these addresses. Unless a node there says
-/// so, the data counts.
+/// Whether the node's data does not belong to the cluster at `endpoints`. If that cluster is
+/// unreachable, the data is assumed to belong to it.
 async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<bool> {
     let holds_data = node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)?;
     if !holds_data || endpoints.is_empty() {
@@ -85,8 +79,8 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
     Ok(server::is_foreign(settings, &mark)?)
 }
 
-/// Lets the leader dial this node at its own addresses, while it waits there. An address that is
-/// found only a little later, such as a new name, is good, too.
+/// Listens on this node's advertised addresses and has the leader dial them. Retries for a while,
+/// because a new DNS name may not resolve immediately.
 async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) -> Result {
     let waiting = Waiting::open(settings).await?;
     let question = Inspect::DialBack {
@@ -105,7 +99,7 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
         });
         let findings = match asked.await {
             Ok(findings) => findings,
-            // The leader runs an older version, and cannot do this.
+            // The leader runs an older version that does not support dial-back.
             Err(ClientError::Invalid { .. }) => break Ok(()),
             Err(error) => break Err(refused(error)),
         };
@@ -116,22 +110,23 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
         let Some(unreached) = problem(PEER_ADDRESS) else {
             if let Some(problem) = problem(CLIENT_ADDRESS) {
                 warn!(
-                    "clients are told to find this node at {problem} (as the leader sees it). If \
-                     they do not find it either, correct `client` in its own [[members]] entry"
+                    "the leader cannot reach this node's advertised client address {problem}. If \
+                     clients cannot reach it either, correct `client` in this node's [[members]] \
+                     entry"
                 );
             }
             break Ok(());
         };
         if Instant::now() >= *give_up.get_or_insert_with(|| Instant::now() + REACH_PATIENCE) {
             let text = format!(
-                "cannot join: the leader does not reach this node at {unreached}. Nothing was \
-                 changed. Correct `peer` in this node's own [[members]] entry, or let UDP through \
+                "cannot join: the leader cannot reach this node at {unreached}. Nothing was \
+                 changed. Correct `peer` in this node's [[members]] entry, or allow UDP traffic \
                  to that address"
             );
             break Err(Failure::new(1, text));
         }
         if reported.as_ref() != Some(&unreached) {
-            warn!("not yet joined: the leader does not reach this node at {unreached}");
+            warn!("not yet joined: the leader cannot reach this node at {unreached}");
             reported = Some(unreached);
         }
         tokio::time::sleep(PAUSE).await;
@@ -140,11 +135,11 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
     tried
 }
 
-/// Checks that no other process acts for this node: its data directory may be a copy. The others
-/// know where the member is found. If nobody answers, the node starts.
+/// Checks with the other members that this member is not already running elsewhere, for example
+/// from a copy of its data directory. If no member responds, the node may start.
 pub(crate) async fn check_single(settings: &Settings) -> Result {
     let Some((id, others)) = server::own_place(settings)? else { return Ok(()) };
-    // A process with the same ports is on this machine. The start names the port.
+    // If the ports are taken on this machine, binding them reports a clearer error later.
     if others.is_empty() || !server::has_free_ports(settings) {
         return Ok(());
     }
@@ -153,95 +148,94 @@ pub(crate) async fn check_single(settings: &Settings) -> Result {
     client.close().await;
     place.map_or(Ok(()), |at| {
         Err(Failure::refused(format!(
-            "{} runs already: it answers at {at}. Two processes must not act for one member. Stop \
-             the other one first; a copy of its directory is no second node, which needs a name, a \
-             certificate and `--join`",
+            "{} is already running at {at}, and a member must run only once: stop the other \
+             process first. A copy of a data directory is not a new node; a new node needs its \
+             own name and certificate, and `--join`",
             settings.name
         )))
     })
 }
 
-/// Checks that no cluster runs already that this node shall be a member of. Its clients would write
-/// to two clusters.
-pub(crate) fn may_found(settings: &Settings) -> LocalBoxed<'_, Result> {
-    Box::pin(async move {
-        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
-            // Nothing will be founded.
-            return Ok(());
-        }
-        check_alone(settings)?;
-        let others = others(settings);
-        if others.is_empty() {
-            return Ok(());
-        }
-        let client = match look(settings, others).await {
-            Ok(client) => client,
-            Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
-            Err(_) => return Ok(()),
-        };
-        let (members, leader) = (client.members(), client.leader());
-        let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
-        client.close().await;
-        let others = members.iter().filter(|member| member.name != settings.name);
-        match others.max_by_key(|member| leader == Some(member.id)) {
-            Some(member) if is_founded => {
-                let at = &member.client_address;
-                let is_member = members.iter().any(|member| member.name == settings.name);
-                let next = match is_member {
-                    true => format!(
-                        "it has a member {}; if that is this node and has lost its data, start it with \
-                     `quicraft node --rejoin`",
-                        settings.name
-                    ),
-                    false => format!("this node joins it with `quicraft node --join {at}`"),
-                };
-                Err(Failure::refused(format!(
-                    "no new cluster is founded, because {} answers at {at} as a member of a running \
+/// Checks that the configured members do not already form a running cluster. Bootstrapping a second
+/// one would split the clients' writes between two clusters.
+pub(crate) async fn may_found(settings: &Settings) -> Result {
+    if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+        // The node already has data, so nothing will be bootstrapped.
+        return Ok(());
+    }
+    check_alone(settings)?;
+    let others = others(settings);
+    if others.is_empty() {
+        return Ok(());
+    }
+    let client = match look(settings, others).await {
+        Ok(client) => client,
+        Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
+        Err(_) => return Ok(()),
+    };
+    let (members, leader) = (client.members(), client.leader());
+    let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
+    client.close().await;
+    let others = members.iter().filter(|member| member.name != settings.name);
+    match others.max_by_key(|member| leader == Some(member.id)) {
+        Some(member) if is_founded => {
+            let at = &member.client_address;
+            let is_member = members.iter().any(|member| member.name == settings.name);
+            let next = match is_member {
+                true => format!(
+                    "it already has a member named {}; if that is this node and it has lost its \
+                     data, start it with `quicraft node --rejoin`",
+                    settings.name
+                ),
+                false => format!("to join it, run `quicraft node --join {at}`"),
+            };
+            Err(Failure::refused(format!(
+                "refusing to bootstrap a new cluster, because {} at {at} is a member of a running \
                  one: {next}",
-                    member.name
-                )))
-            }
-            Some(_) | None => Ok(()),
+                member.name
+            )))
         }
-    })
+        Some(_) | None => Ok(()),
+    }
 }
 
-/// The first node of a cluster may begin alone. Another one would split the data of its clients.
+/// Only the node with ID 1 may bootstrap alone. Any other node would create a second cluster.
 fn check_alone(settings: &Settings) -> Result {
     match &settings.members[..] {
         [Member { id, name, .. }] if *id != 1 => Err(Failure::usage(format!(
-            "{name} knows no other member and has the id {id}: to join a running cluster, start it \
-             with `quicraft node --join HOST:PORT`, or list the others in [[members]]; a node that \
-             founds a cluster of its own has the id 1"
+            "{name} has ID {id} and no other members are configured: to join a running cluster, \
+             run `quicraft node --join HOST:PORT` or list the other members in [[members]]; only \
+             a node with ID 1 can bootstrap a single-node cluster"
         ))),
         _ => Ok(()),
     }
 }
 
-/// Makes the data directory of a node without data: as a member if one of the others has a leader,
-/// and as a founder otherwise. A founder that comes too late is refused by the others, and
-/// [`join_late`] makes it a member.
-pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
-    Box::pin(async move {
-        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
-            return Ok(());
-        }
-        check_alone(settings)?;
-        if has_leader(settings).await {
-            return join(settings, None, true).await;
-        }
-        match server::init(settings) {
-            // It has asked a cluster for a place before, and that cluster may be back soon.
-            Err(server::Error::Joining(_)) => return join(settings, None, true).await,
-            made => made?,
-        }
-        info!("no node has a leader: {} is a founder of a new cluster", settings.name);
-        Ok(())
-    })
+/// Initializes a node that has no data: joins if another configured node has a leader, and
+/// bootstraps otherwise. If the other nodes have meanwhile bootstrapped without it, they reject it,
+/// and [`join_late`] makes it a member.
+pub(crate) async fn init_or_join(settings: &Settings) -> Result {
+    if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+        return Ok(());
+    }
+    check_alone(settings)?;
+    if has_leader(settings).await {
+        return join(settings, None, true).await;
+    }
+    match server::init(settings) {
+        // An earlier join is unfinished, and that cluster may return soon, so do not bootstrap.
+        Err(server::Error::Joining(_)) => return join(settings, None, true).await,
+        made => made?,
+    }
+    info!(
+        "no node has a leader; {} is bootstrapping a new cluster as an initial member",
+        settings.name
+    );
+    Ok(())
 }
 
-/// Makes a place for a node whose run ended like this: the others have refused it, or an
-/// interrupted start has left an empty log. Data that has a place in the cluster stays.
+/// Recovers an `--init-or-join` node that the other nodes rejected, or whose interrupted start left
+/// an empty WAL. Data that belongs to the cluster is kept.
 pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Result {
     if has_leader(settings).await {
         return join(settings, None, true).await;
@@ -250,21 +244,21 @@ pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Resu
         server::Error::Data(node::Error::Empty(_)) => Ok(server::init(settings)?),
         server::Error::OtherData { .. } => Err(Failure::new(
             1,
-            "another data directory acts for this node, and no node has a leader that could take \
-             it in: the next start tries again",
+            "this member is registered with a different data directory, and there is no leader to \
+             admit it again; it will retry on the next start",
         )),
-        // A removed node must not start again and again.
+        // Keep the original exit code, so that a removed node is not restarted in a loop.
         ended => Err(ended.into()),
     }
 }
 
-/// Ends the run of a founder if the others have founded their cluster without it. Nodes with
-/// another list of founders do not tell it so.
+/// Stops a bootstrapping node if the other nodes have formed the cluster without it. Polling is
+/// needed because nodes with a different initial member list do not notify it.
 pub(crate) async fn watch_founder(settings: Settings, overview: Arc<Overview>) {
     let mut are_founded = false;
     loop {
         tokio::time::sleep(LATE_LOOK).await;
-        // A node in repair does not know the members.
+        // A node that is repairing its data does not know the membership.
         let is_running = overview.activity().phase() == Phase::Running;
         let Some(service) = overview.service().filter(|_| is_running) else { continue };
         if !service.membership.is_founding() {
@@ -274,12 +268,12 @@ pub(crate) async fn watch_founder(settings: Settings, overview: Arc<Overview>) {
             return service.membership.comes_too_late();
         }
         drop(service);
-        // Perhaps this node has just voted for that leader, and hears it soon.
+        // Wait one more round: this node may have just voted for that leader and hear from it soon.
         are_founded = has_leader(&settings).await;
     }
 }
 
-/// Whether one of the other nodes in the configuration has a leader.
+/// Whether any other configured node has a leader.
 async fn has_leader(settings: &Settings) -> bool {
     let others = others(settings);
     if others.is_empty() {
@@ -291,7 +285,7 @@ async fn has_leader(settings: &Settings) -> bool {
     members.is_ok()
 }
 
-/// Asks for a new member in the place of a node that lost its data, for as long as it takes.
+/// Returns the callback that rejoins a node after data loss. It retries without a deadline.
 pub(crate) fn ask(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> Asked {
     let settings = settings.clone();
     move |question, endpoints| {
@@ -303,13 +297,13 @@ pub(crate) fn ask(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> Asked 
     }
 }
 
-/// The addresses for clients of the other nodes in the configuration.
+/// The client addresses of the other configured members.
 fn others(settings: &Settings) -> Vec<String> {
     let others = settings.members.iter().filter(|member| member.name != settings.name);
     others.map(|member| member.client_address.clone()).collect()
 }
 
-/// A connection to whoever answers at once.
+/// Connects with a short timeout, to find out whether a cluster is running at `endpoints`.
 async fn look(settings: &Settings, endpoints: Vec<String>) -> Result<Client, ClientError> {
     Client::connect(Options { timeout: LOOK_TIMEOUT, ..options(settings, endpoints) }).await
 }
@@ -323,28 +317,26 @@ fn options(settings: &Settings, endpoints: Vec<String>) -> Options {
     }
 }
 
-/// Asks for a change of the members until it is made, the answer is final, or the time is up.
-fn ask_until(
+/// Requests a membership change, retrying until it succeeds, fails permanently, or times out.
+async fn ask_until(
     options: Options,
     question: &Manage,
     give_up: Option<Instant>,
-) -> LocalBoxed<'_, Result<Admitted, ClientError>> {
-    Box::pin(async move {
-        // The same request again is the same join.
-        repeat(options, give_up, async |client: &Client| {
-            let id = client.manage(question).await?;
-            let members = client.members().into_iter().map(|member| Known {
-                name: member.name,
-                peer: member.peer_address,
-                client: member.client_address,
-            });
-            Ok(Admitted { id, members: members.collect() })
-        })
-        .await
+) -> Result<Admitted, ClientError> {
+    // Retrying is safe, because the join request is idempotent.
+    repeat(options, give_up, async |client: &Client| {
+        let id = client.manage(question).await?;
+        let members = client.members().into_iter().map(|member| Known {
+            name: member.name,
+            peer: member.peer_address,
+            client: member.client_address,
+        });
+        Ok(Admitted { id, members: members.collect() })
     })
+    .await
 }
 
-/// Repeats a request until it succeeds, until the answer is final, or until the time is up.
+/// Retries a request on a new connection until it succeeds, fails permanently, or times out.
 async fn repeat<T>(
     options: Options,
     give_up: Option<Instant>,
@@ -384,10 +376,10 @@ fn is_final(error: &ClientError) -> bool {
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long the node's own address may stay unknown to the others.
+/// How long to retry while the leader cannot reach this node's peer address.
 const REACH_PATIENCE: Duration = Duration::from_secs(10);
-/// How long other nodes may take to say that they run a cluster.
+/// Timeout for checking whether the other nodes are running a cluster.
 const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(500);
-/// How often a founder looks for a cluster of the others.
+/// How often a bootstrapping node checks whether the other nodes have formed a cluster.
 const LATE_LOOK: Duration = Duration::from_secs(3);

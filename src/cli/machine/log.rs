@@ -1,10 +1,7 @@
-//! `quicraft log`: a node's log on disk, while the node does not run.
+//! `quicraft log`: inspects and salvages the WAL of a stopped node.
 //!
-//! **In and out:** a data directory goes in. Records or a verdict come out, and an exit code: 0 for
-//! a complete log, 1 for a damaged one.
-//!
-//! **Always:** `dump` and `verify` change nothing. Only `salvage` gives up lost entries, and only
-//! with `--yes`.
+//! `dump` and `verify` are read-only; `verify` exits with code 1 if the WAL is corrupt. Only
+//! `salvage --yes` discards entries.
 
 mod entry;
 mod keys;
@@ -21,55 +18,53 @@ use crate::node;
 use crate::raft::{EntryKind, Index, Term};
 use crate::wal::{self, Item, Opening, Report, What};
 
-/// What to do with a log.
+/// Subcommands of `quicraft log`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum LogCommand {
-    /// Print all records, good or bad
+    /// Print all WAL records, including corrupt ones
     Dump {
         #[command(flatten)]
         which: Which,
-        /// Print the values of entries, too
+        /// Also print the values in the entries
         #[arg(long)]
         bodies: bool,
     },
-    /// Check every byte; ends with 1 if the log is damaged
+    /// Verify the WAL's checksums; exits with code 1 if it is corrupt
     Verify(Which),
-    /// Save what no other node has: all keys into a file, or a damaged log
+    /// Recover data that no other node has: export all keys, or truncate a corrupt WAL
     ///
-    /// With --keys, writes all keys that the directory has, for `quicraft import` into a new
-    /// cluster. Values that may not be committed are marked. The directory is not changed.
+    /// With --keys, exports all keys for `quicraft import` into a new cluster, and marks values
+    /// that may be uncommitted. The data directory is not modified.
     ///
-    /// Without it, mends a damaged log by giving up everything from the first lost entry on.
+    /// With --yes, discards everything from the first lost entry onwards. Warning: this can lose
+    /// acknowledged writes. With neither flag, only reports what would be lost.
     Salvage {
         #[command(flatten)]
         which: Which,
-        /// Write all keys to this file, - for standard output
+        /// Export all keys to this file, or - for standard output
         #[arg(long, value_name = "FILE|-", conflicts_with = "yes")]
         keys: Option<PathBuf>,
-        /// Replace the file if it exists, when the new one is complete
+        /// Replace the output file if it exists, once the export is complete
         #[arg(long, requires = "keys")]
         overwrite: bool,
-        /// Do it, and do not only say what would be done
+        /// Truncate the WAL, instead of only reporting what would be lost
         #[arg(long)]
         yes: bool,
     },
 }
 
-/// The log to read.
+/// Arguments shared by the `quicraft log` subcommands.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Which {
-    /// The node's data directory, like data/n1
+    /// Data directory of the node, such as data/n1
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// How results are written
+    /// Output format
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
     output: Format,
 }
 
-/// Runs the subcommand.
-///
-/// # Errors
-/// [`Failure`] with the exit code that fits.
+/// Runs a `quicraft log` subcommand.
 pub(crate) fn run(command: &LogCommand) -> Result {
     let (LogCommand::Dump { which, .. }
     | LogCommand::Verify(which)
@@ -89,7 +84,7 @@ pub(crate) fn run(command: &LogCommand) -> Result {
     }
 }
 
-/// The disk for subcommands that change nothing.
+/// A read-only disk, for subcommands that must not modify the data directory.
 fn reading() -> Arc<dyn Disk> {
     Arc::new(ReadDisk::default())
 }
@@ -105,13 +100,12 @@ fn dump(log: &Path, bodies: bool, output: &Output) -> Result {
     written
 }
 
-/// One line for people.
+/// Formats an item of `log dump` as one line of text.
 fn text_of(item: &Item, bodies: bool) -> String {
     match item {
-        Item::Segment { path, incarnation, first_ordinal, .. } => format!(
-            "{}: made by opening {incarnation}, begins with record {first_ordinal}",
-            path.display()
-        ),
+        Item::Segment { path, incarnation, first_ordinal, .. } => {
+            format!("{}: incarnation {incarnation}, first record {first_ordinal}", path.display())
+        }
         Item::Record { offset, ordinal, durable, what } => {
             let what = match what {
                 What::Entry { index, term, kind: EntryKind::Command, body } => {
@@ -174,23 +168,23 @@ fn damage_json(damage: &wal::Damage) -> Json {
     json!({"path": path, "offset": damage.offset, "reason": damage.reason})
 }
 
-/// Names the directories of the nodes below, as `quicraft cluster` makes them.
+/// The error for a directory that is not a data directory. Lists any data directories inside it.
 fn no_data(dir: &Path) -> String {
     let below = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_node = |path: &PathBuf| node::holds_data(&ReadDisk::default(), path).unwrap_or(false);
     let mut nodes: Vec<_> = below.filter(is_node).map(|path| path.display().to_string()).collect();
     nodes.sort();
     match &nodes[..] {
-        [] => format!("{} holds no data of a node", dir.display()),
+        [] => format!("{} is not a node's data directory", dir.display()),
         nodes => format!(
-            "{} holds the data of several nodes: name one of {}",
+            "{} contains the data directories of several nodes: specify one of {}",
             dir.display(),
             nodes.join(", ")
         ),
     }
 }
 
-/// What [`LogCommand::Verify`] says of the node's data directory.
+/// Returns the text that `quicraft log verify` prints for a data directory.
 pub(crate) fn verdict(data: &Path) -> String {
     match wal::verify(&reading(), &data.join("wal")) {
         Ok(report) => report_text(&report),
@@ -207,7 +201,7 @@ fn verify(log: &Path, output: &Output) -> Result {
 fn report_text(report: &Report) -> String {
     let hard = &report.hard_state;
     let mut text = format!(
-        "{}: entries {} to {}, term {}, commit {} or more",
+        "{}: entries {} to {}, term {}, commit index at least {}",
         report.identity.node,
         report.base.0.next(),
         report.last,
@@ -221,9 +215,9 @@ fn report_text(report: &Report) -> String {
         text += &format!("\n{line}");
     }
     if report.has_unnamed_loss {
-        text += "\nmore was lost, and nobody can say what";
+        text += "\nfurther records were lost, but their extent is unknown";
     }
-    text + if report.damages.is_empty() { "\nwhole" } else { "\nDAMAGED" }
+    text + if report.damages.is_empty() { "\nOK (checksums verified)" } else { "\nCORRUPT" }
 }
 
 fn report_json(report: &Report) -> Json {
@@ -244,12 +238,12 @@ fn report_json(report: &Report) -> Json {
     })
 }
 
-/// Gives up lost entries, if `yes` is set.
+/// Truncates a corrupt WAL at its first lost entry. Without `yes`, only reports what would be lost.
 fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     let report = wal::verify(&reading(), log).map_err(Failure::refused)?;
     if report.damages.is_empty() {
         return output.line(
-            || "the log is whole: there is nothing to give up".to_owned(),
+            || "the WAL is intact: there is nothing to salvage".to_owned(),
             || json!({"whole": true}),
         );
     }
@@ -258,10 +252,10 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;
         return Err(Failure::refused(format!(
-            "nothing was changed. If another node has this data, start this one: it mends its log \
-             from there. If not, --yes gives up everything from the first lost entry on (a \
-             snapshot covers up to {}), also writes that were acknowledged; the damaged files are \
-             kept as *.damaged",
+            "nothing was changed. If another node has this data, start this node and it will \
+             repair its WAL automatically. Otherwise, add --yes to discard everything from the \
+             first lost entry onwards, including acknowledged writes (a snapshot covers entries \
+             up to {}); the corrupt files are kept as *.damaged",
             covered.map_or(0, |at| at.0.0)
         )));
     }
@@ -269,19 +263,18 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     let opening =
         wal::open(Arc::new(OsDisk), log, report.identity, options).map_err(Failure::refused)?;
     let Opening::Damaged(mut damaged) = opening else {
-        return Err(Failure::refused("the log is whole now"));
+        return Err(Failure::refused("the WAL is no longer corrupt"));
     };
     damaged.forget(covered.unwrap_or_default());
     let Some(last) = damaged.give_up().map_err(Failure::refused)? else {
         return Err(Failure::refused(
-            "not even the beginning of the log is known, and no snapshot covers it: nothing can be \
-             saved from here",
+            "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it",
         ));
     };
     damaged.mend().map_err(Failure::refused)?;
     output
         .line(
-            || format!("everything up to entry {last} is saved; what came after it is given up"),
+            || format!("salvaged everything up to entry {last}; later entries were discarded"),
             || json!({"last": last.0}),
         )
         .map_err(Failure::after_change)

@@ -1,5 +1,5 @@
-//! The commands that work on this machine: `node` and `cluster` run nodes, and `log` reads the log
-//! of one that is stopped.
+//! Commands that act on the local host: `node` and `cluster` run nodes, and `log` reads the WAL of
+//! a stopped node.
 
 pub(super) mod cluster;
 mod first_start;

@@ -1,15 +1,10 @@
-//! `quicraft node`: one node, in the foreground.
+//! `quicraft node`: runs one node in the foreground.
 //!
-//! **In and out:** arguments, `QUICRAFT_*` variables and `node.toml` go in. Log lines go to stderr
-//! (`diagnostics`), and so does the line of an error. The exit codes are in the table of `failure`.
+//! This module loads the configuration (`config`), performs any bootstrap or join, and runs the
+//! `server`, restarting it after each repair. Logs and the final error go to standard error.
 //!
-//! **Always:** SIGTERM and SIGINT stop the node gracefully, also while it starts or joins. A second
-//! one ends the process at once (`signals`). SIGHUP makes it read its certificates again, and never
-//! ends it.
-//!
-//! **Left out:** the work of a node (`server`), its settings (`config`).
-//!
-//! **More:** `keys` has the flags, `config::Config::gather` the order of precedence.
+//! SIGTERM and SIGINT shut the node down gracefully, even while it is starting or joining; a second
+//! signal exits immediately (`stop`). SIGHUP reloads the certificates and never stops the node.
 
 mod notify;
 mod start;
@@ -35,75 +30,77 @@ use crate::config::Config;
 use crate::disk::{BUS_ERROR, explain_bus_errors};
 use crate::server::{self, Ended, Overview, Phase, Settings};
 use crate::task;
-use crate::task::LocalBoxed;
 use crate::{api, diagnostics};
 
-/// Run one node
+/// Run a single node
 ///
-/// Every key of the configuration file is also a flag and a variable: --peer-listen,
-/// QUICRAFT_PEER_LISTEN. A flag overrides a variable, a variable overrides the file. An unknown
-/// variable QUICRAFT_… is a warning.
+/// On the first start, use --new to bootstrap a cluster or --join to join one. After that, plain
+/// `quicraft node` is enough.
 ///
-/// Ends with 0 after a graceful stop, 2 if what it was given is wrong (command line, configuration,
-/// certificates, ports), 4 if its data directory is in use, 74 if the disk failed, 75 if a mapped
-/// file was cut off under it, 76 if it must not start again with its data, 77 if its data or its
-/// cluster needs a newer version, 1 after any other error. A node whose data is damaged does not
-/// end: it fetches what it lacks from the others, or becomes a new member in its own place.
+/// Every setting in the configuration file also has a flag and an environment variable, such as
+/// --peer-listen and QUICRAFT_PEER_LISTEN. Flags override variables, which override the file.
+/// Unknown QUICRAFT_* variables produce a warning.
+///
+/// Exit codes: 0 after a graceful shutdown; 2 for an invalid command line, configuration,
+/// certificate or port; 4 if the data directory is in use; 74 if the disk failed; 75 if a
+/// memory-mapped file was truncated; 76 if the node must not be restarted with this data directory;
+/// 77 if the data or the cluster requires a newer version; 1 for any other error.
+///
+/// A node does not exit on corrupt data: it repairs it from its peers, or rejoins as a new member.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeArgs {
     #[command(flatten)]
     keys: NodeKeys,
-    /// Makes the data directory of a new cluster's node, once, and ends
+    /// Initialize the data directory of a new cluster's initial member, then exit
     #[arg(long)]
     init: bool,
-    /// Joins a running cluster by way of one of its nodes, unless it is a member already
+    /// Join a running cluster through the node at this address, unless already a member
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "init")]
     join: Option<String>,
-    /// Gets this node's certificate for a token of `quicraft token node`, at its first start
+    /// Join token from `quicraft token node`, exchanged for a certificate on the first start
     #[arg(long, value_name = "TOKEN", requires = "join")]
     token: Option<String>,
-    /// Begins a new cluster with this node: makes certificates and node.toml, unless it has them
+    /// Bootstrap a new cluster with this node, creating its certificates and node.toml
     ///
-    /// Prints the command with which the next machine joins. The same line starts the node again.
-    /// A service should start it with `quicraft node` alone: without its disk, this would begin yet
-    /// another cluster.
+    /// Prints the join command for the next node. Running the same command again restarts the node.
+    /// In a service unit, use plain `quicraft node`: if the disk is not mounted, --new would
+    /// bootstrap a second, empty cluster.
     #[arg(long, conflicts_with_all = ["init", "join", "rejoin", "init_or_join"])]
     new: bool,
-    /// The address at which other machines reach this one, for the first start with --new or
+    /// Address at which other machines reach this node; used on the first start with --new or
     /// --token
     #[arg(long, value_name = "HOST")]
     host: Option<String>,
-    /// Joins again after its data was lost: a new member takes the place of the one of this name
+    /// Rejoin after data loss, as a new member that replaces the member with this name
     #[arg(long, conflicts_with = "init")]
     rejoin: bool,
-    /// For orchestrators, at each start: a node without data joins the cluster, or founds it if
-    /// nobody leads one
+    /// For orchestrators: if the node has no data, join the cluster, or bootstrap it if it has no
+    /// leader
     ///
-    /// Not for machines whose disks may be missing at a start: nodes that all find no data found
-    /// a new cluster without data. The configuration must name the other members: a node with the
-    /// id 1 that knows only itself founds a cluster of its own.
+    /// Warning: use this only if the node cannot start without its volume, because nodes that all
+    /// find no data bootstrap a new, empty cluster. The configuration must list the other members:
+    /// a node with ID 1 that lists only itself bootstraps a separate cluster.
     #[arg(long, conflicts_with_all = ["init", "join", "rejoin"])]
     init_or_join: bool,
-    /// Says whether the node could start: configuration, certificates, data directory, ports.
-    /// Changes nothing
+    /// Check the configuration, certificates, data directory and ports without changing anything,
+    /// then exit
     #[arg(long)]
     check: bool,
-    /// Prints what holds, in the form of node.toml, with the place that each value comes from, and
-    /// ends
+    /// Print the effective configuration as TOML, with the source of each value, then exit
     #[arg(long, conflicts_with = "check")]
     print_config: bool,
-    /// Collects what helps to find out why the node does not start, and ends
+    /// Write a diagnostics bundle for a node that does not start, then exit
     ///
-    /// The file is like that of `quicraft debug`, which asks a running node. It has no private key
-    /// and no data of clients.
+    /// This is the offline counterpart of `quicraft debug`. The bundle contains no private keys or
+    /// client data.
     #[arg(long, value_name = "FILE|-", conflicts_with_all = ["check", "print_config"])]
     report: Option<PathBuf>,
-    /// Stops gracefully when standard input ends, for a supervisor that may die
+    /// Shut down gracefully when standard input closes, so that the node exits with its supervisor
     #[arg(long, hide = true)]
     stop_on_stdin_eof: bool,
 }
 
-/// Runs a node until it is told to stop.
+/// Runs `quicraft node` and returns the exit code.
 #[must_use]
 pub(crate) fn run(args: NodeArgs) -> ExitCode {
     let ended = serve(args);
@@ -119,24 +116,24 @@ pub(crate) fn run(args: NodeArgs) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// The ports of an earlier run are busy until its last task has ended, which may be one that
-/// installs a long snapshot.
+/// Attempts to bind the ports after an in-process restart. They stay in use until the previous
+/// run's last task exits, which may be installing a large snapshot.
 const PORT_TRIES: u32 = 1200;
 const PORT_PAUSE: Duration = Duration::from_millis(50);
-/// A disk that damages a repaired log this often is not worth another repair.
+/// Maximum number of in-process restarts for repair. Beyond that, the disk is presumed faulty.
 const LIVES_MAX: usize = 10;
 
-/// Files that a node has open at a time: sockets, the runtime, the log, snapshots, certificates.
+/// File descriptors that a node needs: for sockets, the runtime, WAL, snapshots and certificates.
 const FILES_MIN: usize = 32;
 
 fn serve(args: NodeArgs) -> Result {
-    // `quicraft cluster` starts a node through a link of another name. Systems without this file
-    // show the right name anyway.
+    // `quicraft cluster` starts nodes through /proc/self/exe, so the process name would be "exe".
+    // Ignore the error: systems without this file show the right name anyway.
     let _ = std::fs::write("/proc/self/comm", "quicraft");
     environment::check_files(FILES_MIN).map_err(Failure::usage)?;
     let runtime = Builder::new_current_thread().enable_all().build().map_err(no_runtime)?;
-    // From now on SIGHUP does not end the process. A running node reads its certificates again at
-    // SIGHUP.
+    // Install the handler early, so that SIGHUP never kills the process. Once the node is running,
+    // SIGHUP reloads its certificates.
     let _hangups = {
         let _context = runtime.enter();
         signal(SignalKind::hangup()).map_err(no_runtime)?
@@ -172,7 +169,7 @@ fn serve(args: NodeArgs) -> Result {
     config.notes.iter().for_each(|note| info!("{note}"));
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
     let ended = run_lives(&runtime, (&config, is_first), &args, shutdown);
-    // A request to a name server may still be under way.
+    // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
     ended
 }
@@ -181,7 +178,7 @@ fn no_runtime(error: io::Error) -> Failure {
     Failure::new(1, format!("cannot start the runtime: {error}"))
 }
 
-/// The machine may get an address later, and systemd does not repeat a start after 2.
+/// Exit code 1 for an address that may be assigned later, because systemd does not restart on 2.
 fn no_port(error: io::Error) -> Failure {
     Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
 }
@@ -191,26 +188,20 @@ fn about(config: &Config) -> diagnostics::About {
     diagnostics::About { name, data, config: config.to_toml() + "\n" }
 }
 
-/// Makes the data directory of a node that shall join or found a cluster by itself. Checks that the
-/// node does not run already.
-fn make_data<'a>(
-    settings: &'a Settings,
-    args: &'a NodeArgs,
-    overview: &'a Overview,
-) -> LocalBoxed<'a, Result> {
-    Box::pin(async move {
-        if args.init_or_join {
-            overview.activity().enter(Phase::Joining);
-            join::init_or_join(settings).await?;
-        } else if args.join.is_some() || args.rejoin {
-            overview.activity().enter(Phase::Joining);
-            join::join(settings, args.join.clone(), args.rejoin).await?;
-        }
-        join::check_single(settings).await
-    })
+/// Bootstraps or joins as the flags request, then checks that this member is not already running
+/// elsewhere.
+async fn make_data(settings: &Settings, args: &NodeArgs, overview: &Overview) -> Result {
+    if args.init_or_join {
+        overview.activity().enter(Phase::Joining);
+        join::init_or_join(settings).await?;
+    } else if args.join.is_some() || args.rejoin {
+        overview.activity().enter(Phase::Joining);
+        join::join(settings, args.join.clone(), args.rejoin).await?;
+    }
+    join::check_single(settings).await
 }
 
-/// Joins if asked to, and runs the node. Runs it again after each repair.
+/// Joins the cluster if requested, then runs the node, restarting it after each repair.
 fn run_lives(
     runtime: &Runtime,
     (config, is_first): (&Config, bool),
@@ -219,10 +210,10 @@ fn run_lives(
 ) -> Result {
     runtime.block_on(async {
         let mut shutdown = std::pin::pin!(shutdown);
-        // Probes are answered from here on.
+        // Bind the ports before joining, so that health probes get a response meanwhile.
         let overview = Arc::new(Overview::new(start::own(args.stop_on_stdin_eof)));
         let _notifier = Notifier::start(&overview).unwrap_or_else(|error| {
-            warn!("systemd cannot be told how the node is doing: {error}");
+            warn!("cannot send status notifications to systemd: {error}");
             None
         });
         let doors = api::Doors::bind(&config.settings, Arc::clone(&overview)).map_err(no_port)?;
@@ -245,7 +236,7 @@ fn run_lives(
             let node = (&config.settings, &*overview);
             let ended = server::run(node, open_doors, &mut shutdown, &ask).await;
             drop(open);
-            // A node that was told to stop does not run again. The next start repairs its data.
+            // Do not restart during a shutdown. The next start will repair the data.
             let is_stopping = overview.activity().phase() == Phase::Stopping;
             let may_join = args.init_or_join && lives == 0 && !is_stopping;
             match ended {
@@ -274,14 +265,15 @@ fn run_lives(
         Err(Failure::new(
             1,
             format!(
-                "the data was damaged {LIVES_MAX} times in a row while the node ran: check the disk"
+                "the data was corrupted {LIVES_MAX} times in a row while the node was running: \
+                 check the disk"
             ),
         ))
     })
 }
 
-/// Whether `--init-or-join` can make another place for the node: the others have refused it, or an
-/// interrupted start has left an empty log.
+/// Whether `--init-or-join` can recover from this error by joining again: the other nodes rejected
+/// this one, or an interrupted start left an empty WAL.
 fn has_no_place(error: &server::Error) -> bool {
     matches!(
         error,
@@ -291,8 +283,8 @@ fn has_no_place(error: &server::Error) -> bool {
     )
 }
 
-/// Prints the result of each check for a start; `is_made` says whether the data directory must
-/// exist.
+/// Implements `--check`: prints the result of each startup check. `needs_data` says whether the
+/// data directory must already exist.
 fn check(config: &Config, is_made: bool) -> Result {
     config.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
     let mut is_fit = true;
@@ -305,10 +297,14 @@ fn check(config: &Config, is_made: bool) -> Result {
             }
         }
     }
-    if is_fit { Ok(()) } else { Err(Failure::usage("the node cannot start like this")) }
+    if is_fit {
+        Ok(())
+    } else {
+        Err(Failure::usage("the node cannot start until these errors are fixed"))
+    }
 }
 
-/// Writes what is known of a node that does not run, with the result of each check.
+/// Implements `--report`: writes a diagnostics bundle that includes the startup check results.
 fn report(config: &Config, is_made: bool, file: PathBuf) -> Result {
     let about = about(config);
     let archive = Archive::open(about.name.clone(), Some(file), false)?;
@@ -329,14 +325,14 @@ fn report(config: &Config, is_made: bool, file: PathBuf) -> Result {
 
 fn print(text: &str) -> Result {
     match print_line(text) {
-        // The reader is gone.
+        // A closed pipe is not an error.
         Err(Failure::OutputClosed) => Ok(()),
         printed => printed,
     }
 }
 
-/// A bug ends the process, whichever thread or task it is in. Without its log, links or listeners a
-/// node would go on half alive, and no other one would take its place.
+/// Makes a panic in any thread or task abort the process. Otherwise the node could keep running
+/// without its WAL writer, peer links or listeners, and would never be restarted.
 fn end_at_panics() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -1,10 +1,8 @@
-//! `quicraft cluster plan`: the files of a cluster of several machines, for those who bring files
-//! to machines with a tool.
+//! `quicraft cluster plan`: generates the files of a multi-machine cluster, for distribution with a
+//! configuration management tool.
 //!
-//! **In and out:** names and addresses go in. A folder for each machine comes out, and one each for
-//! the authority and for the first client.
-//!
-//! **Always:** nothing is written before all names and addresses are good.
+//! The output has one directory per node, one for the CA and one for an admin client. Nothing is
+//! written until all names and addresses have been validated.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,18 +20,18 @@ use crate::pki::{Authority, Identity, Role, Terms};
 use crate::proto::address::{check_address, is_name};
 use crate::server::Member;
 
-/// The machines, and where their files go.
+/// Arguments of `quicraft cluster plan`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PlanArgs {
-    /// The nodes, each with the address at which the others reach it
+    /// Name of each node, and the address at which the other nodes reach it
     #[arg(required = true, value_name = "NAME=HOST")]
     nodes: Vec<Place>,
-    /// A new directory for the files
+    /// Output directory; must be empty or not exist
     #[arg(short, long, value_name = "DIR", default_value = "cluster")]
     output: PathBuf,
 }
 
-/// A node and its machine.
+/// A `NAME=HOST` argument: a node and the address of its machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Place {
     name: String,
@@ -44,9 +42,12 @@ impl FromStr for Place {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Place, String> {
-        let (name, host) = text.split_once('=').ok_or("give NAME=HOST, such as n1=10.0.0.1")?;
+        let (name, host) = text.split_once('=').ok_or("expected NAME=HOST, such as n1=10.0.0.1")?;
         if !is_name(name) || ["ca", "client"].contains(&name) {
-            return Err(format!("{name:?} cannot be the name of a node: use a-z, 0-9 and '-'"));
+            return Err(format!(
+                "invalid node name {name:?}: use a-z, 0-9 and '-' (\"ca\" and \"client\" are \
+                 reserved)"
+            ));
         }
         let host = host.trim_matches(['[', ']']);
         check_address(&with_port(host, PEER_PORT)).map_err(|why| why.to_string())?;
@@ -54,11 +55,8 @@ impl FromStr for Place {
     }
 }
 
-/// Writes the files, and prints the directory.
-///
-/// # Errors
-/// [`Failure`] for a name or an address that is there twice, and if the directory has something in
-/// it already.
+/// Writes the files and prints the output directory. Fails if a name or address is repeated, or if
+/// the directory is not empty.
 pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
     check(nodes, output)?;
     let members: Vec<Member> = (1..)
@@ -74,10 +72,10 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
     let office = output.join("ca");
     let authority = Authority::create(&office, CLUSTER_NAME)?;
     authority.create_signer()?;
-    // The certificates are made where they belong, by a copy of the signer.
+    // Issue each certificate directly in its final directory, using a copy of the intermediate CA.
     let hand_out = |owner: &Identity, hosts: &[String]| -> Result<PathBuf> {
         let certs = output.join(owner.name()).join("certs");
-        fs::create_dir_all(&certs).map_err(Failure::io("make", &certs))?;
+        fs::create_dir_all(&certs).map_err(Failure::io("create", &certs))?;
         ["ca.crt"].iter().chain(&SIGNER).try_for_each(|file| copy(&office, &certs, file))?;
         let terms = Terms::now(config.settings.certificate_life, true);
         Authority::load_signer(&certs)?.issue(owner, hosts, terms, false)?;
@@ -103,11 +101,11 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
     for Place { name, host } in nodes {
         let folder = output.join(name);
         say(format_args!(
-            "Copy {} to {host}, and run there: quicraft node --init-or-join",
+            "Copy {} to {host}, and run `quicraft node --init-or-join` in it.",
             folder.display()
         ));
     }
-    say(format_args!("No node needs {}: keep it in a safe place.", office.display()));
+    say(format_args!("The nodes do not need {}: move it to a safe place.", office.display()));
     print_line(output.display()).map_err(Failure::after_change)
 }
 
@@ -115,17 +113,17 @@ fn check(nodes: &[Place], output: &Path) -> Result {
     for of in [|place: &Place| place.name.clone(), |place: &Place| place.host.clone()] {
         let mut seen = BTreeSet::new();
         if let Some(twice) = nodes.iter().map(of).find(|it| !seen.insert(it.clone())) {
-            return Err(Failure::usage(format!("{twice} is there twice")));
+            return Err(Failure::usage(format!("{twice} is listed twice")));
         }
     }
     if fs::read_dir(output).is_ok_and(|mut found| found.next().is_some()) {
-        let text = format!("{} is not empty: name a new directory with -o", output.display());
+        let text = format!("{} is not empty: specify a new directory with -o", output.display());
         return Err(Failure::usage(text));
     }
     Ok(())
 }
 
-/// Copies a file, and lets only its owner read a key.
+/// Copies a certificate or key file. A key gets mode 0600.
 fn copy(from: &Path, to: &Path, file: &str) -> Result {
     let (from, to) = (from.join(file), to.join(file));
     let content = fs::read(&from).map_err(Failure::io("read", &from))?;
@@ -170,8 +168,8 @@ mod tests {
     fn a_mistake_writes_nothing() {
         for (text, why) in [
             ("n1", "NAME=HOST"),
-            ("N1=10.0.0.1", "name of a node"),
-            ("ca=10.0.0.1", "name of a node"),
+            ("N1=10.0.0.1", "invalid node name"),
+            ("ca=10.0.0.1", "invalid node name"),
             ("n1=0.0.0.0", "every"),
         ] {
             let error = text.parse::<Place>().unwrap_err();

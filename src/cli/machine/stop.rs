@@ -1,12 +1,12 @@
-//! Stops a node: on SIGTERM, on SIGINT, and at the end of its supervisor.
+//! Shuts a node down on SIGTERM, on SIGINT, or when its supervisor exits.
 //!
-//! A node's own thread may be busy for long: it reads the log at the start, repairs it, or writes a
-//! last snapshot. So signals have a thread of their own.
+//! Signals are handled on a dedicated thread, because the node's thread can be busy for a long time
+//! replaying or repairing the WAL, or writing the final snapshot.
 //!
-//! **Always:** the first signal stops the node gracefully. If the node has not started yet, the
-//! process ends at once. That is as safe as a crash, because nothing is acknowledged then. A second
-//! signal, later than [`SAME_WISH`], ends the process at once. If nobody reads standard error, that
-//! costs [`END_PATIENCE`].
+//! The first signal starts a graceful shutdown. If the node is still starting, the process exits
+//! immediately, which is as safe as a crash because nothing has been acknowledged. A second signal
+//! after [`SIGNAL_DEBOUNCE`] also exits immediately. A blocked standard error delays an exit by at
+//! most [`EXIT_TIMEOUT`].
 
 use std::future::pending;
 use std::io::{self, Read};
@@ -22,8 +22,8 @@ use tracing::info;
 use crate::cli::tools::{SAME_WISH, say};
 use crate::diagnostics;
 
-/// Resolves when the node shall stop; `on_stdin_end` says whether the end of standard input is a
-/// reason too.
+/// Returns a future that completes when the node should shut down: on a signal or, if
+/// `on_stdin_end` is set, when standard input closes.
 pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let signals = {
@@ -41,8 +41,8 @@ pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()
     })
 }
 
-/// Passes the first wish on by `stop`, and ends the process at the second one. The node answers
-/// when it hears of the first.
+/// Forwards the first shutdown request through `stop` and waits for the node to acknowledge it.
+/// Exits the process on the second request.
 async fn listen(
     [mut terminate, mut interrupt]: [Signal; 2],
     on_stdin_end: bool,
@@ -56,15 +56,15 @@ async fn listen(
     };
     let why = tokio::select! {
         why = next() => why,
-        () = stdin_end(), if on_stdin_end => "the end of its supervisor",
+        () = stdin_end(), if on_stdin_end => "its supervisor exited",
     };
-    // Before the node hears of it, and writes its last line.
+    // Log before notifying the node, so that this line precedes the node's final one.
     info!("stopping after {why}");
     let (hear, heard) = oneshot::channel();
-    // A node that ends by itself at this moment no longer listens.
+    // Ignore the error: the node may be exiting on its own.
     let _ = stop.send(hear);
     if timeout(HEARING, heard).await.is_err() {
-        info!("stopped before the node had started");
+        info!("stopped before startup had completed");
         end_soon(|| process::exit(0));
         diagnostics::finish();
         process::exit(0);
@@ -78,22 +78,22 @@ async fn listen(
     next().await;
     end_soon(|| process::exit(1));
     diagnostics::finish();
-    say("error: stopped by a second signal, before the end of the graceful stop");
+    say("error: a second signal aborted the graceful shutdown");
     process::exit(1);
 }
 
-/// Ends the process in this way, unless it has ended by itself within [`END_PATIENCE`]. If nobody
-/// reads standard error, whoever writes the last lines waits for ever.
+/// Calls `end` to terminate the process if it is still running after [`EXIT_TIMEOUT`]. Writing the
+/// final log lines can block forever if nothing reads standard error.
 pub(crate) fn end_soon(end: impl FnOnce() + Send + 'static) {
-    // Without a thread, the process ends once somebody reads on.
+    // If the thread cannot be spawned, the process exits once standard error is read again.
     let _ = thread::Builder::new().spawn(move || {
         thread::sleep(END_PATIENCE);
         end();
     });
 }
 
-/// Returns at the end of standard input. The reading thread blocks until then and ends with the
-/// process.
+/// Completes when standard input reaches end-of-file. The reading thread is detached and blocks
+/// until then.
 async fn stdin_end() {
     let (ended, end) = oneshot::channel::<()>();
     thread::spawn(move || {
@@ -104,8 +104,8 @@ async fn stdin_end() {
     let _ = end.await;
 }
 
-/// A running node hears of a stop within a turn. One that does not within this time is busy with
-/// its start.
+/// How long to wait for the node to acknowledge a shutdown request. A running node does so within
+/// one event-loop iteration, so a node that does not is still starting.
 const HEARING: Duration = Duration::from_secs(1);
-/// How long the last lines of a process may take.
+/// How long an exiting process may spend writing its final log lines.
 const END_PATIENCE: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! Completes commands and flags on a terminal.
+//! Tab completion of commands and flags in the interactive shell.
 
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
@@ -6,7 +6,7 @@ use rustyline::hint::Hinter;
 use rustyline::validate::Validator;
 use rustyline::{Context, Helper};
 
-/// Completes the first word, and the flags of its command, by the definition of a line.
+/// Completes command names and their flags from the shell's clap definition.
 pub(super) struct Commands(pub(super) clap::Command);
 
 impl Commands {
@@ -15,7 +15,7 @@ impl Commands {
         let word = &line[start..];
         let choices: Vec<String> = match line[..start].split_whitespace().next() {
             None => self.0.get_subcommands().map(|it| it.get_name().to_owned()).collect(),
-            // It may be an argument.
+            // Offer no flags for an empty word, which may become a positional argument.
             Some(_) if word.is_empty() => Vec::new(),
             Some(command) => {
                 let flags = self.0.find_subcommand(command).map(clap::Command::get_arguments);

@@ -1,11 +1,11 @@
-//! The words for errors of the client library, with the next command.
+//! Error messages for client library errors, with a hint on what to do next.
 
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use crate::client::Error;
 
-/// The message for people.
+/// Returns the user-facing message for a client error.
 pub(crate) fn client_text(error: &Error) -> String {
     match error {
         Error::Unreachable { tried } if !tried.is_empty() => {
@@ -15,10 +15,11 @@ pub(crate) fn client_text(error: &Error) -> String {
                 host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
             };
             let hint = if tried.iter().all(is_here) {
-                "is the cluster running? If it is on other machines, name them (--endpoints, \
-                 client.toml)"
+                "is the cluster running? If it runs on other machines, set --endpoints or edit \
+                 client.toml"
             } else {
-                "is the cluster running, and are these its addresses? (--endpoints, client.toml)"
+                "is the cluster running, and are these addresses correct? (--endpoints, \
+                 client.toml)"
             };
             let nothing = tried.iter().all(|(_, cause)| cause == "nothing is listening");
             match nothing {
@@ -32,46 +33,44 @@ pub(crate) fn client_text(error: &Error) -> String {
         Error::Denied { role } => {
             let more = if role == "readonly" { "readwrite" } else { "admin" };
             format!(
-                "{error}: `quicraft cert client NAME --role {more}` makes a client that may do \
-                 more, and --name NAME uses it"
+                "{error}: create a client with more permissions with `quicraft cert client NAME \
+                 --role {more}`, and select it with --name NAME"
             )
         }
         Error::OtherCluster { .. } => format!(
-            "{error}: take the addresses of the wrong one out (--endpoints, client.toml); a node \
-             that was to be a member of the other joins it with `quicraft node --join HOST:PORT \
-             --rejoin`"
+            "{error}: remove the wrong cluster's addresses from --endpoints or client.toml; to \
+             move a node to the other cluster, run `quicraft node --join HOST:PORT --rejoin` on it"
         ),
         Error::BeforeHistory { oldest, ago } => {
-            // The next whole second, so that the text can be given back.
+            // Round up to a whole second, so that the printed time is valid as an argument.
             let begins = SystemTime::now() - *ago + Duration::from_millis(999);
             format!(
-                "the history does not have that moment: the oldest that there is is {} ({} ago), \
-                 with revision {oldest}",
+                "that time is before the start of the history: the oldest available time is {} \
+                 ({} ago), at revision {oldest}",
                 humantime::format_rfc3339_seconds(begins),
                 humantime::format_duration(Duration::from_secs(ago.as_secs())),
             )
         }
         Error::TooManyLeases => format!(
-            "{error}: `quicraft lease revoke --unused 1h` ends those without keys that nobody has \
-             kept alive for an hour"
+            "{error}: run `quicraft lease revoke --unused 1h` to revoke leases that have no keys \
+             and have had no keep-alive for an hour"
         ),
         Error::NoSpace => {
-            format!("{error}: free some disk space, or delete keys (`quicraft status` says more)")
+            format!("{error}: free disk space or delete keys (see `quicraft status`)")
         }
         other => other.to_string(),
     }
 }
 
-/// The message for a scan that ended after some rows.
+/// Returns the user-facing message for a scan that failed after returning `rows` rows.
 pub(crate) fn rows_text(rows: u64, error: &Error) -> String {
     match error {
         _ if rows == 0 => client_text(error),
         Error::Compacted { oldest } => format!(
-            "the rest after {rows} rows is missing: the revision of the scan is gone, the oldest \
-             is {oldest} (node.toml says how long revisions are kept: history_age, \
-             history_revisions)"
+            "scan failed after {rows} rows: its revision has been compacted (oldest available: \
+             {oldest}); to keep more history, raise history_age or history_revisions in node.toml"
         ),
-        other => format!("the rest after {rows} rows is missing: {}", client_text(other)),
+        other => format!("scan failed after {rows} rows: {}", client_text(other)),
     }
 }
 
@@ -84,10 +83,10 @@ mod tests {
         for (address, advice) in [
             (
                 "127.0.0.1:7001",
-                "? If it is on other machines, name them (--endpoints, client.toml)",
+                "? If it runs on other machines, set --endpoints or edit client.toml",
             ),
-            ("[::1]:7001", "? If it is on other machines, name them (--endpoints, client.toml)"),
-            ("10.0.0.1:7001", ", and are these its addresses? (--endpoints, client.toml)"),
+            ("[::1]:7001", "? If it runs on other machines, set --endpoints or edit client.toml"),
+            ("10.0.0.1:7001", ", and are these addresses correct? (--endpoints, client.toml)"),
         ] {
             let tried = vec![(address.to_owned(), "nothing is listening".to_owned())];
             assert_eq!(

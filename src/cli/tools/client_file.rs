@@ -1,4 +1,4 @@
-//! `client.toml` beside a client's certificate: where the nodes listen for clients.
+//! `client.toml`: the list of cluster endpoints, stored next to the client's certificate.
 
 use std::path::Path;
 use std::{fs, io};
@@ -17,7 +17,7 @@ struct ClientFile {
     endpoints: Vec<String>,
 }
 
-/// The addresses in the file, or the one of a cluster on this machine if there is no file.
+/// Returns the endpoints in `client.toml`, or the default local endpoint if there is no such file.
 pub(super) fn read(certs: &Path) -> Result<Vec<String>> {
     let path = certs.join(NAME);
     let text = match fs::read_to_string(&path) {
@@ -37,21 +37,18 @@ pub(super) fn read(certs: &Path) -> Result<Vec<String>> {
     Ok(file.endpoints)
 }
 
-/// Writes the file.
-///
-/// # Errors
-/// [`Failure`] if the system does not allow it.
+/// Writes `client.toml` with these endpoints to the directory `certs`.
 pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
     write_text(&certs.join(NAME), &text(endpoints))
 }
 
-/// Lists the present members, unless a person has written the file.
+/// Updates `client.toml` to the current members, unless the file has been edited by hand.
 pub(super) fn follow(certs: &Path, members: &[MemberInfo]) {
     let Ok(old) = fs::read_to_string(certs.join(NAME)) else { return };
     let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
     let present: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
     if old == text(&known.endpoints) && present != known.endpoints && !present.is_empty() {
-        // The old list may still do, and the next command tries again.
+        // Ignore the error: the old list may still work, and the next command retries.
         let _ = write(certs, &present);
     }
 }
@@ -93,7 +90,7 @@ mod tests {
         let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert!(
             text.ends_with("\nendpoints = [\"a:1\", \"b:1\"]\n"),
-            "older versions know it: {text}"
+            "the format must stay readable by older versions: {text}"
         );
         fs::write(dir.path().join(NAME), "endpoints = [\"balancer:1\"]\n").unwrap();
         follow(dir.path(), &[member(1, "a:1")]);

@@ -1,19 +1,18 @@
-//! Commands that this program runs: under a lock, or for a change of a key.
+//! Runs a user's command as a child process, for `lock`, `elect` and `watch`.
 //!
-//! **In and out:** a command has standard output and error of this program, and perhaps its
-//! standard input. Its exit code comes out; 128 and the number of the signal if a signal ended it.
+//! The command inherits standard output and standard error, and optionally standard input. If a
+//! signal terminates it, its exit code is 128 plus the signal number. Processes of another user,
+//! such as those started by `sudo`, cannot be killed and are only reported.
 //!
-//! **Always:**
-//! - A command stays in the process group of this program. So a terminal takes both for one job:
-//!   Ctrl-C, Ctrl-Z, `fg`, pipelines and questions at the terminal work as without this program.
-//! - A signal reaches the command and all that it has started, on a terminal and without one. They
-//!   are found by their parents (`processes`).
-//! - A command under a lock ends with the lock, even if this program is stopped or killed
-//!   (`guard`).
-//! - The terminal is left as it was if a command could not do so itself (`terminal`).
+//! # Invariants
 //!
-//! **Left out:** processes of another user, such as `sudo` starts. The system does not let this
-//! program end them, and a message names them.
+//! - The command stays in this process group, so the terminal treats both as one job: Ctrl-C,
+//!   Ctrl-Z, `fg`, pipelines and prompts work as usual.
+//! - A signal reaches the command and all its descendants, with or without a terminal
+//!   (`processes`).
+//! - A command under a lock is killed when the lock expires, even if this process is stopped or
+//!   killed (`watchdog`).
+//! - Terminal settings are restored if the command was killed before it could do so (`terminal`).
 
 pub(crate) mod guard;
 mod processes;
@@ -36,21 +35,18 @@ use super::failure::{Failure, Result};
 use super::signals::Caught;
 use super::stderr::say;
 
-/// A command that runs.
+/// A user's command running as a child process.
 pub(crate) struct Running {
     child: Child,
     pid: Pid,
-    /// For a command under a lock.
+    /// The watchdog process, if the command runs under a lock.
     guard: Option<Guard>,
     terminal: Option<Terminal>,
 }
 
 impl Running {
-    /// Starts a command with these variables in its environment, and without those that have no
-    /// value.
-    ///
-    /// # Errors
-    /// [`Failure`] that names a program that cannot be started.
+    /// Starts a command with `variables` set in its environment. A variable whose value is `None`
+    /// is unset.
     pub(crate) fn start(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
@@ -72,41 +68,38 @@ impl Running {
         Ok(Running { child, pid, guard: None, terminal })
     }
 
-    /// Starts a command under a lock. All that it starts belongs to the lock, also what detaches
-    /// itself. This process runs no other command.
-    ///
-    /// # Errors
-    /// As [`Running::start`].
+    /// Starts a command under a lock. All descendants of this process, including daemonized ones,
+    /// are treated as part of the command, so the process must not run any other command.
     pub(crate) fn start_under_lock(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
     ) -> Result<Running> {
-        // Without it, processes that have detached themselves are not found.
+        // Become a subreaper, so that daemonized descendants stay in our process tree.
         let _ = set_child_subreaper(Some(getpid()));
         let mut running = Running::start(words, variables, Stdio::inherit())?;
         match Guard::start(running.pid) {
             Ok(guard) => running.guard = Some(guard),
             Err(error) => say(format_args!(
-                "if this process is killed, nothing ends the command: no guard can be started: \
-                 {error}"
+                "cannot start the watchdog process, so the command will keep running if this \
+                 process is killed: {error}"
             )),
         }
         Ok(running)
     }
 
-    /// The lock of the command is certain until then.
+    /// Notifies the watchdog process that the lock is guaranteed to be held until `until`.
     pub(crate) fn lock_lasts(&self, until: Instant) {
         if let Some(guard) = &self.guard {
             guard.lock_lasts(until);
         }
     }
 
-    /// Returns when the command has ended. Its process id stays its own, so that signals cannot
-    /// reach another process.
+    /// Completes when the command exits. The child is not reaped, so its PID cannot be reused and
+    /// later signals cannot hit an unrelated process.
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<> {
         let pid = self.pid;
         let (end, ended) = oneshot::channel::<()>();
-        // The process can end while this thread waits for a command that cannot be killed.
+        // A detached thread, so that this process can exit even if the command cannot be killed.
         thread::spawn(move || {
             processes::wait(pid);
             drop(end);
@@ -114,28 +107,28 @@ impl Running {
         async move { drop(ended.await) }
     }
 
-    /// Returns when nothing of the command is left.
+    /// Completes when the command and all its descendants have exited.
     pub(crate) async fn gone(&self) {
         while !self.processes().is_empty() {
             sleep(LOOK_EVERY).await;
         }
     }
 
-    /// Passes on a signal that this process has got, unless the terminal has sent it to the whole
-    /// job.
+    /// Forwards a received signal to the command, unless the terminal has already sent it to the
+    /// whole process group.
     pub(crate) fn pass_on(&self, caught: Caught) {
         if !caught.is_of_system || !terminal::has_job() {
             self.signal(caught.signal);
         }
     }
 
-    /// Sends a signal to all its processes.
+    /// Sends a signal to the command and all its descendants.
     pub(crate) fn signal(&self, signal: Signal) {
         send(&self.processes(), signal);
     }
 
-    /// Kills all its processes. Returns when none is left, or with a message about those that
-    /// cannot be killed.
+    /// Kills the command and all its descendants, and waits for them to exit. Processes that cannot
+    /// be killed are reported on standard error.
     pub(crate) async fn kill(self) {
         let begun = Instant::now();
         let mut left = self.processes();
@@ -146,9 +139,9 @@ impl Running {
         }
         for pid in left {
             let why = kill_process(pid, Signal::KILL)
-                .map_or_else(|error| error.to_string(), |()| "it has not ended yet".to_owned());
+                .map_or_else(|error| error.to_string(), |()| "it has not exited yet".to_owned());
             let name = processes::name(pid);
-            say(format_args!("process {pid} ({name}) runs on and cannot be killed: {why}"));
+            say(format_args!("cannot kill process {pid} ({name}), which is still running: {why}"));
         }
         processes::forget();
         if let Some(terminal) = &self.terminal {
@@ -156,10 +149,7 @@ impl Running {
         }
     }
 
-    /// The exit code of a command that has ended.
-    ///
-    /// # Errors
-    /// Errors of the system.
+    /// Reaps the command after it has exited, and returns its exit code.
     pub(crate) fn code(mut self) -> io::Result<u8> {
         let status = self.child.wait()?;
         if let (Some(_), Some(terminal)) = (status.signal(), &self.terminal) {
@@ -182,5 +172,5 @@ impl Running {
 }
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A process that was killed ends at once, unless it waits for a disk or for the network.
+/// How long to wait for killed processes, which can be blocked on disk or network I/O.
 const KILL_PATIENCE: Duration = Duration::from_secs(2);

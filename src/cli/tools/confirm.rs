@@ -1,4 +1,4 @@
-//! Asks a person before many keys change at once.
+//! Confirmation prompt for bulk changes.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::Duration;
@@ -8,21 +8,19 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::failure::{Failure, Result};
 use crate::task;
 
-/// Whether the person at the terminal agrees to an action such as `remove 2 keys`.
-///
-/// # Errors
-/// [`Failure`] with the flag that agrees beforehand, if nobody is there to ask.
+/// Asks the user to confirm an action such as `delete 2 keys`. Without a terminal, fails with a
+/// message that suggests `--yes`.
 pub(crate) async fn ask(action: &str) -> Result<bool> {
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(Failure::usage(format!("add --yes to {action}")));
     }
     write!(io::stderr(), "{action}? [y/N] ")?;
-    // Ctrl-C ends the question in the shell. A thread that was reading already would then take the
-    // next lines of the shell.
+    // Poll instead of blocking: in the shell, Ctrl-C cancels the prompt, and a thread left blocked
+    // in a read would consume the shell's next lines.
     while !has_line()? {
         tokio::time::sleep(LOOK_EVERY).await;
     }
-    // The connection stays alive meanwhile.
+    // Read on another thread, so that the connection stays alive.
     let answer = task::spawn_blocking(|| {
         let mut line = String::new();
         io::stdin().lock().read_line(&mut line).map(|_| line)
@@ -31,12 +29,12 @@ pub(crate) async fn ask(action: &str) -> Result<bool> {
     Ok(["y", "yes"].contains(&line.trim().to_lowercase().as_str()))
 }
 
-/// Whether the terminal has a line, or its end.
+/// Whether a line or end-of-file can be read from the terminal without blocking.
 fn has_line() -> io::Result<bool> {
     let stdin = io::stdin();
     let mut terminal = [PollFd::new(&stdin, PollFlags::IN)];
     Ok(poll(&mut terminal, Some(&Timespec::default()))? > 0)
 }
 
-/// A person does not notice this.
+/// How often to poll the terminal for input; short enough to be unnoticeable.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -1,11 +1,7 @@
-//! Checks variables and file descriptors before any command begins.
+//! Checks environment variables and the open-file limit before any command runs.
 //!
-//! A misspelt variable gets a warning, and a low limit of open files one clear line.
-//!
-//! **In and out:** the definition of the command line gives the known variables.
-//!
-//! **Always:** an unknown variable is a warning and no error, because systems set variables of this
-//! form by themselves. Kubernetes does for each service.
+//! The known variables come from the clap definition. An unknown `QUICRAFT_*` variable is only a
+//! warning, because other software can set such variables: Kubernetes does so for each service.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -15,10 +11,8 @@ use std::io;
 use clap::Command;
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-/// Warns of unknown variables.
-///
-/// # Errors
-/// The message for a known variable whose value is no text.
+/// Returns a warning for each unknown `QUICRAFT_*` variable. Fails if the value of a known variable
+/// is not valid UTF-8.
 pub(crate) fn check_variables(
     command: &Command,
     variables: impl Iterator<Item = (OsString, OsString)>,
@@ -33,7 +27,7 @@ pub(crate) fn check_variables(
         }
         if known.contains(&*name) {
             if value.to_str().is_none() {
-                return Err(format!("variable {name}: its value is no UTF-8; give text"));
+                return Err(format!("environment variable {name} is not valid UTF-8"));
             }
         } else if !is_of_service(&name, &value.to_string_lossy()) {
             let word = |known: &&String| {
@@ -42,10 +36,12 @@ pub(crate) fn check_variables(
             let nearest = known.iter().max_by(|a, b| word(a).total_cmp(&word(b)));
             let hint = match nearest {
                 Some(nearest) if word(&nearest) >= ALIKE => format!("did you mean {nearest}?"),
-                Some(_) | None => "`quicraft node --help` names all that a node reads".to_owned(),
+                Some(_) | None => {
+                    "`quicraft node --help` lists the variables that a node reads".to_owned()
+                }
             };
             warnings.push(format!(
-                "variable {} is unknown and has no effect: {hint}",
+                "ignoring unknown environment variable {}: {hint}",
                 name.escape_debug()
             ));
         }
@@ -59,8 +55,8 @@ fn collect(command: &Command, known: &mut BTreeSet<String>) {
     command.get_subcommands().for_each(|command| collect(command, known));
 }
 
-/// Whether Kubernetes sets such a variable in every container, because a service's name begins with
-/// `quicraft`.
+/// Whether this is one of the variables that Kubernetes injects into every container for a service
+/// whose name starts with `quicraft`.
 fn is_of_service(name: &str, value: &str) -> bool {
     let is_port = || {
         let rest = name.rsplit_once("_PORT_").map(|(_, rest)| rest);
@@ -70,28 +66,25 @@ fn is_of_service(name: &str, value: &str) -> bool {
     name.contains("_SERVICE_HOST") || name.contains("_SERVICE_PORT") || is_address || is_port()
 }
 
-/// Raises the limit of open files as far as allowed, and checks that `count` more can be opened.
-/// The runtime and the log need some, and their own errors would be less clear.
-///
-/// # Errors
-/// The message.
+/// Raises the open-file limit to the hard limit, and checks that `count` more files can be opened.
+/// Otherwise the async runtime or the WAL would fail later with a less helpful error.
 pub(crate) fn check_files(count: usize) -> Result<(), String> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    // Fails if the system does not accept the value. The limit then stays as it is.
+    // If the kernel rejects the value, continue with the current limit.
     let _ = setrlimit(Resource::Nofile, limit);
     let opened: io::Result<Vec<File>> = (0..count).map(|_| File::open("/dev/null")).collect();
     let limit = limit.current.map_or_else(|| "no limit".to_owned(), |files| format!("{files}"));
     opened.map(drop).map_err(|error| {
         format!(
-            "cannot open {count} files at a time, which this command needs: {error}. \
-             Raise the limit (`ulimit -n`, now {limit})"
+            "this command needs {count} file descriptors: {error}. Raise the limit with `ulimit \
+             -n` (currently {limit})"
         )
     })
 }
 
 const PREFIX: &str = "QUICRAFT_";
-/// Names at least this similar count as alike, as for flags.
+/// Minimum Jaro-Winkler similarity for a "did you mean" hint, as clap uses for flags.
 const ALIKE: f64 = 0.7;
 
 #[cfg(test)]
@@ -136,7 +129,9 @@ mod tests {
     fn a_variable_that_is_no_text_is_refused() {
         for name in ["QUICRAFT_DATA", "QUICRAFT_ENDPOINTS", "QUICRAFT_CERTS"] {
             let message = check(name, b"\xff").unwrap_err();
-            assert!(message.starts_with(&format!("variable {name}: its value is no UTF-8")));
+            assert!(
+                message.starts_with(&format!("environment variable {name} is not valid UTF-8"))
+            );
         }
     }
 }

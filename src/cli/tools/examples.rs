@@ -1,8 +1,8 @@
-//! Examples at the end of each command's help.
+//! The examples at the end of each command's help.
 //!
-//! **Always:** each command has one, and the command line accepts each. Tests check both.
+//! Tests check that every command has an example and that every example parses.
 
-/// One a line. The help of `quicraft cert` has the examples of all its subcommands.
+/// One example per entry. A command's help also shows the examples of its subcommands.
 const EXAMPLES: &[&str] = &[
     "quicraft cluster",
     "quicraft cluster -n 5 --data five --base-port 8001",
@@ -11,16 +11,16 @@ const EXAMPLES: &[&str] = &[
     "quicraft cluster kill n2",
     "quicraft cluster start n2",
     "quicraft cluster plan n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 -o files",
-    "quicraft node --init  # once, on a new machine",
-    "quicraft node",
-    "quicraft node --new --host 10.0.0.1  # begins a cluster of several machines",
-    "quicraft node --join 10.0.0.1:7001",
+    "quicraft node --new --host 10.0.0.1  # bootstrap a new cluster",
+    "quicraft node --join 10.0.0.1:7001  # join an existing cluster",
+    "quicraft node --init  # first start of an initial member listed in node.toml",
+    "quicraft node  # every later start",
     "quicraft cert init --cluster orders",
     "quicraft cert node n1 --host 10.0.0.1 --host n1.example",
-    "quicraft cert client  # for programs: reads and writes",
-    "quicraft cert client operator --role admin  # changes the members, too",
+    "quicraft cert client  # read-write access, for applications",
+    "quicraft cert client operator --role admin  # can also manage members",
     "quicraft cert renew n1",
-    "quicraft cert revoke app  # its key was lost",
+    "quicraft cert revoke app  # after its private key was compromised",
     "quicraft cert show",
     "quicraft put greeting hello",
     "quicraft put note @note.txt",
@@ -33,15 +33,15 @@ const EXAMPLES: &[&str] = &[
     "quicraft get greeting --rev 5",
     "quicraft append greeting ', world'",
     "quicraft del greeting",
-    "quicraft del --prefix user/  # says how many there are",
+    "quicraft del --prefix user/  # shows the number of keys and asks first",
     "quicraft del --prefix user/ --yes",
     "quicraft scan --prefix user/ --limit 10",
     "quicraft scan --from a --to n --keys-only",
     "quicraft scan --prefix user/ --count",
-    "quicraft scan --sort revision --reverse --limit 10  # what was written last",
+    "quicraft scan --sort revision --reverse --limit 10  # most recently modified keys",
     "quicraft watch greeting",
     "quicraft watch --prefix user/ --rev 1 --prev",
-    "quicraft watch app.toml -- ./reload.sh  # the value is its standard input",
+    "quicraft watch app.toml -- ./reload.sh  # receives the value on standard input",
     "quicraft txn < order.txt",
     "quicraft txn order.txt --dry-run",
     "quicraft lease grant 30s",
@@ -50,16 +50,16 @@ const EXAMPLES: &[&str] = &[
     "quicraft lease list",
     "quicraft lease revoke 694d7ebf2f1c0e05",
     "quicraft lock backup -- ./backup.sh",
-    "quicraft lock backup --now --ttl 1m -- ./backup.sh  # ends with 8 if another one runs",
+    "quicraft lock backup --now --ttl 1m -- ./backup.sh  # exit code 8 if the lock is held",
     "quicraft elect mail 10.0.0.1:25 -- ./serve-mail",
     "quicraft elect mail --observe",
     "quicraft compact 1000",
-    "quicraft undelete --prefix user/ --at 10m  # says how many there are",
+    "quicraft undelete --prefix user/ --at 10m  # as of 10 minutes ago; asks first",
     "quicraft undelete --prefix user/ --at 2026-01-31T12:00:00Z --yes",
     "quicraft status",
     "quicraft status --watch",
     "quicraft health",
-    "quicraft health --local --endpoints 127.0.0.1:7001 --name n1  # in the node's own container",
+    "quicraft health --local --endpoints 127.0.0.1:7001 --name n1  # in the node's container",
     "quicraft ui",
     "quicraft ui --open",
     "quicraft member list",
@@ -82,13 +82,13 @@ const EXAMPLES: &[&str] = &[
     "quicraft import keys.jsonl",
     "quicraft bench put --clients 256 --conns 16",
     "quicraft bench mixed --read-ratio 0.9 --duration 30s",
-    "quicraft bench lease --clients 100000 --rate 10000 --warmup 10s  # each is renewed every 10 s",
+    "quicraft bench lease --clients 100000 --rate 10000 --warmup 10s  # renews each every 10 s",
     "quicraft shell",
     "quicraft shell < script.txt",
-    "quicraft shell --stop < script.txt  # ends at the first line that fails",
+    "quicraft shell --stop < script.txt  # stop at the first failure",
     "quicraft log dump data/n1",
     "quicraft log verify data/n1",
-    "quicraft log salvage data/n1  # says what would be lost",
+    "quicraft log salvage data/n1  # dry run: reports what would be lost",
     "quicraft snapshot save cluster.snap",
     "quicraft snapshot inspect cluster.snap",
     "quicraft snapshot restore cluster.snap",
@@ -98,7 +98,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft version",
 ];
 
-/// The command line with its examples.
+/// Adds the examples to the help of every subcommand in `definition`.
 pub(crate) fn add_to(definition: clap::Command) -> clap::Command {
     let name = definition.get_name().to_owned();
     add(definition, &name)
@@ -112,18 +112,18 @@ fn add(command: clap::Command, path: &str) -> clap::Command {
     })
 }
 
-/// Whether an example shows the command with these names.
+/// Whether the example `line` invokes the command `path`, such as `quicraft cert node`.
 fn is_of(line: &str, path: &str) -> bool {
     let rest = line.split_once(path).map(|(_, rest)| rest);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
 }
 
-/// The words of each example, without the parts for the shell around it.
+/// Returns the arguments of each example, without the surrounding pipes and redirections.
 #[cfg(test)]
 pub(crate) fn words() -> impl Iterator<Item = Vec<std::ffi::OsString>> {
     EXAMPLES.iter().map(|line| {
-        let line = &line[line.find("quicraft").expect("an example of quicraft")..];
+        let line = &line[line.find("quicraft").expect("every example invokes quicraft")..];
         let line = line.split(['<', '>', '|']).next().unwrap_or(line);
-        super::shell_words::split(line.as_bytes()).expect("an example is whole")
+        super::shell_words::split(line.as_bytes()).expect("every example is correctly quoted")
     })
 }

@@ -1,7 +1,5 @@
-//! How a command ends when it does not succeed: one line on standard error and an exit code that
-//! scripts can rely on.
-//!
-//! **More:** the codes are in [`EXIT_CODES`].
+//! Command failures. Each one prints a single line on standard error and maps to one of the
+//! [`EXIT_CODES`], which scripts can rely on.
 
 use std::fmt::Display;
 use std::io;
@@ -13,93 +11,85 @@ use super::stderr;
 use crate::client::Error;
 use crate::{config, node, pki, server, wal};
 
-/// All exit codes with their meanings. The manual page of `quicraft` has them, too.
+/// All exit codes and their meanings, as listed in `docs/exit-codes.md` and the man page.
 pub const EXIT_CODES: [(u8, &str); 15] = [
-    (0, "done; a node or a cluster was told to stop"),
+    (0, "success, or a node or cluster was shut down on request"),
     (
         1,
-        "a key or a lease was not there; `log verify` found damage; or a node, or all nodes \
-         of a cluster, ended with an error",
+        "a key or lease was not found; `log verify` found corruption; or a node, or every node of \
+         a local cluster, exited with an error",
     ),
-    (
-        2,
-        "what was given is wrong: command line, file, certificate, port, value or output; \
-         nothing was changed",
-    ),
-    (3, "no node answered in time, or too few for writes; nothing was changed"),
+    (2, "invalid command line, file, certificate, port, value or output; nothing was changed"),
+    (3, "no node responded in time, or there is no quorum; nothing was changed"),
     (
         4,
-        "refused by the cluster, or by data that is in use or damaged; nothing was changed. \
-         Or `status --check` found a member down or a disk full, or `health` a node that is \
-         not ready",
+        "the cluster rejected the request, or the data is in use or corrupt; nothing was changed. \
+         Also: `status --check` found a member down or a disk full, or `health` found a node that \
+         is not ready",
     ),
-    (5, "a write was sent, and no answer came in time: it may or may not have happened"),
-    (6, "the change was made, but its result could not be written out"),
-    (7, "a part was done, and the message says which"),
+    (5, "a write timed out after it was sent: it may or may not have been applied"),
+    (6, "the change succeeded, but the output could not be written"),
+    (7, "partial success; the message says what was done"),
     (
         8,
-        "a condition did not hold, or others have the lock; nothing was changed, but for the \
-         `else` of a transaction",
+        "a condition was not met, or the lock is held by another client; nothing was changed, \
+         except by the `else` branch of a transaction",
     ),
-    (9, "a lock or the leadership was lost, and the command under it was stopped"),
+    (9, "the lock or leadership was lost, and the command running under it was stopped"),
     (EXIT_DISK, "`node`: the disk failed"),
-    (75, "`node`: a mapped file was cut off under it"),
+    (75, "`node`: a memory-mapped file was truncated while in use"),
     (
         EXIT_NO_PLACE,
-        "`node`: it must not start again with its data, because that differs from the data of \
-         the others, or another node has its place",
+        "`node`: must not be restarted with this data directory, because its data has diverged \
+         from the cluster's, or the member was removed or replaced",
     ),
-    (
-        EXIT_NEWER,
-        "`node`: its data or its cluster needs a newer version of the program; start it with \
-         that version",
-    ),
-    (130, "Ctrl-C or another signal ended it early"),
+    (EXIT_NEWER, "`node`: the data directory or the cluster requires a newer version of Quicraft"),
+    (130, "interrupted by Ctrl-C or another signal"),
 ];
 
-/// The result of a command, or of a part of it.
+/// The result of a command or of one of its steps.
 pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The key was not there. No further message is needed.
+    /// A requested key does not exist. No further message is printed.
     #[error("not found")]
     NotFound,
-    /// The conditions of a transaction did not hold, which the output says.
-    #[error("the conditions did not hold")]
+    /// A transaction's conditions were not met. The output already shows this.
+    #[error("the conditions were not met")]
     ConditionFailed,
-    /// The cluster could not be reached, refused, or left the outcome open.
+    /// The cluster was unreachable, rejected the request, or left its outcome unknown.
     #[error("{}", client_text(.0))]
     Client(#[from] Error),
-    /// A scan ended before its last row.
+    /// A scan failed before its last row.
     #[error("{}", rows_text(*.rows, .error))]
     Rows {
-        /// Rows that were written before.
+        /// Number of rows printed before the failure.
         rows: u64,
-        /// The reason.
+        /// The error that stopped the scan.
         error: Error,
     },
-    /// The reader of the output is gone, which is no error.
+    /// The reader closed standard output (broken pipe). The command exits with code 0.
     #[error("standard output is closed")]
     OutputClosed,
-    /// Output or terminal failed in another way.
+    /// Writing to standard output or the terminal failed for a reason other than a broken pipe.
     #[error("cannot write the output: {0}")]
     Output(io::Error),
-    /// The change was made, and then its result could not be written out.
-    #[error("the change was made, but its result cannot be written out: {0}")]
+    /// The change was applied, but printing its result failed.
+    #[error("the change succeeded, but the output could not be written: {0}")]
     Untold(io::Error),
-    /// One of several changes was not made, and none of the others either.
+    /// A failure at a specific line of a script or input file.
     #[error("{place}: {cause}; {rest}")]
     At {
-        /// The failed change.
+        /// Where the failure occurred, such as `line 7`.
         place: String,
-        /// The reason.
+        /// The underlying failure, which determines the exit code.
         cause: Box<Failure>,
-        /// The state of the other changes.
+        /// What happened to the other lines.
         rest: String,
     },
-    /// Some of several changes were made. The text names them, and the reason for the others.
+    /// Only some of several changes were applied. The text says which, and why the rest failed.
     #[error("{0}")]
     Partial(String),
     /// Any other failure, with its exit code.
@@ -108,33 +98,33 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    /// A failure with this exit code, as the table has it.
+    /// Creates a failure with one of the [`EXIT_CODES`].
     pub(crate) fn new(code: u8, text: impl Display) -> Failure {
         Failure::Other { code, text: text.to_string() }
     }
 
-    /// The command line or a file that it names is wrong.
+    /// Exit code 2: the command line, or a file that it refers to, is invalid.
     pub(crate) fn usage(text: impl Display) -> Failure {
         Failure::new(2, text)
     }
 
-    /// No node answers, or too few for writes.
+    /// Exit code 3: no node is reachable, or there is no quorum.
     pub(crate) fn down(text: impl Display) -> Failure {
         Failure::new(3, text)
     }
 
-    /// The cluster, or data that is there, does not allow it.
+    /// Exit code 4: the cluster rejected the request, or existing data prevents it.
     pub(crate) fn refused(text: impl Display) -> Failure {
         Failure::new(4, text)
     }
 
-    /// A file, or something like it, that the system does not let this program use.
+    /// Returns a mapper from an I/O error to "cannot ACTION PATH: …" with exit code 2.
     pub(crate) fn io(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
         move |error| Failure::usage(format!("cannot {action} {}: {error}", path.display()))
     }
 
-    /// The end of several changes, of which `count` were made before; `done` says so. Only the
-    /// first one can leave everything unchanged.
+    /// A failure after `count` changes of a batch were applied, as described by `done`. It is a
+    /// partial success unless `count` is 0.
     pub(crate) fn after(count: u64, done: impl Display, error: Error) -> Failure {
         match count {
             0 => error.into(),
@@ -142,20 +132,20 @@ impl Failure {
         }
     }
 
-    /// A signal ended it early.
+    /// Exit code 130: the command was interrupted by a signal.
     pub(crate) fn interrupted() -> Failure {
         Failure::new(130, "interrupted")
     }
 
-    /// A node's data directory cannot be made. Nothing runs yet: it is what was given, or what is
-    /// there already.
+    /// A data directory could not be initialized. The node is not running yet, so the cause is
+    /// either invalid input (exit code 2) or existing data (exit code 4).
     pub(crate) fn unmade(error: &server::Error) -> Failure {
         let is_given = server_code(error) == 2 || matches!(error, server::Error::Credentials(_));
         Failure::new(if is_given { 2 } else { 4 }, error)
     }
 
-    /// The same failure of a command that writes its output after a change. A failed output then
-    /// counts as a failure after the change.
+    /// Marks an output error as having occurred after a change was applied (exit code 6). Other
+    /// failures are returned unchanged.
     pub(crate) fn after_change(self) -> Failure {
         match self {
             Failure::Output(error) => Failure::Untold(error),
@@ -163,8 +153,8 @@ impl Failure {
         }
     }
 
-    /// The same failure, with `problem` in the place of the node that was tried last: it is what
-    /// is wrong with the cluster as a whole.
+    /// Adds the cluster-wide diagnosis `problem` to the failure. In a timeout, it replaces the
+    /// error of the last node tried.
     pub(crate) fn because(self, problem: &str) -> Failure {
         let explained = |error| match error {
             Error::Timeout { may_have_happened, .. } => {
@@ -183,7 +173,7 @@ impl Failure {
         }
     }
 
-    /// The number for the shell that started us.
+    /// The process exit code for this failure.
     pub(crate) fn code(&self) -> u8 {
         match self {
             Failure::OutputClosed => 0,
@@ -198,7 +188,7 @@ impl Failure {
         }
     }
 
-    /// Whether it has no message for people.
+    /// Whether the failure only sets the exit code and prints no message.
     pub(crate) fn is_silent(&self) -> bool {
         matches!(self, Failure::NotFound | Failure::ConditionFailed | Failure::OutputClosed)
     }
@@ -233,29 +223,29 @@ impl From<pki::Error> for Failure {
     }
 }
 
-/// The end of a node.
+/// Converts the error that stopped a node.
 impl From<server::Error> for Failure {
     fn from(error: server::Error) -> Failure {
         Failure::new(server_code(&error), error)
     }
 }
 
-/// A mistake in the arguments of a line, on one line.
+/// Formats a clap error as a single line.
 pub(crate) fn line_of(error: &clap::Error) -> String {
-    // The first paragraph is the error. Its further lines are a list.
+    // Keep the first paragraph: the error, and possibly a list that continues it.
     let text = error.to_string();
     let lines = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
     lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
 }
 
-/// What a node ends with.
+/// Maps the error that stopped a node to its exit code.
 fn server_code(error: &server::Error) -> u8 {
     use node::Error as Data;
     use server::Error as Server;
     match error {
         _ if error.is_port_taken() => 2,
         _ if error.needs_newer() => EXIT_NEWER,
-        // Whoever supervises the node starts it again.
+        // A transient error: the service manager should restart the node.
         Server::Credentials(error) if error.may_pass() => 1,
         Server::Credentials(_)
         | Server::WrongCertificate { .. }
@@ -279,12 +269,12 @@ fn server_code(error: &server::Error) -> u8 {
     }
 }
 
-/// The disk failed: what it holds is unknown until the next start. (`EX_IOERR` of sysexits.h.)
+/// The disk failed, so its contents are unknown until the next start (`EX_IOERR` in sysexits.h).
 const EXIT_DISK: u8 = 74;
-/// The data has no place in the cluster: it differs from the others' data, another directory acts
-/// for the node, or the node was removed. (`EX_PROTOCOL` of sysexits.h.)
+/// The data directory can no longer be used in this cluster: it has diverged, the member is bound
+/// to another directory, or the member was removed (`EX_PROTOCOL` in sysexits.h).
 pub(crate) const EXIT_NO_PLACE: u8 = 76;
-/// The data or the cluster is of a later version.
+/// The data directory or the cluster requires a newer version of Quicraft.
 const EXIT_NEWER: u8 = 77;
 
 fn client_code(error: &Error) -> u8 {
@@ -369,14 +359,16 @@ mod tests {
 
     #[test]
     fn a_cluster_that_takes_no_writes_is_the_cause_and_the_code_stays() {
-        let problem = "2 of 3 voters are down (n1, n2): writes wait";
+        let problem = "no quorum: 2 of 3 voters are down (n1, n2); writes are blocked";
         let late = |may_have_happened| {
             let last = Some("a:1: gone".to_owned());
             Failure::Client(Error::Timeout { may_have_happened, last }).because(problem)
         };
         assert_eq!(late(false).to_string(), format!("no answer in time: {problem}"));
         assert_eq!((late(false).code(), late(true).code()), (3, 5));
-        assert!(late(true).to_string().ends_with("wait; the write may or may not have happened"));
+        assert!(
+            late(true).to_string().ends_with("blocked; the write may or may not have happened")
+        );
         let partial = Failure::Partial("3 keys were removed".to_owned()).because(problem);
         assert_eq!(partial.to_string(), format!("3 keys were removed; {problem}"));
     }
@@ -385,12 +377,9 @@ mod tests {
     fn a_scan_that_cannot_go_on_says_how_far_it_came() {
         let text = |rows, error| Failure::Rows { rows, error }.to_string();
         let gone = text(7, Error::Compacted { oldest: 9 });
-        assert!(gone.starts_with("the rest after 7 rows is missing: the revision"), "{gone}");
-        assert!(gone.contains("the oldest is 9") && gone.contains("history_age"), "{gone}");
+        assert!(gone.starts_with("scan failed after 7 rows: its revision"), "{gone}");
+        assert!(gone.contains("oldest available: 9") && gone.contains("history_age"), "{gone}");
         assert_eq!(text(0, Error::Closed), "the client was closed");
-        assert_eq!(
-            text(2, Error::Closed),
-            "the rest after 2 rows is missing: the client was closed"
-        );
+        assert_eq!(text(2, Error::Closed), "scan failed after 2 rows: the client was closed");
     }
 }

@@ -1,7 +1,7 @@
-//! The flags of every command that talks to a cluster, and the connection that they describe.
+//! The connection and output flags shared by all commands that connect to a cluster.
 //!
-//! **In and out:** flags go in, else `QUICRAFT_*` variables, else `<certs>/client.toml` (written by
-//! `quicraft cluster`), else one node on this machine. A [`Client`] comes out.
+//! Endpoints come from the first of: `--endpoints`, `QUICRAFT_ENDPOINTS`, `<certs>/client.toml`
+//! (written by `quicraft cluster`), and the default local address.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use crate::client::{Builder, Client, Options};
 use crate::config::WAIT;
 use crate::task::LocalBoxed;
 
-/// How to reach the cluster.
+/// Connection and output flags.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClientFlags {
-    /// Nodes to ask; one that answers is enough [default: those of DIR/client.toml, else
-    /// 127.0.0.1:7001]
+    /// Node addresses; one reachable node is enough [default: from client.toml in the --certs
+    /// directory, or 127.0.0.1:7001]
     #[arg(long, env = "QUICRAFT_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
-    /// Directory with ca.crt and the client's NAME.crt and NAME.key
+    /// Directory that contains ca.crt and the client's NAME.crt and NAME.key
     #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = "certs")]
     pub(crate) certs: PathBuf,
-    /// Which client to be: the one whose certificate is DIR/NAME.crt
-    // Some commands have a name of their own.
+    /// Client name; selects the certificate DIR/NAME.crt
+    // The explicit ID avoids a clash with commands that have their own `name` argument.
     #[arg(
         id = "client_name",
         long = "name",
@@ -38,25 +38,22 @@ pub(crate) struct ClientFlags {
         default_value = "client"
     )]
     pub(crate) name: String,
-    /// How long one operation may take, like 500ms or 5s
+    /// Timeout for each operation, such as 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = WAIT)]
     pub(crate) timeout: Duration,
-    /// How results are written
-    // `etcdctl` calls it `-w`.
+    /// Output format
+    // `-w` and `--write-out` are the `etcdctl` spellings.
     #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text,
           short_alias = 'w', alias = "write-out", default_value_if("json", "true", "json"))]
     pub(crate) output: Format,
-    /// The same as `-o json`
+    /// Same as `-o json`
     #[arg(id = "json", long, hide = true, conflicts_with = "output")]
     pub(crate) json: bool,
 }
 
 impl ClientFlags {
-    /// Connects to the cluster, does some work, and ends the connection; `pinned`: only the
-    /// endpoints are asked, and no other members.
-    ///
-    /// # Errors
-    /// [`Failure`] with the exit code that fits.
+    /// Connects to the cluster, runs `work`, and closes the connection. If `pinned` is set, the
+    /// client uses only the given endpoints and never switches to another member.
     pub(crate) fn with_client<T>(
         &self,
         pinned: bool,
@@ -85,10 +82,8 @@ impl ClientFlags {
         })
     }
 
-    /// The client's options from the flags.
-    ///
-    /// # Errors
-    /// [`Failure`] for invalid endpoints, and for a directory without the client's certificate.
+    /// Builds the client options from the flags. Fails if `client.toml` is invalid or a certificate
+    /// is missing.
     pub(crate) fn options(&self) -> Result<Options> {
         self.check_certs()?;
         Ok(Options {
@@ -99,27 +94,27 @@ impl ClientFlags {
         })
     }
 
-    /// Explains how to name another directory or certificate. It must not suggest `cert init` here,
-    /// which would make a foreign authority.
+    /// Checks that the CA and client certificates exist. The error must not suggest `cert init`,
+    /// which would create a new CA that the cluster does not trust.
     fn check_certs(&self) -> Result {
         let (dir, name) = (self.certs.display(), &self.name);
         let lacks = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
         if lacks("ca.crt") {
             return Err(Failure::usage(format!(
-                "there is no {dir}/ca.crt: name the directory of the cluster's certificates with \
-                 --certs or QUICRAFT_CERTS"
+                "{dir}/ca.crt not found: specify the cluster's certificate directory with --certs \
+                 or QUICRAFT_CERTS"
             )));
         }
         if lacks(&format!("{name}.crt")) {
             return Err(Failure::usage(format!(
-                "there is no {dir}/{name}.crt: name a client with --name whose certificate is \
-                 there, or another directory with --certs"
+                "{dir}/{name}.crt not found: select another client with --name, or another \
+                 directory with --certs"
             )));
         }
         Ok(())
     }
 
-    /// The endpoints of the command line or the environment.
+    /// The endpoints given on the command line or in the environment.
     fn given(&self) -> impl Iterator<Item = &str> {
         self.endpoints.iter().map(|one| one.trim()).filter(|one| !one.is_empty())
     }
@@ -130,8 +125,8 @@ impl ClientFlags {
     }
 }
 
-/// The command, or each of its subcommands, with the arguments of `flags`. A letter that the
-/// command uses itself stays its own.
+/// Adds `flags` to `command`, or to each of its subcommands. If the command already uses a flag's
+/// short option, only the long option is added.
 pub(crate) fn add_to(command: Command, flags: &Command) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|command| add_to(command, flags));

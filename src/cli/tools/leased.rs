@@ -1,37 +1,37 @@
-//! Keys with a lease, in all commands that copy keys.
+//! The `--leased` flag of the commands that copy keys: `export`, `import` and `undelete`.
 //!
-//! **Always:** a copy has no lease, so it would never end. Nobody could take a lock again whose key
-//! was copied. So these keys are left out and counted, unless `--leased` asks for them.
+//! A copy has no lease and never expires, so a copied lock key would hold its lock forever. Keys
+//! with a lease are therefore skipped and counted, unless `--leased` is given.
 
 use clap::Args;
 
 use super::output::keys;
 use super::stderr::say;
 
-/// The flag, and what it has left out so far.
+/// The `--leased` flag, and a count of the keys skipped without it.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct Leased {
-    /// Also keys with a lease, such as those of locks. The copies have no lease and never end
+    /// Include keys that have a lease, such as lock keys. The copies have no lease and never expire
     #[arg(long = "leased")]
     are_wanted: bool,
-    /// The keys that were left out.
+    /// Number of keys skipped because they have a lease.
     #[arg(skip)]
     pub(crate) left_out: u64,
 }
 
 impl Leased {
-    /// Whether to leave out a key, which is counted then.
+    /// Returns whether to skip a key, and counts it if so.
     pub(crate) fn leaves_out(&mut self, has_lease: bool) -> bool {
         let leaves_out = has_lease && !self.are_wanted;
         self.left_out += u64::from(leaves_out);
         leaves_out
     }
 
-    /// Says how many were left out, if there were any.
+    /// Prints the number of skipped keys on standard error, unless it is zero.
     pub(crate) fn tell(&self) {
         if self.left_out > 0 {
             let left_out = keys(self.left_out);
-            say(format_args!("left out: {left_out} with a lease (--leased takes them, too)"));
+            say(format_args!("skipped {left_out} with a lease (use --leased to include them)"));
         }
     }
 }

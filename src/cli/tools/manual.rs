@@ -1,6 +1,4 @@
-//! `quicraft man`: the manual pages, one for each command.
-//!
-//! **Always:** the definition of the command line is their only source, as for the help.
+//! `quicraft man`: generates one man page per command from the same clap definition as `--help`.
 
 use std::path::Path;
 use std::{fs, io};
@@ -11,10 +9,7 @@ use clap_mangen::roff::{Roff, bold, roman};
 
 use super::failure::{EXIT_CODES, Failure, Result};
 
-/// Writes `quicraft.1` and a page for each of its commands to `dir`.
-///
-/// # Errors
-/// If the directory or a file cannot be written.
+/// Writes `quicraft.1` and one man page per subcommand to `dir`.
 pub(crate) fn write(definition: Command, dir: &Path) -> Result {
     let mut definition = without_help(definition);
     definition.build();
@@ -23,7 +18,7 @@ pub(crate) fn write(definition: Command, dir: &Path) -> Result {
         .map_err(|error| Failure::usage(format!("cannot write to {}: {error}", dir.display())))
 }
 
-/// `quicraft help` needs no page.
+/// Removes the `help` subcommands, which need no man page.
 fn without_help(command: Command) -> Command {
     command.disable_help_subcommand(true).mut_subcommands(without_help)
 }
@@ -39,7 +34,7 @@ fn write_pages(command: &Command, above: Option<&str>, dir: &Path) -> io::Result
     below.try_for_each(|command| write_pages(command, Some(name), dir))
 }
 
-/// The text of a page; `above` is the page of the command that this one belongs to.
+/// Renders one man page. `parent` is the name of the parent command's page.
 fn page(command: &Command, man: &Man, above: Option<&str>) -> io::Result<Vec<u8>> {
     let mut page = Vec::new();
     man.render_title(&mut page)?;
@@ -67,7 +62,7 @@ fn page(command: &Command, man: &Man, above: Option<&str>) -> io::Result<Vec<u8>
     Ok(page)
 }
 
-/// The lines below the help, one by one as they are.
+/// Renders the command's examples verbatim as the EXAMPLES section.
 fn examples(command: &Command, page: &mut Roff) {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     page.control("SH", ["EXAMPLES"]).control("nf", []);

@@ -1,6 +1,6 @@
-//! What the commands share: their flags, their output, and the way in which they fail.
+//! Input and output shared by all commands: flags, files, formatting, signals and child processes.
 //!
-//! `failure` has the exit codes, and `advice` the words for errors of the client library.
+//! `failure` defines the exit codes, and `advice` the messages for client library errors.
 
 mod advice;
 pub(super) mod client_file;

@@ -1,4 +1,4 @@
-//! The flags of a node: one for each key of the configuration, made from the table of keys.
+//! Node flags: one flag per configuration setting, generated from [`KEYS`].
 
 use std::io;
 use std::path::PathBuf;
@@ -8,13 +8,13 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 use crate::config::{Config, Error, KEYS};
 
-/// The options that identify the node.
+/// The flags that select and override a node's configuration.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeKeys {
-    /// The configuration file [default: node.toml if it is there]
+    /// Configuration file [default: node.toml, if it exists]
     #[arg(long, value_name = "FILE", env = "QUICRAFT_CONFIG")]
     config: Option<PathBuf>,
-    /// Takes the member list from a file with lines such as node0ip=10.0.0.1 and node0port=29016
+    /// Read the member list from a file with lines such as node0ip=10.0.0.1 and node0port=29016
     #[arg(long, value_name = "FILE")]
     members_from: Option<PathBuf>,
     #[command(flatten)]
@@ -22,27 +22,22 @@ pub(crate) struct NodeKeys {
 }
 
 impl NodeKeys {
-    /// The configuration file, and whether it is there.
+    /// Returns the path of the configuration file and whether it exists.
     pub(crate) fn file(&self) -> (PathBuf, bool) {
         let file = self.config.clone().unwrap_or_else(|| CONFIG_FILE.into());
-        // Any other error is reported when the file is read.
+        // Errors other than "not found" are reported when the file is read.
         let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
         let is_there = !file.symlink_metadata().is_err_and(is_missing);
         (file, is_there)
     }
 
-    /// What flags and variables say, for a file that is still to be made.
-    ///
-    /// # Errors
-    /// As [`NodeKeys::load`].
+    /// Builds the configuration from flags and environment variables only, for a first start that
+    /// has yet to write the configuration file.
     pub(crate) fn load_without_file(&self) -> Result<Config, Error> {
         Config::gather(None, |name| std::env::var_os(name), &self.keys.0, None)
     }
 
-    /// Reads the configuration.
-    ///
-    /// # Errors
-    /// The first error in it.
+    /// Loads the configuration from the file, environment variables and flags.
     pub(crate) fn load(self) -> Result<Config, Error> {
         let (file, is_there) = self.file();
         let file = Some(&*file).filter(|_| is_there || self.config.is_some());
@@ -51,15 +46,15 @@ impl NodeKeys {
             Config::gather(file, variable, &self.keys.0, self.members_from.as_deref())?;
         if file.is_none() {
             config.notes.push(format!(
-                "there is no {CONFIG_FILE} in the current directory: what no flag and no \
-                 variable says has its default"
+                "no {CONFIG_FILE} in the current directory: using flags, environment variables \
+                 and defaults"
             ));
         }
         Ok(config)
     }
 }
 
-/// The keys that were given as flags, with their text.
+/// The settings given as flags, as (name, unparsed value) pairs.
 #[derive(Clone, Debug, Default)]
 struct Keys(Vec<(&'static str, String)>);
 
@@ -85,7 +80,7 @@ impl Args for Keys {
 
 impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        // The variables come between the file and the flags.
+        // Skip values from the environment: `Config::gather` reads those itself, below flags.
         let is_flag = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
         let given = KEYS.iter().map(|key| key.name).filter(|name| is_flag(name));
         let text = |name| matches.get_one::<String>(name).cloned().map(|text| (name, text));

@@ -1,12 +1,12 @@
-//! Keys and values as text: JSON, table cells and lines.
+//! Formats keys and values for standard output, as text or JSON.
 //!
-//! **Always:**
-//! - Standard output carries data only. A line of `scan` is one row whatever its content:
-//!   backslash, tab, line feed and carriage return are written `\\`, `\t`, `\n`, `\r`.
-//! - On a terminal, invisible characters (`text`) and bytes outside of UTF-8 are written `\xNN`
-//!   too, so data cannot control the terminal. A pipe gets them unchanged.
-//! - JSON has UTF-8 as a string, other bytes as `{"b64": "…"}`.
-//! - `get` writes the bytes of the value alone, escaped in the same way on a terminal.
+//! # Invariants
+//!
+//! - Standard output carries only data. A row is always one line: backslash, tab, line feed and
+//!   carriage return are escaped as `\\`, `\t`, `\n` and `\r`.
+//! - On a terminal, invisible characters and invalid UTF-8 are also escaped, as `\xNN`, so that
+//!   data cannot inject control sequences. A pipe receives them unchanged.
+//! - JSON encodes valid UTF-8 as a string and other bytes as `{"b64": "…"}`.
 
 use std::fmt::{Display, Write as _};
 use std::io::{self, IsTerminal, Write};
@@ -19,43 +19,37 @@ use super::failure::Result;
 use crate::client::Value;
 use crate::text::is_plain;
 
-/// The form of results.
+/// The output format selected by `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people and for pipes.
+    /// Plain text
     #[default]
     Text,
-    /// One JSON value per line.
+    /// One JSON value per line
     Json,
 }
 
-/// The place and form of results.
+/// How a command prints its results on standard output.
 #[derive(Debug)]
 pub(crate) struct Output {
-    /// How they are written.
     pub(crate) format: Format,
-    /// Whether it is a terminal.
+    /// Whether standard output is a terminal.
     pub(crate) terminal: bool,
-    /// Whether the shell runs the command. It reads standard input itself, and each value ends its
-    /// line.
+    /// Whether the command runs in `quicraft shell`, where standard input is not available to
+    /// commands and every printed value ends with a newline.
     pub(crate) in_shell: bool,
 }
 
 impl Output {
-    /// Standard output.
     pub(crate) fn stdout(format: Format) -> Output {
         Output { format, terminal: io::stdout().is_terminal(), in_shell: false }
     }
 
-    /// Whether programs read the results.
     pub(crate) fn is_json(&self) -> bool {
         self.format == Format::Json
     }
 
-    /// Writes one result: `text` unchanged, or `json` on a line.
-    ///
-    /// # Errors
-    /// Errors of standard output, mostly a closed pipe.
+    /// Prints one result, followed by a newline, as `text` or `json` depending on the format.
     pub(crate) fn line(
         &self,
         text: impl FnOnce() -> String,
@@ -64,7 +58,7 @@ impl Output {
         print_line(self.form(text, json))
     }
 
-    /// One result in its form.
+    /// Renders one result as `text` or `json`, depending on the format.
     pub(crate) fn form(
         &self,
         text: impl FnOnce() -> String,
@@ -73,7 +67,7 @@ impl Output {
         if self.is_json() { self.json(&json()) } else { text() }
     }
 
-    /// JSON as text. A terminal gets more escapes, with the same meaning.
+    /// Serializes JSON. On a terminal, invisible characters are additionally escaped as `\uXXXX`.
     pub(crate) fn json(&self, json: &Json) -> String {
         let text = json.to_string();
         if !self.terminal {
@@ -85,26 +79,20 @@ impl Output {
                 safe.push(c);
             } else {
                 for unit in c.encode_utf16(&mut [0; 2]) {
-                    write!(safe, "\\u{unit:04x}").expect("a String takes everything");
+                    write!(safe, "\\u{unit:04x}").expect("writing to a String cannot fail");
                 }
             }
         }
         safe
     }
 
-    /// Writes the revision of a write.
-    ///
-    /// # Errors
-    /// Errors of standard output.
+    /// Prints the revision of a write.
     pub(crate) fn revision(&self, revision: u64) -> Result {
         self.line(|| revision.to_string(), || json!({"revision": revision}))
     }
 
-    /// Writes only a value. A pipe gets its bytes. A terminal and the shell get it on one line,
-    /// like a field of a row.
-    ///
-    /// # Errors
-    /// Errors of standard output.
+    /// Prints a value without its key: raw bytes to a pipe, or one escaped line on a terminal and
+    /// in the shell.
     pub(crate) fn value(&self, value: &Value) -> Result {
         if self.is_json() {
             return print_line(self.json(&json_value(value)));
@@ -119,32 +107,25 @@ impl Output {
     }
 }
 
-/// A value with its revision as JSON.
+/// Converts a value and its revision to JSON.
 pub(crate) fn json_value(value: &Value) -> Json {
     json!({"value": json_bytes(&value.bytes), "revision": value.revision})
 }
 
-/// Writes a line to standard output, at once.
-///
-/// `println!` panics on a full disk, and when the reader is gone. This returns an error.
-///
-/// # Errors
-/// Errors of standard output.
+/// Prints a line on standard output and flushes it. Unlike `println!`, returns an error instead of
+/// panicking if the disk is full or the pipe is closed.
 pub(crate) fn print_line(text: impl Display) -> Result {
     print_bytes(format!("{text}\n").as_bytes())
 }
 
-/// Writes bytes to standard output unchanged, at once.
-///
-/// # Errors
-/// As [`print_line`].
+/// Writes raw bytes to standard output and flushes it.
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     Ok(out.flush()?)
 }
 
-/// Bytes as JSON: a string if they are UTF-8, else `{"b64": "…"}`.
+/// Encodes bytes as JSON: a string if they are valid UTF-8, otherwise `{"b64": "…"}`.
 pub(crate) fn json_bytes(bytes: &[u8]) -> Json {
     match std::str::from_utf8(bytes) {
         Ok(text) => Json::from(text),
@@ -152,19 +133,17 @@ pub(crate) fn json_bytes(bytes: &[u8]) -> Json {
     }
 }
 
-/// The bytes that [`json_bytes`] has written.
-///
-/// # Errors
-/// What it is instead. Completes "it is …".
+/// The inverse of [`json_bytes`]. The error text completes the sentence "the field is …".
 pub(crate) fn bytes_of(json: &Json) -> Result<Vec<u8>, String> {
     if let Some(text) = json.as_str() {
         return Ok(text.as_bytes().to_vec());
     }
-    let encoded = json.get("b64").and_then(Json::as_str).ok_or("neither text nor {\"b64\": …}")?;
-    STANDARD.decode(encoded).map_err(|error| format!("no base64: {error}"))
+    let encoded =
+        json.get("b64").and_then(Json::as_str).ok_or("neither a string nor {\"b64\": …}")?;
+    STANDARD.decode(encoded).map_err(|error| format!("not valid base64: {error}"))
 }
 
-/// Appends one field of a row to `line`, so that it stays one field of one line.
+/// Appends one field of a row to `line`, escaping tabs, line breaks and backslashes.
 pub(crate) fn push_field(line: &mut Vec<u8>, bytes: &[u8], terminal: bool) {
     if terminal {
         line.extend_from_slice(terminal_text(bytes).as_bytes());
@@ -178,7 +157,7 @@ pub(crate) fn push_field(line: &mut Vec<u8>, bytes: &[u8], terminal: bool) {
     }
 }
 
-/// Text without control sequences for a terminal.
+/// Escapes bytes for display on a terminal, so that they cannot act as control sequences.
 pub(crate) fn terminal_text(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -201,7 +180,7 @@ pub(crate) fn terminal_text(bytes: &[u8]) -> String {
 }
 
 fn push_hex(text: &mut String, byte: u8) {
-    write!(text, "\\x{byte:02x}").expect("a String takes everything");
+    write!(text, "\\x{byte:02x}").expect("writing to a String cannot fail");
 }
 
 fn short_escape(byte: u8) -> Option<u8> {
@@ -214,7 +193,7 @@ fn short_escape(byte: u8) -> Option<u8> {
     })
 }
 
-/// Bytes as people read them: `17 B`, `4.2 MiB`.
+/// Formats a size for humans: `17 B`, `4.2 MiB`.
 pub(crate) fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {
@@ -229,12 +208,12 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
     format!("{amount:.1} {}", UNITS[unit])
 }
 
-/// "1 key", "2 keys".
+/// Formats a key count: "1 key", "2 keys".
 pub(crate) fn keys(count: u64) -> String {
     counted(count, "key")
 }
 
-/// "1 lease", "2 leases".
+/// Formats a count with a singular or plural noun: "1 lease", "2 leases".
 pub(crate) fn counted(count: u64, name: &str) -> String {
     format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }

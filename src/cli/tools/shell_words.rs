@@ -1,19 +1,13 @@
-//! Splits a line of the shell into words, like a POSIX shell does, without its expansions.
+//! Splits a line into words like a POSIX shell, but without variables, globs or pipes.
 //!
-//! **In and out:** the bytes of a line go in. Its words come out, or the reason why it is not
-//! complete. `'…'` takes everything as it is. Inside `"…"` and outside of quotes a backslash
-//! escapes. Inside double quotes `\n`, `\t`, `\r`, `\0` and `\xNN` mean that byte; anything else
-//! means itself. `#` at the beginning of a word makes the rest a comment.
-//!
-//! **Left out:** variables, globs, pipes.
+//! Single quotes preserve their content literally. A backslash escapes the next byte inside double
+//! quotes and outside quotes. Inside double quotes, `\n`, `\t`, `\r`, `\0` and `\xNN` denote the
+//! corresponding byte. A `#` at the start of a word begins a comment.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// The words of `line`; none for a line of blanks.
-///
-/// # Errors
-/// The reason, for a line that stops in the middle of a word.
+/// Splits `line` into words. Fails on an unclosed quote or an incomplete escape sequence.
 pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, String> {
     let mut words = Vec::new();
     let mut word: Option<Vec<u8>> = None;
@@ -34,14 +28,14 @@ pub(crate) fn split(line: &[u8]) -> Result<Vec<OsString>, String> {
     Ok(words)
 }
 
-/// Appends everything up to the closing quote.
+/// Appends everything up to the closing quote to `word`.
 fn quoted(
     quote: u8,
     rest: &mut impl Iterator<Item = u8>,
     word: &mut Vec<u8>,
 ) -> Result<(), String> {
     loop {
-        match rest.next().ok_or_else(|| format!("a {} is not closed", char::from(quote)))? {
+        match rest.next().ok_or_else(|| format!("missing closing quote ({})", char::from(quote)))? {
             byte if byte == quote => return Ok(()),
             b'\\' if quote == b'"' => word.push(escaped(rest)?),
             byte => word.push(byte),
@@ -49,7 +43,7 @@ fn quoted(
     }
 }
 
-/// The byte that an escape inside double quotes means.
+/// Decodes an escape sequence inside double quotes. The backslash has already been consumed.
 fn escaped(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
     Ok(match rest.next().ok_or(OPEN_ESCAPE)? {
         b'n' => b'\n',
@@ -68,8 +62,8 @@ fn escaped(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
 
 const OPEN_ESCAPE: &str = "the line ends with a backslash";
 
-/// Counts the words at the beginning that name a command and its subcommands, and writes them in
-/// lower case, as `definition` does.
+/// Converts the leading command and subcommand names in `words` to lowercase, and returns how many
+/// there are.
 pub(crate) fn name_commands(words: &mut [OsString], definition: &clap::Command) -> usize {
     let mut command = definition;
     for (count, word) in words.iter_mut().enumerate() {
@@ -123,8 +117,8 @@ mod tests {
     #[test]
     fn unfinished_lines_say_what_is_missing() {
         for (line, reason) in [
-            ("put 'a", "a ' is not closed"),
-            ("put \"a", "a \" is not closed"),
+            ("put 'a", "missing closing quote (')"),
+            ("put \"a", "missing closing quote (\")"),
             ("put \\", "the line ends with a backslash"),
             ("put \"\\", "the line ends with a backslash"),
             ("\"\\x4\"", "\\x needs two hexadecimal digits"),

@@ -1,7 +1,6 @@
-//! The signals that end a command: Ctrl-C, Ctrl-\\, SIGTERM (`kill`, `timeout`) and SIGHUP (the
-//! terminal closes).
+//! Handles termination signals: SIGINT (Ctrl-C), SIGQUIT (Ctrl-\\), SIGTERM and SIGHUP.
 //!
-//! **Always:** under `nohup` SIGHUP stays ignored, here and in the commands that are started.
+//! Under `nohup`, SIGHUP stays ignored, both in this process and in its children.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,22 +12,19 @@ use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::timeout;
 
-/// A signal that has come.
+/// A signal that this process has received.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Caught {
     pub(crate) signal: Number,
-    /// The system itself has sent it, as for a key of the terminal.
+    /// Whether the kernel sent the signal (as for Ctrl-C on a terminal) rather than a process.
     pub(crate) is_of_system: bool,
 }
 
-/// Once this exists, these signals no longer end the process.
+/// Listeners for the termination signals. Once installed, the signals no longer kill the process.
 pub(crate) struct Signals(Vec<(Number, Signal)>);
 
 impl Signals {
-    /// Must be called in a runtime.
-    ///
-    /// # Errors
-    /// If the system accepts no handler.
+    /// Installs the signal handlers. Must be called inside a Tokio runtime.
     pub(crate) fn new() -> io::Result<Signals> {
         let all = [Number::INT, Number::QUIT, Number::TERM, Number::HUP].into_iter();
         let all = all.filter(|number| *number != Number::HUP || !is_ignored(Number::HUP));
@@ -53,8 +49,8 @@ impl Signals {
         Caught { signal, is_of_system: IS_OF_SYSTEM.load(Ordering::SeqCst) }
     }
 
-    /// Takes the signals of the next moment for the same wish: a terminal and a supervisor may both
-    /// send one.
+    /// Discards the signals that arrive within [`SIGNAL_DEBOUNCE`], because a terminal and a
+    /// supervisor may both send one for the same shutdown.
     pub(crate) async fn settle(&mut self) {
         let all = async {
             loop {
@@ -65,12 +61,12 @@ impl Signals {
     }
 }
 
-/// Whether the system has sent the last signal itself.
+/// Whether the most recent signal was sent by the kernel.
 static IS_OF_SYSTEM: AtomicBool = AtomicBool::new(false);
 
 fn listen(number: Number) -> io::Result<Signal> {
     let kind = SignalKind::from_raw(number.as_raw());
-    // Before the other handler, so that it is known by then.
+    // Registered before Tokio's handler, so that the flag is set when the task wakes up.
     // SAFETY: the handler does no more than a store, which is async-signal-safe.
     unsafe {
         signal_hook_registry::register_sigaction(kind.as_raw_value(), |info| {
@@ -80,7 +76,7 @@ fn listen(number: Number) -> io::Result<Signal> {
     signal(kind)
 }
 
-/// Whether this process ignores a signal, as Linux tells it.
+/// Whether this process ignores `signal`, according to `/proc/self/status`.
 fn is_ignored(signal: Number) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -88,5 +84,5 @@ fn is_ignored(signal: Number) -> bool {
     mask.is_some_and(|mask| mask >> (signal.as_raw() - 1) & 1 == 1)
 }
 
-/// Signals that follow each other within this time are one wish.
+/// Signals that arrive within this interval are treated as a single shutdown request.
 pub(crate) const SAME_WISH: Duration = Duration::from_millis(500);

@@ -1,7 +1,7 @@
-//! Opens files that a user names as input.
+//! Opens user-specified input files.
 //!
-//! **Always:** a file is opened for reading alone, and links are followed. A pipe serves like a
-//! file. If a command needs to jump in it, the pipe is first copied to a file without a name.
+//! Files are opened read-only, and symbolic links are followed. A pipe can be used instead of a
+//! file; if a command needs to seek, the pipe is first copied to an unnamed temporary file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek};
@@ -14,10 +14,7 @@ use tokio::sync::mpsc;
 use super::failure::{Failure, Result};
 use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
 
-/// Opens a file, a pipe or a device.
-///
-/// # Errors
-/// Errors of the system, also for a directory.
+/// Opens a file, pipe or device for reading. Fails for a directory.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     match file.metadata()?.is_dir() {
@@ -26,10 +23,7 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Opens a file that can be read at any offset; `-` is standard input.
-///
-/// # Errors
-/// [`Failure`] that names the file.
+/// Opens an input for random access. `-` means standard input.
 pub(crate) fn open_whole(path: &Path) -> Result<File> {
     let name = if is_stdin(path) { Path::new("/dev/stdin") } else { path };
     let read = || {
@@ -39,7 +33,7 @@ pub(crate) fn open_whole(path: &Path) -> Result<File> {
             return Ok(file);
         }
         if !about.is_fifo() {
-            return Err(io::Error::other("it is neither a file nor a pipe"));
+            return Err(io::Error::other("not a regular file or a pipe"));
         }
         let mut copy = tempfile::tempfile()?;
         io::copy(&mut file, &mut copy)?;
@@ -49,10 +43,8 @@ pub(crate) fn open_whole(path: &Path) -> Result<File> {
     read().map_err(Failure::io("read", path))
 }
 
-/// Names the command for a file that is compressed, and would only seem to be damaged.
-///
-/// # Errors
-/// [`Failure`] that names the file.
+/// Rejects a compressed file, which would otherwise be reported as corrupt, with an error that
+/// suggests the command to decompress it.
 pub(crate) fn check_unpacked(path: &Path, file: &File) -> Result {
     let mut begin = [0; 4];
     if file.read_exact_at(&mut begin, 0).is_err() {
@@ -67,17 +59,19 @@ pub(crate) fn check_unpacked(path: &Path, file: &File) -> Result {
     let packed = packed.into_iter().find(|(magic, ..)| begin.starts_with(magic));
     packed.map_or(Ok(()), |(_, name, command)| {
         let path = path.display();
-        Err(Failure::usage(format!("{path} is compressed with {name}: unpack it with `{command}`")))
+        Err(Failure::usage(format!(
+            "{path} is compressed with {name}: decompress it with `{command}`"
+        )))
     })
 }
 
-/// Whether a name means standard input.
+/// Whether `path` is `-`, which means standard input.
 pub(crate) fn is_stdin(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Lines as they arrive, from a thread of their own. A slow source does not delay the connections
-/// to the cluster.
+/// Reads lines on a dedicated thread, so that slow input does not stall the connections to the
+/// cluster.
 #[derive(Debug)]
 pub(crate) struct Lines {
     batches: mpsc::Receiver<io::Result<Vec<Vec<u8>>>>,
@@ -85,10 +79,7 @@ pub(crate) struct Lines {
 }
 
 impl Lines {
-    /// Begins to read.
-    ///
-    /// # Errors
-    /// If the system has no thread left.
+    /// Spawns the thread that reads `source`.
     pub(crate) fn start(source: impl Read + Send + 'static) -> io::Result<Lines> {
         let (sender, batches) = mpsc::channel(BATCHES_MAX);
         thread::Builder::new().name("input".into()).spawn(move || {
@@ -104,11 +95,8 @@ impl Lines {
         Ok(Lines { batches, batch: Vec::new().into_iter() })
     }
 
-    /// The next line without its end; `None` after the last.
-    ///
-    /// # Errors
-    /// Errors of the source, and [`io::ErrorKind::InvalidData`] for a line that is longer than any
-    /// key and value.
+    /// Returns the next line without its newline, or `None` at the end of the input. Fails with
+    /// [`io::ErrorKind::InvalidData`] if the line exceeds [`LINE_BYTES_MAX`].
     pub(crate) async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         if self.batch.len() == 0
             && let Some(batch) = self.batches.recv().await
@@ -119,7 +107,7 @@ impl Lines {
     }
 }
 
-/// Reads a line, and all others that have arrived whole; none at the end.
+/// Reads one line plus any complete lines already buffered. The batch is empty at end of input.
 fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
     let mut batch = Vec::new();
     while batch.is_empty() || source.buffer().contains(&b'\n') {
@@ -129,7 +117,7 @@ fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
             None => break,
             Some(b'\n') => {}
             Some(_) if line.len() as u64 == LINE_BYTES_MAX => {
-                let error = format!("it is longer than {LINE_BYTES_MAX} bytes");
+                let error = format!("the line exceeds {LINE_BYTES_MAX} bytes");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
             Some(last) => line.push(last),
@@ -139,18 +127,18 @@ fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
     Ok(batch)
 }
 
-/// The longest key and value, each byte of which JSON may write as six.
+/// Maximum line length: the largest key and value, with each byte escaped as six bytes of JSON.
 const LINE_BYTES_MAX: u64 = 6 * (VALUE_BYTES_CEILING + KEY_BYTES_MAX) as u64 + 1024;
-/// The length of one read.
+/// Size of the read buffer.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Waiting batches: each has one line, or as much as one read.
+/// Maximum number of queued batches. Each holds one line or one read buffer's worth of lines.
 const BATCHES_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Gives its parts one by one, then an error if there is one.
+    /// A reader that returns one chunk per call, followed by an optional error.
     struct Parts(Vec<&'static [u8]>, Option<io::ErrorKind>);
 
     impl Read for Parts {
@@ -191,7 +179,7 @@ mod tests {
             io::Write::write_all(&mut file, bytes).unwrap();
             check_unpacked(Path::new("a.gz"), &file).map_err(|failure| failure.to_string())
         };
-        let text = "a.gz is compressed with gzip: unpack it with `gunzip`".to_owned();
+        let text = "a.gz is compressed with gzip: decompress it with `gunzip`".to_owned();
         assert_eq!(of(b"\x1f\x8b\x08\0\0"), Err(text));
         assert_eq!((of(b"\x1f"), of(b"plain text")), (Ok(()), Ok(())));
     }
@@ -201,6 +189,6 @@ mod tests {
         let error = open_whole(Path::new("/")).unwrap_err().to_string();
         assert!(error.starts_with("cannot read /: "), "{error}");
         let error = open_whole(Path::new("/dev/zero")).unwrap_err().to_string();
-        assert!(error.contains("neither a file nor a pipe"), "{error}");
+        assert!(error.contains("not a regular file or a pipe"), "{error}");
     }
 }

@@ -1,7 +1,6 @@
-//! Standard error: errors and warnings of commands. `diagnostics` has the log lines of nodes.
+//! Prints command errors and warnings on standard error. Node logging is in `diagnostics`.
 //!
-//! **Always:** each message is one line without control sequences, whatever text from outside is in
-//! it.
+//! Each message is a single line without control sequences, even if it includes untrusted text.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -12,19 +11,19 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::{diagnostics, text};
 
-/// Writes a line to standard error, for people. `eprintln!` panics when standard error is full or
-/// closed. This drops the line instead.
+/// Prints a line on standard error. Unlike `eprintln!`, drops the line instead of panicking if the
+/// write fails.
 pub(crate) fn say(text: impl Display) {
     let _ = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
 
-/// Prints why a command failed.
+/// Prints a command's error message, with a priority prefix if standard error goes to the journal.
 pub(crate) fn error(error: &dyn Display) {
     let priority = if diagnostics::is_journal() { "<3>" } else { "" };
     say(format_args!("{priority}error: {}", text::line(&error.to_string())));
 }
 
-/// Shows warnings of the client library, for commands that are not a node.
+/// Prints the client library's warnings on standard error. Used by all commands except `node`.
 pub(crate) fn show_warnings() {
     let log = tracing_subscriber::fmt()
         .with_writer(io::stderr)
@@ -35,6 +34,6 @@ pub(crate) fn show_warnings() {
         .compact()
         .finish();
     let own = Targets::new().with_target("quicraft", tracing::Level::WARN);
-    // Fails only if it was called before.
+    // Fails only if a subscriber is already installed.
     let _ = log.with(own).try_init();
 }

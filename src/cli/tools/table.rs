@@ -1,24 +1,24 @@
-//! Tables for people, as wide as the terminal.
+//! Formats tables to fit the terminal width.
 //!
-//! **Always:** a table that is too wide loses its least important columns first. Cells and lines
-//! are wrapped only if that is not enough. Without a terminal nothing is left out or wrapped, so
-//! programs can rely on the form.
+//! If a table is too wide, its least important columns are dropped first, and cells are wrapped
+//! only if that is not enough. If the output is not a terminal, nothing is dropped or wrapped, so
+//! scripts can rely on the layout.
 
 use std::io;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-/// A column: its name, and the order in which it is left out. 0 stays.
+/// A column's header and drop priority. The highest priority is dropped first; 0 is never dropped.
 pub(crate) type Column = (&'static str, u8);
 
-/// The width of the terminal, if standard output is one.
+/// Returns the terminal width, or `None` if standard output is not a terminal.
 pub(crate) fn terminal_width() -> Option<u16> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     // A terminal of unknown size reports 0.
     Some(size.ws_col).filter(|width| *width > 0)
 }
 
-/// The table. Columns from `numbers` on are aligned to the right; a row may be short.
+/// Renders a table. Columns from index `numbers` onwards are right-aligned. Rows may be short.
 pub(crate) fn table(
     columns: &[Column],
     numbers: usize,
@@ -49,7 +49,7 @@ fn draw(
     for row in rows {
         table.add_row(kept.iter().map(|at| row.get(*at).map_or("", String::as_str)));
     }
-    // The others have a space on both sides.
+    // No left padding for the first column; the other columns have a space on both sides.
     if let Some(first) = table.column_mut(0) {
         first.set_padding((0, 1));
     }
@@ -61,7 +61,7 @@ fn draw(
     table.trim_fmt()
 }
 
-/// Text whose lines are broken between words where the terminal is too narrow for them.
+/// Word-wraps `text` to the terminal width.
 pub(crate) fn wrap(text: &str, width: Option<u16>) -> String {
     let Some(width) = width.filter(|width| !fits(text, *width)) else { return text.to_owned() };
     let mut table = plain(Some(width));

@@ -1,10 +1,8 @@
-//! Opens files that a user names as output.
+//! Opens user-specified output files.
 //!
-//! **Always:** a new file appears when it is complete ([`NewFile`]), and only its owner can read
-//! it. An existing file is replaced only on request. Behind a symbolic link, the file is replaced
-//! and not the link. Devices and pipes are written in place.
-//!
-//! **Left out:** writing without a thread waiting (`writer`).
+//! A new file appears only when it is complete ([`NewFile`]) and is readable only by its owner. An
+//! existing file is replaced only on request. For a symbolic link, the file it points to is
+//! replaced, not the link. Devices and pipes are written in place.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Seek, Write};
@@ -18,10 +16,10 @@ use super::stderr::say;
 use super::writer::Writer;
 use crate::disk::{NewFile, Steady, behind_links, write_new};
 
-/// The place of a command's output.
+/// The destination of a command's output: a file, a device, a pipe or standard output.
 #[derive(Debug)]
 pub(crate) struct Target {
-    /// The name that the user gave.
+    /// The path as given by the user.
     name: PathBuf,
     place: Place,
 }
@@ -29,18 +27,14 @@ pub(crate) struct Target {
 #[derive(Debug)]
 enum Place {
     Stdout,
-    /// It exists, and is written in place.
+    /// A device, pipe or already open file, which is written in place.
     Existing,
     New(NewFile),
 }
 
 impl Target {
-    /// Finds out what `name` is, and checks that it can be written. Must be called before any other
-    /// work.
-    ///
-    /// # Errors
-    /// [`Failure`] for a file that exists, unless `overwrite` is set, and for one that cannot be
-    /// made.
+    /// Resolves `name` and checks that it can be written. Call this before doing any other work.
+    /// Fails if the file exists, unless `overwrite` is set.
     pub(crate) fn open(name: &Path, overwrite: bool) -> Result<Target> {
         let target = |place| Ok(Target { name: name.to_owned(), place });
         let shown = name.display();
@@ -54,11 +48,11 @@ impl Target {
         };
         let is_dir = about.is_some_and(|about| about.is_dir());
         if is_dir || name.as_os_str().as_bytes().ends_with(b"/") {
-            return Err(Failure::usage(format!("{shown} is a directory: name a file in it")));
+            return Err(Failure::usage(format!("{shown} is a directory: specify a file name")));
         }
         let Some(at) = behind_links(name) else { return target(Place::Existing) };
         let is_special = about.is_some_and(|about| !about.is_file());
-        // A disk is a device that keeps its content.
+        // A block device holds data like a regular file, so it also requires `overwrite`.
         let keeps = about.is_some_and(|about| about.is_file() || about.is_block_device());
         if keeps && !overwrite {
             return Err(exists(name));
@@ -71,15 +65,12 @@ impl Target {
         target(Place::New(new))
     }
 
-    /// Whether this is standard output. No other output may be written there then.
+    /// Whether the destination is standard output, in which case nothing else may be printed there.
     pub(crate) fn is_stdout(&self) -> bool {
         matches!(self.place, Place::Stdout)
     }
 
-    /// Begins to write. A new file appears with [`Target::publish`].
-    ///
-    /// # Errors
-    /// Errors of the system.
+    /// Returns a streaming writer. A new file becomes visible only with [`Target::publish`].
     pub(crate) fn writer(&self) -> io::Result<Writer> {
         match &self.place {
             Place::Stdout => Writer::start(|| Ok(io::stdout())),
@@ -94,7 +85,7 @@ impl Target {
         }
     }
 
-    /// The failure of this target for an error of its writer.
+    /// Adds the file name to a write error. Other failures are returned unchanged.
     pub(crate) fn failure(&self, failure: Failure) -> Failure {
         match failure {
             Failure::Output(error) if !self.is_stdout() => cannot_write(&self.name, &error),
@@ -102,12 +93,9 @@ impl Target {
         }
     }
 
-    /// A file for data that must be complete before any of it reaches the target. It is the new
-    /// file itself, or one without a name in the directory for temporary files.
-    /// [`Target::publish_whole`] takes it.
-    ///
-    /// # Errors
-    /// [`Failure`] if it cannot be made.
+    /// Returns a staging file for data that must be complete before any of it reaches the
+    /// destination: the unpublished new file itself, or an unnamed temporary file. Pass it to
+    /// [`Target::publish_staged`] when it is complete.
     pub(crate) fn whole(&self) -> Result<File> {
         match &self.place {
             Place::New(new) => new.file().try_clone(),
@@ -116,13 +104,14 @@ impl Target {
         .map_err(|error| self.whole_failure(Failure::Output(error)))
     }
 
-    /// The failure for an error of that file.
+    /// Adds the staging file's location to a write error.
     pub(crate) fn whole_failure(&self, failure: Failure) -> Failure {
         match (&self.place, failure) {
             (Place::Stdout | Place::Existing, Failure::Output(error)) => {
                 let dir = std::env::temp_dir();
                 Failure::usage(format!(
-                    "cannot write a temporary file in {}: {error}; TMPDIR names another directory",
+                    "cannot write a temporary file in {}: {error}; set TMPDIR to use another \
+                     directory",
                     dir.display()
                 ))
             }
@@ -130,11 +119,8 @@ impl Target {
         }
     }
 
-    /// Copies the file of [`Target::whole`] to its place, and prints `about`. If the file went to
-    /// standard output, that is for people on standard error.
-    ///
-    /// # Errors
-    /// As [`Target::publish`], or if the output fails after that.
+    /// Moves or copies the staging file to the destination, then prints `about`: on standard error
+    /// if the data went to standard output, and on standard output otherwise.
     pub(crate) fn publish_whole(self, whole: File, about: &str) -> Result {
         let is_stdout = self.is_stdout();
         self.copy_whole(whole)?;
@@ -153,14 +139,12 @@ impl Target {
                 open_existing(&self.name).and_then(|mut place| copy(&mut whole, &mut place))
             }
         };
-        // An error even if the reader is gone, because half a file is useless.
+        // Even a broken pipe is an error here, because a truncated file is useless.
         copied.map_err(|error| cannot_write(&self.name, &error))
     }
 
-    /// Gives a new, complete file its name.
-    ///
-    /// # Errors
-    /// [`Failure`] if the disk refuses it, or if another file has taken the name.
+    /// Makes a completed new file visible under its name. Fails if another process has created a
+    /// file with that name in the meantime.
     pub(crate) fn publish(self) -> Result {
         let Place::New(new) = self.place else { return Ok(()) };
         new.publish().map_err(|error| match error.kind() {
@@ -170,10 +154,7 @@ impl Target {
     }
 }
 
-/// Writes a text file that appears whole or not at all. It replaces an older one.
-///
-/// # Errors
-/// [`Failure`] if the system does not allow it.
+/// Atomically creates or replaces a text file.
 pub(crate) fn write_text(path: &Path, text: &str) -> Result {
     write_new(path, 0o644, true, text.as_bytes()).map_err(Failure::io("write", path))
 }
@@ -190,7 +171,7 @@ fn is_stdout(name: &Path) -> bool {
 
 fn exists(name: &Path) -> Failure {
     Failure::usage(format!(
-        "{} exists already: --overwrite replaces it, or give another name",
+        "{} already exists: use --overwrite to replace it, or choose another name",
         name.display()
     ))
 }
@@ -200,7 +181,7 @@ fn cannot_write(name: &Path, error: &io::Error) -> Failure {
     Failure::usage(format!("cannot write {}: {error}", name.display()))
 }
 
-/// Existing plain files come here only if they are open already. Their earlier content stays.
+/// Opens a device or pipe, or appends to a regular file that is already open (`/dev/fd/N`).
 fn open_existing(name: &Path) -> io::Result<File> {
     let is_file = fs::metadata(name)?.is_file();
     OpenOptions::new().write(true).append(is_file).open(name)

@@ -1,4 +1,4 @@
-//! The runtime of a command, and its tasks.
+//! Helpers for the async runtime and the tasks of a command.
 
 use std::panic::resume_unwind;
 
@@ -7,16 +7,13 @@ use tokio::task::JoinSet;
 
 use super::failure::{Failure, Result};
 
-/// A runtime of one thread.
-///
-/// # Errors
-/// If the system does not allow it.
+/// Builds a single-threaded Tokio runtime.
 pub(crate) fn runtime() -> Result<Runtime> {
     let made = Builder::new_current_thread().enable_all().build();
     made.map_err(|error| Failure::new(1, format!("cannot start the runtime: {error}")))
 }
 
-/// What the next task returns that ends; `None` after the last. A panic goes on here.
+/// Returns the result of the next task to finish, or `None` if none is left. Propagates panics.
 pub(crate) async fn next_result<T: 'static>(tasks: &mut JoinSet<T>) -> Option<T> {
     let ended = tasks.join_next().await?;
     Some(ended.unwrap_or_else(|error| resume_unwind(error.into_panic())))

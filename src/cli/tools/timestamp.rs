@@ -1,16 +1,14 @@
-//! A moment in the past, as people write it.
+//! Parses a point in the history: a revision, a timestamp, or a duration before now.
 //!
-//! **In and out:** a revision, a time with its zone, or how long ago.
-//!
-//! **Always:** a time without a zone is refused. The machine of the reader, that of the log with
-//! the time, and the nodes may have three different zones.
+//! A timestamp without a time zone is rejected, because the user's machine, the logs that the
+//! timestamp was copied from, and the nodes may all use different time zones.
 
 use std::time::{Duration, SystemTime};
 
 use crate::client::{Client, Error, Revision};
 use crate::config::{Form, REVISION, parse_time};
 
-/// Which state of the keys is meant.
+/// A point in the store's history, as given to `--at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     Revision(u64),
@@ -19,10 +17,7 @@ pub(crate) enum Moment {
 }
 
 impl Moment {
-    /// The moment that a text names.
-    ///
-    /// # Errors
-    /// What to write instead.
+    /// Parses a revision, duration or timestamp. The error describes the accepted forms.
     pub(crate) fn parse(text: &str) -> Result<Moment, String> {
         if let Some(revision) = REVISION.read(text) {
             return Ok(Moment::Revision(revision));
@@ -32,26 +27,25 @@ impl Moment {
         }
         let (time, zone) = split_zone(text);
         let time = humantime::parse_rfc3339_weak(time).map_err(|_| {
-            "give a revision, a time such as 2026-01-31T12:00:00Z, or how long ago, such as 10m"
+            "expected a revision, a timestamp such as 2026-01-31T12:00:00Z, or an age such as 10m"
         })?;
         let Some(east) = zone else {
             return Err(format!(
-                "say in which zone: {text}Z is UTC, and {text}+02:00 is two hours ahead of it"
+                "the time zone is missing: {text}Z is UTC, and {text}+02:00 is two hours ahead of \
+                 UTC"
             ));
         };
-        // The zone's clocks are ahead by this.
+        // Convert to UTC by applying the zone's offset.
         let ahead = Duration::from_secs(east.unsigned_abs() * 60);
         let time = if east < 0 { time.checked_add(ahead) } else { time.checked_sub(ahead) };
         match time {
             Some(time) if time <= SystemTime::now() => Ok(Moment::Time(time)),
-            _ => Err("that time is yet to come".to_owned()),
+            _ => Err("the timestamp is in the future".to_owned()),
         }
     }
 
-    /// The revision that was the newest then.
-    ///
-    /// # Errors
-    /// [`Error::BeforeHistory`] for a time that is gone; otherwise as [`Client::get`].
+    /// Resolves to the revision that was current at this point. Fails with [`Error::BeforeHistory`]
+    /// if that time has been compacted.
     pub(crate) async fn revision(self, client: &Client) -> Result<Revision, Error> {
         match self {
             Moment::Revision(revision) => Ok(revision),
@@ -61,12 +55,12 @@ impl Moment {
     }
 }
 
-/// A time without its zone, and the minutes that the zone is ahead of UTC.
+/// Splits a timestamp into its local time and its UTC offset in minutes, if it has one.
 fn split_zone(text: &str) -> (&str, Option<i64>) {
     if let Some(time) = text.strip_suffix(['Z', 'z']) {
         return (time, Some(0));
     }
-    // The date has signs, too.
+    // Skip the date, which also contains `-`.
     let Some((at, sign)) = text.char_indices().skip(DATE_CHARS).find(|(_, c)| "+-".contains(*c))
     else {
         return (text, None);
@@ -80,7 +74,7 @@ fn split_zone(text: &str) -> (&str, Option<i64>) {
     (text[..at].trim_end(), Some(if sign == '-' { -minutes } else { minutes }))
 }
 
-/// `2026-01-31`.
+/// Length of a date such as `2026-01-31`.
 const DATE_CHARS: usize = 10;
 
 #[cfg(test)]
@@ -108,7 +102,7 @@ mod tests {
             ("99999999999999999999", "such as 10m"),
             ("1970-01-02T00:00:00+2", "such as 10m"),
             ("1970-01-02T00:00:00", "1970-01-02T00:00:00Z is UTC"),
-            ("2999-01-01T00:00:00Z", "yet to come"),
+            ("2999-01-01T00:00:00Z", "in the future"),
         ] {
             let error = Moment::parse(text).unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");

@@ -1,6 +1,5 @@
-//! A mistake in the command line, as the parser found it, and in words that are true.
-//!
-//! The parser's usage line shows only the flags that were given. Its hints have hidden names, too.
+//! Prints clap's usage errors, with two corrections: clap's usage line shows only the flags that
+//! were given, and its suggestions include hidden names.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -10,7 +9,7 @@ use clap::error::{ContextKind, ContextValue};
 
 use super::failure::Failure;
 
-/// Prints help, or the mistake in `words`.
+/// Prints the help or the usage error for the arguments `words`, and returns the exit code.
 pub(crate) fn explain(error: clap::Error, words: &[OsString], definition: &Command) -> ExitCode {
     let error = correct(error, words, definition);
     match error.print() {
@@ -42,7 +41,7 @@ fn correct(mut error: clap::Error, words: &[OsString], definition: &Command) -> 
     if !names.is_empty() {
         error.insert(hint, ContextValue::Strings(names));
     }
-    // How other programs spell `-o json`.
+    // Recognize how other tools spell `-o json`.
     let is_other = |text: &str| ["--json", "-w", "--format", "--write-out"].contains(&text);
     if let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg)
         && is_other(argument)

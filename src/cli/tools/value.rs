@@ -1,9 +1,7 @@
-//! The source of a value on the command line.
+//! Resolves a value argument to its bytes.
 //!
-//! **In and out:** `@FILE` is the content of a file, and `-` is standard input to its end. `@@…` is
-//! text that begins with one `@`. Anything else is the text itself.
-//!
-//! **Always:** reading stops one byte beyond the longest allowed value.
+//! `@FILE` reads a file, `-` reads standard input, and `@@` escapes a leading `@`. Anything else is
+//! a literal. Reading stops one byte past the maximum value size.
 
 use std::ffi::OsStr;
 use std::io::{self, Read};
@@ -14,15 +12,12 @@ use super::failure::{Failure, Result};
 use super::source;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
-/// The value that `argument` means; `stdin` says whether standard input may be read.
-///
-/// # Errors
-/// [`Failure`] if it cannot be read.
+/// Returns the bytes that `argument` refers to. `stdin` says whether `-` is allowed.
 pub(crate) fn read_value(argument: &OsStr, stdin: bool) -> Result<Vec<u8>> {
     match argument.as_bytes() {
-        b"-" if !stdin => {
-            Err(Failure::usage("'-' is standard input, which the shell itself reads: use @FILE"))
-        }
+        b"-" if !stdin => Err(Failure::usage(
+            "'-' is standard input, which is already used for commands: use @FILE instead",
+        )),
         b"-" => read_all(io::stdin().lock(), Path::new("standard input")),
         [b'@', b'@', ..] => Ok(argument.as_bytes()[1..].to_vec()),
         [b'@', path @ ..] => {
@@ -39,7 +34,7 @@ fn read_all(reader: impl Read, from: &Path) -> Result<Vec<u8>> {
     read.map_err(Failure::io("read", from))?;
     if bytes.len() > VALUE_BYTES_CEILING {
         return Err(Failure::usage(format!(
-            "{} has more than {VALUE_BYTES_CEILING} bytes, and no value may be longer",
+            "{} exceeds the maximum value size of {VALUE_BYTES_CEILING} bytes",
             from.display()
         )));
     }
@@ -60,7 +55,10 @@ mod tests {
             assert_eq!(read(text).unwrap(), value.as_bytes(), "{text}");
         }
         let error = read("-").unwrap_err().to_string();
-        assert!(error.starts_with("'-' is standard input"), "the shell keeps its input: {error}");
+        assert!(
+            error.starts_with("'-' is standard input"),
+            "stdin is reserved for the shell: {error}"
+        );
     }
 
     #[test]

@@ -1,9 +1,8 @@
-//! Writes bytes to a place that may be slow: a paused pager, a pipe, a full disk cache.
+//! Writes output on a dedicated thread, because the destination can block: a paused pager, a full
+//! pipe or a slow disk.
 //!
-//! **In and out:** bytes come from a task, and a thread of their own writes them.
-//!
-//! **Always:** the task waits while the place is slow, and the connections to the cluster stay
-//! alive meanwhile. At most [`CHUNKS_MAX`] pieces of [`CHUNK_BYTES`] wait.
+//! A slow destination applies backpressure to the writing task without stalling the connections to
+//! the cluster. At most [`CHUNKS_MAX`] chunks of [`CHUNK_BYTES`] are queued.
 
 use std::io::{self, Write};
 use std::thread;
@@ -13,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::failure::{Failure, Result};
 use crate::client::{Row, ScanStream};
 
-/// The task's end.
+/// The async handle that buffers bytes and sends them to the output thread.
 #[derive(Debug)]
 pub(crate) struct Writer {
     buffer: Vec<u8>,
@@ -22,11 +21,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Begins to write to the result of `open`. The thread opens it, because a pipe opens only once
-    /// it has a reader.
-    ///
-    /// # Errors
-    /// If the system has no thread left.
+    /// Spawns the output thread, which calls `open` itself because opening a FIFO blocks until it
+    /// has a reader.
     pub(crate) fn start<W: Write>(
         open: impl FnOnce() -> io::Result<W> + Send + 'static,
     ) -> io::Result<Writer> {
@@ -40,16 +36,13 @@ impl Writer {
                 }
                 place.flush()
             };
-            // After an abort no task waits for this.
+            // Ignore the error: the task has dropped its `Writer`.
             let _ = end.send(write());
         })?;
         Ok(Writer { buffer: Vec::with_capacity(CHUNK_BYTES), chunks, ended })
     }
 
-    /// Appends bytes. Waits while too many are waiting already.
-    ///
-    /// # Errors
-    /// Errors of the place, for these or for earlier bytes.
+    /// Buffers `bytes`, waiting if the queue is full. An error may stem from an earlier write.
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.buffer.extend_from_slice(bytes);
         if self.buffer.len() < CHUNK_BYTES {
@@ -58,26 +51,17 @@ impl Writer {
         self.send().await
     }
 
-    /// Hands over what was written so far. Does not wait until it is at its place.
-    ///
-    /// # Errors
-    /// As [`Writer::write`].
+    /// Sends the buffered bytes to the output thread, without waiting for them to be written.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() { Ok(()) } else { self.send().await }
     }
 
-    /// Waits until the place takes no more, for example because its reader is gone. Cancel safe.
-    ///
-    /// # Errors
-    /// The reason.
+    /// Waits until the output thread stops, for example on a broken pipe. Cancel safe.
     pub(crate) async fn ended(&mut self) -> io::Result<()> {
         outcome(&mut self.ended).await
     }
 
-    /// Waits until everything is written.
-    ///
-    /// # Errors
-    /// As [`Writer::write`].
+    /// Flushes the buffer and waits until everything has been written.
     pub(crate) async fn finish(mut self) -> io::Result<()> {
         self.flush().await?;
         let Writer { chunks, mut ended, .. } = self;
@@ -91,18 +75,16 @@ impl Writer {
             return Ok(());
         }
         outcome(&mut self.ended).await?;
-        Err(io::Error::other("the output ended before its end"))
+        Err(io::Error::other("the output was closed before all data was written"))
     }
 }
 
 async fn outcome(ended: &mut oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    ended.await.unwrap_or_else(|_| Err(io::Error::other("the output's thread has failed")))
+    ended.await.unwrap_or_else(|_| Err(io::Error::other("the output thread failed")))
 }
 
-/// Writes all rows of a scan, each as `line` appends it.
-///
-/// # Errors
-/// [`Failure`]. Rows that arrived before it are written.
+/// Writes all rows of a scan, each formatted by `line`. If the scan fails, the rows received so far
+/// are still written.
 pub(crate) async fn write_rows(
     stream: &mut ScanStream,
     mut writer: Writer,
@@ -126,7 +108,7 @@ pub(crate) async fn write_rows(
     }
 }
 
-/// The length of a piece.
+/// Buffer size at which a chunk is sent to the output thread.
 const CHUNK_BYTES: usize = 32 << 10;
-/// Waiting pieces.
+/// Maximum number of chunks queued for the output thread.
 const CHUNKS_MAX: usize = 4;

@@ -1,11 +1,8 @@
-//! Measures CPU time: of this program, of each node on this machine, and of the machine as a whole.
+//! Measures the CPU time of the benchmark client, of each local node, and of the whole machine.
 //!
-//! **In and out:** the members' addresses go in, and the CPU time between two samples comes out.
-//! The machine's busy time also contains work that is charged to no process (interrupts, kernel
-//! threads). It contains the time that other guests of the host took away as well (steal).
-//!
-//! **Left out:** other systems than Linux, and nodes elsewhere. Unknown values are absent, never
-//! guessed.
+//! The machine's times include work that is charged to no process (interrupts, kernel threads) and
+//! time stolen by the hypervisor. Only Linux and nodes on this machine are supported; values that
+//! cannot be measured are omitted, never estimated.
 
 use std::array::from_fn;
 use std::collections::BTreeSet;
@@ -15,29 +12,28 @@ use std::path::Path;
 
 use crate::client::MemberInfo;
 
-/// The processes to measure.
+/// Samples CPU time. Holds the name and PID of each node that runs on this machine.
 #[derive(Debug)]
 pub(super) struct Processors {
     nodes: Vec<(String, u32)>,
 }
 
-/// CPU times so far, or between two samples; in microseconds.
+/// CPU times in microseconds, either cumulative or between two samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Usage {
-    /// Of this process.
+    /// CPU time of the benchmark process.
     pub(super) client: Option<u64>,
-    /// Of each node's process on this machine.
+    /// CPU time of each local node's process, by node name.
     pub(super) nodes: Vec<(String, u64)>,
-    /// Of the machine.
+    /// CPU time of the whole machine.
     pub(super) machine: Option<Machine>,
 }
 
-/// The time of all the machine's processors: with work; without work, or waiting for a disk; taken
-/// by other guests of the host.
+/// CPU time summed over all cores: busy, idle (including I/O wait), and stolen by the hypervisor.
 pub(super) type Machine = [u64; 3];
 
 impl Processors {
-    /// The processes that hold the members' client ports, as far as they are on this machine.
+    /// Finds the local node processes by looking up the owners of the members' client ports.
     pub(super) fn find(members: &[MemberInfo]) -> Processors {
         let mut nodes = Vec::new();
         for member in members {
@@ -50,7 +46,7 @@ impl Processors {
         Processors { nodes }
     }
 
-    /// CPU times since each process began.
+    /// Returns the cumulative CPU times.
     pub(super) fn sample(&self) -> Usage {
         let nodes = self.nodes.iter();
         let nodes = nodes.filter_map(|(name, pid)| {
@@ -65,7 +61,7 @@ impl Processors {
 }
 
 impl Usage {
-    /// The time since `before`.
+    /// Returns the CPU time used since the sample `before`.
     pub(super) fn since(&self, before: &Usage) -> Usage {
         let nodes = self.nodes.iter().filter_map(|(name, now)| {
             let (_, then) = before.nodes.iter().find(|(other, _)| other == name)?;
@@ -80,7 +76,7 @@ impl Usage {
     }
 }
 
-/// The inodes of the UDP sockets on this port of any local address.
+/// Returns the inodes of the UDP sockets bound to the port of `address` on any local interface.
 fn sockets(address: SocketAddr) -> BTreeSet<u64> {
     let file = match address.ip() {
         IpAddr::V4(_) => "/proc/net/udp",
@@ -90,7 +86,7 @@ fn sockets(address: SocketAddr) -> BTreeSet<u64> {
     text.lines().filter_map(|line| socket(line, address.port())).collect()
 }
 
-/// The inode in a line of `/proc/net/udp`, if the line is about this local port.
+/// Parses the inode from a line of `/proc/net/udp`, if the line's local port is `port`.
 fn socket(line: &str, port: u16) -> Option<u64> {
     let mut fields = line.split_whitespace();
     let (_, local) = fields.nth(1)?.rsplit_once(':')?;
@@ -100,7 +96,7 @@ fn socket(line: &str, port: u16) -> Option<u64> {
     fields.nth(7)?.parse().ok()
 }
 
-/// The process that holds one of these sockets, if this user may know it.
+/// Returns the PID that owns one of these sockets, if this user has permission to see it.
 fn holder(inodes: &BTreeSet<u64>) -> Option<u32> {
     let wanted: BTreeSet<_> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     let pids = fs::read_dir("/proc").ok()?.flatten();
@@ -114,10 +110,10 @@ fn holder(inodes: &BTreeSet<u64>) -> Option<u32> {
     })
 }
 
-/// User and system time of a process from its `stat` file.
+/// Reads the user and system CPU time of a process from its `stat` file.
 fn process_us(path: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
-    // The name may contain anything, so fields are counted from its closing bracket.
+    // The process name may contain anything, so count fields from its closing parenthesis.
     let mut fields = text.rsplit_once(") ")?.1.split_whitespace();
     let user: u64 = fields.nth(11)?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;

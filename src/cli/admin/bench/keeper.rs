@@ -1,9 +1,8 @@
-//! Prepares the keys of a run and removes them afterwards: missing keys are written first, and
-//! removed if the run wrote any.
+//! Preloads the keys for a benchmark run and deletes them afterwards, if the run wrote any.
 //!
-//! **Always:** only keys of this run are removed, no other keys with the prefix `bench/`. A signal
-//! ends the preparation, and then the keys are removed. A second signal ends the removal too, and
-//! the message says so.
+//! Only this run's keys are deleted, not other keys under `bench/`. A signal cancels the preload
+//! and starts the cleanup. A second signal cancels the cleanup, and the error says that keys are
+//! left.
 
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -13,21 +12,18 @@ use super::progress;
 use crate::cli::tools::{Failure, Result, Signals, next_result, runtime};
 use crate::client::{Builder, Client, Error, ScanMode, ScanRequest};
 
-/// A connection of its own for all work that is not measured.
+/// Setup and cleanup of a benchmark run, on a separate connection that is not measured.
 pub(super) struct Keeper {
     pub(super) runtime: Runtime,
     pub(super) client: Client,
     pub(super) signals: Signals,
     pub(super) keys: Keys,
-    /// Whether this run has written keys, or may have.
+    /// Whether this run may have written keys.
     pub(super) wrote: bool,
 }
 
 impl Keeper {
-    /// From now on signals no longer end the process, so that the keys can be removed.
-    ///
-    /// # Errors
-    /// [`Failure`] if no node answers.
+    /// Connects to the cluster and installs signal handlers, so that cleanup can run after Ctrl-C.
     pub(super) fn connect(builder: Builder, keys: Keys) -> Result<Keeper> {
         let runtime = runtime()?;
         let client = runtime.block_on(builder.connect())?;
@@ -35,10 +31,7 @@ impl Keeper {
         Ok(Keeper { runtime, client, signals, keys, wrote: false })
     }
 
-    /// Writes all keys, unless an earlier run has left them.
-    ///
-    /// # Errors
-    /// The first write that fails, or a signal.
+    /// Writes all keys, unless they are left over from an earlier run.
     pub(super) fn fill(&mut self, value_bytes: usize) -> Result {
         let Keeper { runtime, client, signals, keys, wrote } = self;
         runtime.block_on(async {
@@ -56,10 +49,7 @@ impl Keeper {
         })
     }
 
-    /// Removes the keys, if this run wrote any, and ends the connection.
-    ///
-    /// # Errors
-    /// [`Failure`] if some keys are left.
+    /// Deletes the keys if this run wrote any, and closes the connection. Fails if keys are left.
     pub(super) fn clear(mut self) -> Result {
         let (client, signals) = (&self.client, &mut self.signals);
         let cleared = self.runtime.block_on(async {
@@ -77,8 +67,8 @@ impl Keeper {
         });
         cleared.map_err(|why| {
             Failure::Partial(format!(
-                "keys are left under {PREFIX:?} ({why}): a shorter run with the same --keys \
-                 and --key-size removes them"
+                "benchmark keys remain under {PREFIX:?} ({why}): to delete them, run a short \
+                 benchmark with the same --keys and --key-size"
             ))
         })
     }
@@ -93,7 +83,7 @@ async fn are_there(client: &Client, keys: Keys, value_bytes: usize) -> Result<bo
     Ok(client.scan(count).await?.finish().await?.rows == keys.count)
 }
 
-/// Writes a value of this length to each key, or deletes each key.
+/// Writes a value of `value_bytes` bytes to every key, or deletes every key if it is `None`.
 async fn each(client: &Client, keys: Keys, value_bytes: Option<usize>) -> Result<(), Error> {
     let message = if value_bytes.is_some() { "writing keys" } else { "removing keys" };
     let bar = progress(keys.count, message, "{msg} {wide_bar} {pos}/{len}");
@@ -130,7 +120,7 @@ async fn each(client: &Client, keys: Keys, value_bytes: Option<usize>) -> Result
     done
 }
 
-/// Writers that run at the same time.
+/// Maximum number of concurrent writers during preload and cleanup.
 const TASKS: u64 = 256;
-/// Fewer of them with long values: so many bytes are under way at a time.
+/// Maximum total size of in-flight values, which reduces the concurrency for large values.
 const BYTES_UNDER_WAY: u64 = 1 << 30;

@@ -1,15 +1,13 @@
-//! Chooses the key of each operation, and the value of each write.
+//! Generates the keys and values of a benchmark run.
 //!
-//! **In and out:** a number of keys and their length go in. `bench/` and hexadecimal digits come
-//! out, scattered over the whole range by a bijection, so that successive numbers are far apart in
-//! order.
-//!
-//! **Always:** different numbers give different keys, and the same seed gives the same choices.
+//! A key is `bench/` followed by hexadecimal digits. A bijection scatters the key numbers over the
+//! key space, so consecutive numbers sort far apart and distinct numbers give distinct keys. The
+//! same seed always gives the same sequence.
 
-/// All keys of the tool begin with this.
+/// Prefix of all benchmark keys.
 pub(super) const PREFIX: &str = "bench/";
 
-/// The keys of a run.
+/// The key space of a benchmark run, which maps key numbers to keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Keys {
     pub(super) count: u64,
@@ -18,21 +16,22 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Keys of `bytes` bytes; the error is for the user.
+    /// Creates a key space of `count` keys of `bytes` bytes each. The error is a user-facing
+    /// message.
     pub(super) fn new(count: u64, bytes: usize) -> Result<Keys, String> {
         let room = bytes.saturating_sub(PREFIX.len());
         let digits = room.min(DIGITS_MAX);
         if u128::from(count) > 1 << (4 * digits) {
             return Err(format!(
-                "--key-size must be more for {count} keys: {} go to \"{PREFIX}\", the rest are \
-                 hexadecimal digits",
+                "--key-size is too small for {count} keys: {} bytes are used by \"{PREFIX}\", and \
+                 the rest are hexadecimal digits",
                 PREFIX.len()
             ));
         }
         Ok(Keys { count, digits, filler: room - digits })
     }
 
-    /// The key with this number.
+    /// Returns the key for a key number.
     pub(super) fn key(&self, number: u64) -> String {
         // Multiplying by an odd number is a bijection on the low bits.
         let scattered = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -46,7 +45,7 @@ impl Keys {
     }
 }
 
-/// The choice of keys.
+/// Picks key numbers according to a distribution.
 #[derive(Clone, Debug)]
 pub(super) enum Pick {
     Uniform { count: u64 },
@@ -54,8 +53,8 @@ pub(super) enum Pick {
 }
 
 impl Pick {
-    /// The generator of YCSB (Gray et al., *Quickly Generating Billion-Record Synthetic Databases*,
-    /// 1994).
+    /// YCSB's Zipfian generator (Gray et al., *Quickly Generating Billion-Record Synthetic
+    /// Databases*, 1994).
     pub(super) fn zipf(count: u64) -> Pick {
         let zeta: f64 = (1..=count).map(|rank| (rank as f64).powf(-THETA)).sum();
         let zeta_two = 1.0 + 0.5_f64.powf(THETA);
@@ -63,7 +62,7 @@ impl Pick {
         Pick::Zipf { count, zeta, eta }
     }
 
-    /// The number of the next key.
+    /// Picks the next key number.
     pub(super) fn next(&self, dice: &mut Dice) -> u64 {
         match *self {
             Pick::Uniform { count } => dice.below(count),
@@ -83,12 +82,11 @@ impl Pick {
     }
 }
 
-/// Random numbers from a seed (splitmix64).
+/// A seeded pseudo-random number generator (SplitMix64).
 #[derive(Clone, Debug)]
 pub(super) struct Dice(u64);
 
 impl Dice {
-    /// Different seeds give different numbers.
     pub(super) fn new(seed: u64) -> Dice {
         Dice(seed)
     }
@@ -101,17 +99,17 @@ impl Dice {
         z ^ (z >> 31)
     }
 
-    /// Below `count`, all equally likely.
+    /// Returns a uniformly distributed integer in `0..count`.
     pub(super) fn below(&mut self, count: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(count)) >> 64) as u64
     }
 
-    /// From 0 up to 1, which is excluded.
+    /// Returns a uniformly distributed number in `0.0..1.0`.
     pub(super) fn fraction(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    /// Fills a value with bytes that do not compress.
+    /// Fills `value` with incompressible random bytes.
     pub(super) fn fill(&mut self, value: &mut [u8]) {
         for chunk in value.chunks_mut(8) {
             let bytes = self.next().to_le_bytes();
@@ -120,7 +118,7 @@ impl Dice {
     }
 }
 
-/// All bits of a number.
+/// Number of hexadecimal digits in a `u64`.
 const DIGITS_MAX: usize = 16;
 const THETA: f64 = 0.99;
 

@@ -1,14 +1,12 @@
-//! The clients of a run: each has one operation under way, and all clients of a thread share its
-//! connections.
+//! The load generator. Each simulated client has one operation in flight, and the clients of a
+//! thread share its connections.
 //!
-//! **In and out:** a [`Plan`] goes in, and a [`Tally`] comes out. In a closed loop a client begins
-//! its next operation when the last is answered. At a rate, every operation has its time in
-//! advance. A client that is late begins at once, and its latency counts from the planned time. So
-//! the time in which a cluster stalls is measured too. A client that watches counts each change,
-//! with the time since the answer to its write.
+//! In a closed loop, a client starts its next operation when the previous one completes. With
+//! `--rate`, every operation has a scheduled time; a late client starts immediately and measures
+//! latency from the scheduled time, so cluster stalls are included. A watching client measures the
+//! delay from a write's acknowledgement to the delivery of its change.
 //!
-//! **Always:** everything ends at the end of the plan. Operations that are under way then, or late,
-//! are given up.
+//! Operations that are in flight or overdue when the [`Plan`] ends are abandoned.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,7 +23,7 @@ use crate::cli::tools::next_result;
 use crate::client::{Client, Error, Keys, LeaseId, ScanRequest, key, prefix};
 use crate::lock::Mutex;
 
-/// Runs the clients of one thread to the end of the plan, or until `stopped` is true.
+/// Runs the simulated clients of one thread until the plan ends or `stopped` becomes true.
 pub(super) async fn run(
     thread: u32,
     connections: Vec<Client>,
@@ -53,20 +51,20 @@ pub(super) async fn run(
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
     tasks.shutdown().await;
-    // This ends the session as well, so a write that is still on its way is not applied later.
+    // Closing also ends the session, so an in-flight write cannot be applied after the cleanup.
     for client in &connections {
         client.close().await;
     }
     tally.lock().clone()
 }
 
-/// One client.
+/// A simulated client.
 struct One {
     client: Client,
     plan: Arc<Plan>,
     dice: Dice,
     value: Vec<u8>,
-    /// Its lease, once it has one.
+    /// The client's lease in the `lease` workload, once granted.
     lease: Option<LeaseId>,
     number: u32,
 }
@@ -86,7 +84,7 @@ impl One {
                 Some(rate) => self.begin_at_rate(rate, turn).await,
                 None => Instant::now(),
             };
-            // A late client has operations that are due long after the end.
+            // Check the clock too: a client that has fallen behind must not run past the end.
             if begun.max(Instant::now()) >= self.plan.end {
                 return;
             }
@@ -106,7 +104,7 @@ impl One {
         }
     }
 
-    /// Waits for the time of this client's next operation. Returns the time from which it counts.
+    /// Waits until the next operation is due, and returns the start time for measuring its latency.
     async fn begin_at_rate(&self, rate: f64, turn: u64) -> Instant {
         let place = turn as f64 * f64::from(self.plan.active()) + f64::from(self.number);
         let due = self.plan.start + Duration::from_secs_f64(place / rate);
@@ -114,7 +112,7 @@ impl One {
             return due;
         }
         sleep_until(due.into()).await;
-        // The timer is coarse, and its delay is not the cluster's.
+        // The timer is coarse, so do not count its own delay as cluster latency.
         Instant::now().min(due + TIMER_SLACK)
     }
 
@@ -165,7 +163,7 @@ impl One {
         }
     }
 
-    /// Keeps the client's lease alive, or makes it.
+    /// Renews the client's lease, or grants one if it has none.
     async fn keep(&mut self) -> Result<(), Error> {
         let leases = self.client.leases();
         if let Some(lease) = self.lease {
@@ -179,7 +177,7 @@ impl One {
     }
 }
 
-/// Counts the changes of some keys that arrive, until the end of the plan.
+/// Watches `keys` and records each delivered change until the plan ends, retrying after errors.
 async fn watch(client: &Client, keys: Keys, plan: &Plan, tally: &Mutex<Tally>) {
     while let Err(error) = count(client, &keys, plan, tally).await {
         tally.lock().error(&error);
@@ -206,7 +204,7 @@ async fn count(
     }
 }
 
-/// The time of a client's lease.
+/// TTL of each client's lease in the `lease` workload.
 const LEASE_TTL: Duration = Duration::from_secs(60);
-/// How late a timer may be.
+/// Maximum timer delay that is excluded from the measured latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);

@@ -1,18 +1,13 @@
-//! `quicraft bench`: measures the speed of a cluster and the cost of an operation.
+//! `quicraft bench`: measures a running cluster's throughput, latency and CPU time per operation.
 //!
-//! **In and out:** a workload goes in: operations, clients, connections, keys. Operations a second,
-//! latency percentiles and CPU time per operation come out. CPU time is that of this program, of
-//! nodes on this machine and of the machine as a whole.
+//! With `--rate`, latency is measured from each operation's scheduled time, which avoids
+//! coordinated omission. The warm-up is not measured, and errors are counted by message. A signal
+//! ends the measurement early. However a run ends, it deletes the keys it wrote, unless `--keep` is
+//! given. Comparisons with other systems are in `benches/`.
 //!
-//! **Always:** a rate is measured against the plan, not against the replies (no coordinated
-//! omission). Warm-up is not counted. Errors are counted and named. A run removes the keys that it
-//! wrote, however it ends, unless `--keep` is given. A signal ends the measurement early.
-//!
-//! **Left out:** starting the cluster, and the comparison with other systems (`benches/`).
-//!
-//! **More:** `plan` has the work and its times, `keys` chooses keys and values, `load` has the
-//! clients, and `tally` the results. `keeper` prepares and removes the keys. `cpu` measures the
-//! processors. `report` writes text and JSON.
+//! `plan` holds the schedule, `keys` generates keys and values, `load` runs the clients, and
+//! `tally` collects the results. `fixture` preloads and deletes the keys, `cpu` samples CPU time,
+//! and `report` formats the output.
 
 mod cpu;
 mod keeper;
@@ -48,39 +43,39 @@ use crate::client::{Builder, Client};
 use crate::config::{VALUE_SIZE, WAIT, WAIT_OR_NONE, count, show_size, size};
 use crate::proto::limits::KEY_BYTES_MAX;
 
-/// What the clients do.
+/// The benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Work {
-    /// Set keys to new values
+    /// Write new values to keys
     Put,
-    /// Read keys, linearizably
+    /// Read keys (linearizable)
     Get,
-    /// Read runs of keys, linearizably
+    /// Read key ranges (linearizable); see --rows
     Scan,
-    /// Some of both: see --read-ratio
+    /// Mix reads and writes; see --read-ratio
     Mixed,
-    /// Add to the ends of values, which grow
+    /// Append to values
     Append,
-    /// Transactions: write two keys if the first is there
+    /// Run transactions that write two keys if the first exists
     Txn,
-    /// Keep leases alive: each client has one. They end by themselves a minute later
+    /// Renew leases, one per client; they expire a minute after the run
     Lease,
-    /// Take locks and give them back, one for each key
+    /// Acquire and release locks, one lock per key
     Lock,
-    /// Deliver changes: one client sets keys to new values, and each of the others watches all
-    /// keys. With --threads of 2 or more, the first one has a thread of its own
+    /// Measure watch delivery: one client writes and every other client watches all keys. With
+    /// --threads 2 or more, the writer has a dedicated thread
     Watch,
-    /// The same, and each of the others watches a key of its own
+    /// Like `watch`, but each watching client watches its own key
     WatchKeys,
 }
 
 impl Work {
-    /// Whether it leaves keys as they are, or needs none.
+    /// Whether the workload leaves the benchmark keys unmodified.
     fn writes_no_key(self) -> bool {
         matches!(self, Work::Get | Work::Scan | Work::Lease | Work::Lock)
     }
 
-    /// Whether all clients but one watch.
+    /// Whether this is a watch workload, in which one client writes and all other clients watch.
     fn watches(self) -> bool {
         matches!(self, Work::Watch | Work::WatchKeys)
     }
@@ -90,65 +85,65 @@ impl Work {
     }
 }
 
-/// How keys are chosen.
+/// The key access distribution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Distribution {
-    /// All alike
+    /// All keys are equally likely
     Uniform,
-    /// A few very often (YCSB's zipfian, 0.99)
+    /// A few keys are hot (YCSB's Zipfian distribution, theta 0.99)
     Zipf,
 }
 
-/// A workload.
+/// Arguments of `quicraft bench`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
-    /// What to do
+    /// Workload to run
     #[arg(value_enum)]
     pub(crate) work: Work,
-    /// Clients, each with one operation under way
+    /// Number of concurrent clients, each with one operation in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = count(1_u32, 100_000))]
     pub(crate) clients: u32,
-    /// Connections that they share
+    /// Number of connections, shared by the clients
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = count(1_u32, 4096))]
     pub(crate) conns: u32,
-    /// Stay with the endpoints, whoever leads, as clients behind a load balancer do
+    /// Stay connected to --endpoints instead of following the leader, as behind a load balancer
     #[arg(long)]
     pub(crate) pinned: bool,
-    /// Threads of this program that drive them
+    /// Number of load generator threads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = count(1_u32, 256))]
     pub(crate) threads: u32,
-    /// Keys, all under "bench/"
+    /// Number of keys, all under the prefix "bench/"
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = count(1, KEYS_MAX))]
     pub(crate) keys: u64,
-    /// Bytes of a key
+    /// Key size
     #[arg(long, value_name = "BYTES", default_value_t = 16, value_parser = size(1, KEY_BYTES_MAX))]
     pub(crate) key_size: usize,
-    /// Bytes of a value
+    /// Value size
     #[arg(long, value_name = "BYTES", default_value_t = 256, value_parser = VALUE_SIZE)]
     pub(crate) value_size: usize,
-    /// Rows of a scan
+    /// Number of rows per scan
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = count(1, KEYS_MAX))]
     pub(crate) rows: u64,
-    /// Share of reads in mixed work, from 0 to 1
+    /// Fraction of reads in the mixed workload, from 0 to 1
     #[arg(long, value_name = "SHARE", default_value_t = 0.5, value_parser = count(0.0, 1.0))]
     pub(crate) read_ratio: f64,
-    /// How keys are chosen
+    /// Key access distribution
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub(crate) distribution: Distribution,
-    /// How long to measure
+    /// Duration of the measurement
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = WAIT)]
     pub(crate) duration: Duration,
-    /// How long to run before
+    /// Duration of the unmeasured warm-up
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = WAIT_OR_NONE)]
     pub(crate) warmup: Duration,
-    /// Operations a second to offer, whatever the replies do; without, each client goes on at its
-    /// reply
+    /// Target operations per second (open loop); by default, each client sends its next request as
+    /// soon as it has a response
     #[arg(long, value_name = "N", value_parser = count(0.001, 1e9))]
     pub(crate) rate: Option<f64>,
-    /// Do not write the keys first
+    /// Do not preload the keys
     #[arg(long)]
     pub(crate) no_load: bool,
-    /// Leave the keys that were written; the next run need not write them first
+    /// Keep the keys afterwards, so that the next run can skip the preload
     #[arg(long)]
     pub(crate) keep: bool,
 }
@@ -156,29 +151,31 @@ pub(crate) struct BenchArgs {
 impl BenchArgs {
     fn check(&self) -> Result {
         if self.conns > self.clients {
-            return Err(Failure::usage("--conns must not be above --clients"));
+            return Err(Failure::usage("--conns must not exceed --clients"));
         }
         if self.threads > self.conns {
-            return Err(Failure::usage("--threads must not be above --conns"));
+            return Err(Failure::usage("--threads must not exceed --conns"));
         }
         if self.work == Work::Txn && self.keys < 2 {
-            return Err(Failure::usage("txn needs --keys of 2 or more"));
+            return Err(Failure::usage("the txn workload requires --keys 2 or more"));
         }
         if self.work.watches() && self.clients < 2 {
-            return Err(Failure::usage("watches need --clients of 2 or more: one writes"));
+            return Err(Failure::usage(
+                "watch workloads require --clients 2 or more, because one client is the writer",
+            ));
         }
-        // Each client has a value of its own.
+        // Each client allocates its own value buffer.
         if self.clients as usize * self.value_size > VALUES_BYTES_MAX {
             return Err(Failure::usage(format!(
-                "--clients times --value-size must not be above {}",
+                "--clients times --value-size must not exceed {}",
                 show_size(VALUES_BYTES_MAX as u64)
             )));
         }
         Ok(())
     }
 
-    /// The thread of a client. A writer of watched keys has its own, so that the watchers do not
-    /// delay it.
+    /// Returns the thread that runs a client. In watch workloads the writer has a dedicated thread,
+    /// so that the watchers do not delay it.
     fn thread_of(&self, client: u32) -> u32 {
         match client.checked_sub(1) {
             Some(watcher) if self.work.watches() && self.threads > 1 => {
@@ -206,11 +203,8 @@ impl BenchArgs {
     }
 }
 
-/// Runs the workload, writes the report, and removes the keys that it wrote.
-///
-/// # Errors
-/// [`Failure`] if the arguments are invalid, no node answers, the keys cannot be written, no
-/// operation succeeds, or a signal ends the run.
+/// Runs the workload, prints the report, and deletes the keys that it wrote. Fails if setup fails,
+/// no operation succeeds, or a signal interrupts the run.
 pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     args.check()?;
     let keys = Keys::new(args.keys, args.key_size).map_err(Failure::usage)?;
@@ -237,7 +231,7 @@ fn measure(args: &BenchArgs, flags: &ClientFlags, builder: Builder, keeper: &mut
     }
     keeper.wrote |= !args.work.writes_no_key();
     let processors = Processors::find(&keeper.client.members());
-    // Connecting and loading took time, so the plan begins now.
+    // Start the schedule only now, after connecting and preloading.
     let plan = Arc::new(args.plan(keeper.keys, Instant::now() + START_DELAY));
     let (stop, stopped) = watch::channel(false);
     let crews: Vec<_> = (0..)
@@ -253,7 +247,7 @@ fn measure(args: &BenchArgs, flags: &ClientFlags, builder: Builder, keeper: &mut
     for crew in crews {
         tally.add(&crew.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     }
-    // Nothing was measured yet.
+    // Interrupted during the warm-up, so there is nothing to report.
     let Some(Watched { usage, measured, interrupted }) = watched else {
         return Err(Failure::interrupted());
     };
@@ -264,12 +258,12 @@ fn measure(args: &BenchArgs, flags: &ClientFlags, builder: Builder, keeper: &mut
         _ if interrupted => Err(Failure::interrupted()),
         _ if tally.operations() > 0 => Ok(()),
         Some(error) => Err(Failure::Client(error.clone())),
-        None => Err(Failure::down("no operation was answered in time")),
+        None => Err(Failure::down("no operation completed in time")),
     }
 }
 
-/// A runtime for each thread, and its connections. Each connection is a client of its own, as in
-/// another process. One client for all of them would be a bottleneck.
+/// Creates a runtime and connections for each thread. Each connection is a separate `Client`, as if
+/// in another process, because one shared `Client` would be a bottleneck.
 fn connect(args: &BenchArgs, builder: &Builder) -> Result<Vec<(Runtime, Vec<Client>)>> {
     (0..args.threads)
         .map(|thread| {
@@ -286,15 +280,15 @@ fn connect(args: &BenchArgs, builder: &Builder) -> Result<Vec<(Runtime, Vec<Clie
         .collect()
 }
 
-/// The observations of a run from outside.
+/// The CPU usage and duration of the measurement phase, and whether a signal cut it short.
 struct Watched {
     usage: cpu::Usage,
     measured: Duration,
     interrupted: bool,
 }
 
-/// Follows the run to its end or to a signal, and measures the processors meanwhile. `None` if it
-/// was interrupted before the measurement.
+/// Shows progress and samples CPU time until the run ends or a signal arrives. Returns `None` if
+/// the run was interrupted during the warm-up.
 async fn watch_run(plan: &Plan, processors: &Processors, signals: &mut Signals) -> Option<Watched> {
     let total = plan.end.duration_since(plan.start).as_millis() as u64;
     let bar = progress(total, "measuring", "{msg} {wide_bar} {eta} left");
@@ -326,20 +320,19 @@ async fn sleep_until(until: Instant, plan: &Plan, bar: &ProgressBar) {
     }
 }
 
-/// A progress bar, if standard error is a terminal.
+/// Creates a progress bar, which is hidden unless standard error is a terminal.
 fn progress(length: u64, message: &'static str, template: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style =
-        ProgressStyle::with_template(template).expect("the templates of this file are sound");
+    let style = ProgressStyle::with_template(template).expect("the progress bar template is valid");
     ProgressBar::new(length).with_style(style).with_message(message)
 }
 
-/// More keys than any store holds.
+/// Upper bound for `--keys` and `--rows`; more than any store can hold.
 const KEYS_MAX: u64 = 1_000_000_000;
-/// Values that are in memory at a time.
+/// Upper bound for the total size of the clients' value buffers.
 const VALUES_BYTES_MAX: usize = 4 << 30;
-/// The time that threads need to start.
+/// Delay before the schedule starts, to give the threads time to spawn.
 const START_DELAY: Duration = Duration::from_millis(20);
 const BAR_EVERY: Duration = Duration::from_millis(200);

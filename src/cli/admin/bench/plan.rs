@@ -1,4 +1,4 @@
-//! What the clients of a run do, and when.
+//! The workload and schedule of a benchmark run.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use super::keys::{Keys, Pick};
 use crate::client::Revision;
 use crate::lock::Mutex;
 
-/// The work of all clients, and its times.
+/// The workload and schedule shared by all simulated clients.
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) args: BenchArgs,
@@ -20,23 +20,23 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// The clients that begin operations by themselves.
+    /// Number of clients that issue operations, as opposed to watching.
     pub(super) fn active(&self) -> u32 {
         if self.args.work.watches() { 1 } else { self.args.clients }
     }
 
-    /// A key that has a watcher of its own: those of the first numbers, one for each watcher.
+    /// Maps `number` to a watched key. Each watcher watches one of the lowest-numbered keys.
     pub(super) fn watched(&self, number: u64) -> String {
         let watchers = u64::from(self.args.clients - self.active()).min(self.keys.count);
         self.keys.key(number % watchers)
     }
 }
 
-/// A refused client pauses before it asks again.
+/// How long a client pauses after an error before its next operation.
 pub(super) const ERROR_PAUSE: Duration = Duration::from_millis(10);
 
-/// When the writer of watched keys got the answers to its last writes. A change that arrives before
-/// its acknowledgement counts as one without delay.
+/// A ring buffer of the times at which recent writes were acknowledged, for watch workloads. A
+/// change that is delivered before its write is acknowledged has a delay of zero.
 #[derive(Debug)]
 pub(super) struct Acknowledged(Box<[Mutex<(Revision, Instant)>]>);
 
@@ -45,12 +45,12 @@ impl Acknowledged {
         Acknowledged((0..REVISIONS).map(|_| Mutex::new((0, start))).collect())
     }
 
-    /// The revision is acknowledged at this moment.
+    /// Records that the write of `revision` has just been acknowledged.
     pub(super) fn note(&self, revision: Revision) {
         *self.0[revision as usize % REVISIONS].lock() = (revision, Instant::now());
     }
 
-    /// How long ago the revision was acknowledged; nothing if it is not yet.
+    /// Returns the time since the write of `revision` was acknowledged, or zero if it has not been.
     pub(super) fn since(&self, revision: Revision, now: Instant) -> Duration {
         match *self.0[revision as usize % REVISIONS].lock() {
             (noted, at) if noted == revision => now.saturating_duration_since(at),
@@ -59,7 +59,7 @@ impl Acknowledged {
     }
 }
 
-/// More than a writer writes while a watcher lags.
+/// Capacity of the ring buffer; more revisions than a watcher is expected to lag behind.
 const REVISIONS: usize = 1 << 18;
 
 #[cfg(test)]

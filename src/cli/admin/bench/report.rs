@@ -1,4 +1,4 @@
-//! The report of a run: a few lines for people, one object for programs.
+//! Formats the results of a benchmark run as text or JSON.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::cpu::{Machine, Usage};
 use super::tally::Tally;
 use super::{BenchArgs, Work};
 
-/// Everything that was measured.
+/// The arguments and measurements of a benchmark run.
 pub(super) struct Report<'a> {
     pub(super) args: &'a BenchArgs,
     pub(super) tally: &'a Tally,
@@ -17,12 +17,12 @@ pub(super) struct Report<'a> {
     pub(super) usage: &'a Usage,
 }
 
-/// Shares of operations and their names.
+/// The reported latency percentiles, with their labels.
 const PERCENTILES: [(&str, f64); 5] =
     [("p50", 50.0), ("p90", 90.0), ("p99", 99.0), ("p99.9", 99.9), ("max", 100.0)];
 
 impl Report<'_> {
-    /// For people: one fact a line, so that a narrow terminal has room for it.
+    /// Formats the report as text, one figure per line so that it fits a narrow terminal.
     pub(super) fn text(&self) -> String {
         let mut lines = self.title();
         let operations = self.tally.operations();
@@ -30,15 +30,15 @@ impl Report<'_> {
         let watches = self.args.work.watches();
         let unit = if watches { "changes delivered" } else { "operations" };
         lines.push(format!(
-            "{:.0} {unit} a second ({operations} in {:.1} s, {errors} errors)",
+            "{:.0} {unit} per second ({operations} in {:.1} s, {errors} errors)",
             self.rate(),
             self.seconds
         ));
         if watches {
-            lines.push(format!("{:.0} writes a second", self.write_rate()));
+            lines.push(format!("{:.0} writes per second", self.write_rate()));
         }
         if operations > 0 {
-            let latency = if watches { "delay after the write's answer" } else { "latency" };
+            let latency = if watches { "delay after write acknowledgement" } else { "latency" };
             lines.push(format!("{latency} in ms"));
             let row = |name: &str, ms: f64| format!("  {name:<14}{ms:>10.3}");
             lines.push(row("mean", self.tally.mean_ms()));
@@ -55,7 +55,7 @@ impl Report<'_> {
     fn title(&self) -> Vec<String> {
         let args = self.args;
         let pace = match args.rate {
-            Some(rate) => format!("{rate} a second"),
+            Some(rate) => format!("{rate} per second"),
             None => "closed loop".to_owned(),
         };
         let rows = match args.work {
@@ -64,7 +64,7 @@ impl Report<'_> {
         };
         let (keys, key_size, value_size) = (args.keys, args.key_size, args.value_size);
         let of = match args.work {
-            Work::Lease => "one lease for each client".to_owned(),
+            Work::Lease => "one lease per client".to_owned(),
             Work::Lock => format!("{keys} locks"),
             _ => format!("{keys} keys of {key_size} B, values of {value_size} B"),
         };
@@ -78,13 +78,13 @@ impl Report<'_> {
             Some(format!("  {name:<14}{us:>10.1}{share:>10.1}"))
         };
         let mut lines = Vec::new();
-        lines.extend(self.usage.client.and_then(|used| row("this program", used)));
+        lines.extend(self.usage.client.and_then(|used| row("bench client", used)));
         lines.extend(self.usage.nodes.iter().filter_map(|(name, used)| row(name, *used)));
         if let Some(machine) = self.usage.machine {
             let [_, idle, steal] = shares(machine);
             if let Some(row) = row("whole machine", machine[0]) {
                 lines.push(row);
-                lines.push(format!("  (it was idle {idle:.0} %, steal {steal:.0} %)"));
+                lines.push(format!("  (idle {idle:.0}%, steal {steal:.0}%)"));
             }
         }
         if !lines.is_empty() {
@@ -93,7 +93,7 @@ impl Report<'_> {
         lines
     }
 
-    /// For programs.
+    /// Formats the report as JSON.
     pub(super) fn json(&self) -> Json {
         let args = self.args;
         let latencies = PERCENTILES.map(|(name, at)| (name, self.tally.percentile_ms(at)));
@@ -149,7 +149,7 @@ impl Report<'_> {
         self.tally.writes as f64 / self.seconds
     }
 
-    /// The share of one processor.
+    /// Converts CPU time to a percentage of one core.
     fn core_percent(&self, used_us: u64) -> f64 {
         used_us as f64 / self.seconds / 1e4
     }
@@ -160,7 +160,7 @@ impl Report<'_> {
     }
 }
 
-/// Busy, idle and stolen time in per cent.
+/// Converts the machine's busy, idle and stolen time to percentages.
 fn shares(machine: Machine) -> [f64; 3] {
     let total = machine.iter().sum::<u64>().max(1) as f64;
     machine.map(|part| part as f64 * 100.0 / total)
@@ -201,11 +201,11 @@ mod tests {
         let has = |line: &str| lines.iter().any(|words| words.join(" ") == line);
         for line in [
             "put: 2 clients over 1 connections, closed loop",
-            "50 operations a second (100 in 2.0 s, 1 errors)",
-            "this program 5.0 0.0",
+            "50 operations per second (100 in 2.0 s, 1 errors)",
+            "bench client 5.0 0.0",
             "n1 10.0 0.1",
             "whole machine 30.0 0.1",
-            "(it was idle 60 %, steal 10 %)",
+            "(idle 60%, steal 10%)",
             &format!("1 times: {error}"),
         ] {
             assert!(has(line), "{line} is not in {text}");
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn without_operations_there_is_no_cost() {
         let (text, json) = texts(0);
-        assert!(text.contains("\n0 operations a second"), "{text}");
+        assert!(text.contains("\n0 operations per second"), "{text}");
         assert!(!text.contains("NaN") && json["cpu_us_per_operation"]["client"].is_null());
     }
 }

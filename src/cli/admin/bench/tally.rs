@@ -1,7 +1,7 @@
-//! The results of the clients: latencies and errors.
+//! Collects the latencies and errors of a benchmark run.
 //!
-//! Latencies are kept in HDR histograms, in microseconds with three digits, so that no percentile
-//! is an average of averages. Each thread has its own tally, and they are added up in the end.
+//! Each thread has its own tally, and the tallies are merged at the end. Latencies are stored in
+//! HDR histograms (microseconds, three significant digits), so merging preserves the percentiles.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,34 +10,34 @@ use hdrhistogram::Histogram;
 
 use crate::client::Error;
 
-/// The results of some clients; see the module.
+/// The latencies and errors recorded by a group of simulated clients.
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
     latencies: Histogram<u64>,
-    /// The errors, and how often each occurred.
+    /// Number of occurrences of each error message.
     pub(super) errors: BTreeMap<String, u64>,
-    /// The first error.
+    /// The first error that was recorded.
     pub(super) cause: Option<Error>,
-    /// Writes whose changes were watched.
+    /// Number of successful writes in a watch workload.
     pub(super) writes: u64,
 }
 
 impl Default for Tally {
     fn default() -> Tally {
         let latencies = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3)
-            .expect("these bounds and digits are allowed");
+            .expect("the histogram bounds and precision are valid");
         Tally { latencies, errors: BTreeMap::new(), cause: None, writes: 0 }
     }
 }
 
 impl Tally {
-    /// Counts an operation that succeeded.
+    /// Records a successful operation.
     pub(super) fn success(&mut self, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latencies.saturating_record(micros.max(1));
     }
 
-    /// Counts one that failed. Errors with the same text are counted together.
+    /// Records a failed operation. Errors are grouped by message.
     pub(super) fn error(&mut self, error: &Error) {
         self.cause.get_or_insert_with(|| error.clone());
         let mut name = error.to_string();
@@ -47,7 +47,7 @@ impl Tally {
         *self.errors.entry(name).or_default() += 1;
     }
 
-    /// Adds another tally.
+    /// Merges another tally into this one.
     pub(super) fn add(&mut self, other: &Tally) {
         self.latencies.add(&other.latencies).expect("all tallies have the same bounds");
         for (error, count) in &other.errors {
@@ -57,25 +57,24 @@ impl Tally {
         self.cause = self.cause.take().or_else(|| other.cause.clone());
     }
 
-    /// Operations that succeeded.
+    /// Number of successful operations.
     pub(super) fn operations(&self) -> u64 {
         self.latencies.len()
     }
 
-    /// The latency below which this share of operations stayed, in milliseconds.
+    /// Returns a latency percentile in milliseconds.
     pub(super) fn percentile_ms(&self, percent: f64) -> f64 {
         self.latencies.value_at_percentile(percent) as f64 / 1000.0
     }
 
-    /// The mean latency in milliseconds.
     pub(super) fn mean_ms(&self) -> f64 {
         self.latencies.mean() / 1000.0
     }
 }
 
-/// Longer ones count as this long; no operation lasts longer than its timeout.
+/// Upper bound of the latency histogram. Larger latencies are clamped to it.
 const LATENCY_MAX_US: u64 = 600_000_000;
-/// Kinds of errors that are counted separately.
+/// Maximum number of distinct error messages. Any others are counted as "other errors".
 const ERRORS_MAX: usize = 20;
 
 #[cfg(test)]

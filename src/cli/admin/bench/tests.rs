@@ -1,4 +1,4 @@
-//! The threads of a run.
+//! Tests how simulated clients are assigned to threads.
 
 use clap::Parser;
 

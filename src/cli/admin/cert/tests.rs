@@ -1,4 +1,4 @@
-//! The files and messages of the subcommands.
+//! Tests of the files and messages that `quicraft cert` produces.
 
 use clap::Parser;
 
@@ -10,7 +10,7 @@ struct Cli {
     command: FileCommand,
 }
 
-/// Runs a command line; gives stdout or the message.
+/// Runs `quicraft cert` with `args`, and returns its standard output or its error message.
 fn cert(dir: &Path, args: &[&str]) -> Result<String, String> {
     let dir = dir.to_str().unwrap();
     let args = [&["cert"], args, &["--dir", dir]].concat();
@@ -47,7 +47,7 @@ fn a_certificate_that_ends_with_its_authority_says_so() {
         cert(dir, &["node", "n1", "--days", &days.to_string(), "--overwrite"]).unwrap();
         assert_eq!(early_end(&path, days), None);
     }
-    let text = "It is valid for 3650 days, not 3652: its authority ends then.";
+    let text = "Valid for only 3650 days, not 3652: the CA expires then.";
     assert_eq!(early_end(&path, 3652).as_deref(), Some(text));
 }
 
@@ -76,7 +76,7 @@ fn a_renewed_certificate_keeps_who_it_is_of_and_the_old_files_stay() {
     let read_one = |name: &str| read(&dir.join(name)).unwrap().remove(0);
     let (old, old_pem, key) = (read_one("n1.crt"), file("n1.crt"), file("n1.key"));
 
-    // The node has the key; the authority need not.
+    // Renewal does not need the private key, which may exist only on the node.
     fs::rename(dir.join("n1.key"), dir.join("elsewhere")).unwrap();
     cert(dir, &["renew", "n1", "--days", "90"]).unwrap();
     fs::rename(dir.join("elsewhere"), dir.join("n1.key")).unwrap();
@@ -102,10 +102,10 @@ fn a_renewed_certificate_keeps_who_it_is_of_and_the_old_files_stay() {
 #[test]
 fn help_tells_what_each_command_does() {
     for (command, text) in [
-        ("init", "Start a cluster"),
-        ("node", "Make the certificate of a node"),
-        ("client", "Make the certificate of a client"),
-        ("show", "Show whose certificates"),
+        ("init", "Create the certificate authority"),
+        ("node", "Issue a node certificate"),
+        ("client", "Issue a client certificate"),
+        ("show", "List certificates"),
     ] {
         let help = Cli::try_parse_from(["cert", command, "--help"]).err().unwrap().to_string();
         assert!(help.starts_with(text), "{help}");

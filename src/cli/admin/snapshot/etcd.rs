@@ -1,4 +1,4 @@
-//! Snapshots of etcd: `snapshot restore` and `inspect` read them, `snapshot convert` writes them.
+//! Reads etcd snapshots for `snapshot restore` and `inspect`; writes them for `snapshot convert`.
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -15,10 +15,8 @@ use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::store::snapshot::{Description, Dir};
 use crate::store::{Options, Store};
 
-/// If `file` is a snapshot of etcd: its data, and what else it holds.
-///
-/// # Errors
-/// [`Failure`] that names the file.
+/// Loads `file` as an etcd snapshot, returning its data and a summary of its other contents.
+/// Returns `None` if it is not an etcd snapshot.
 pub(super) fn read(
     path: &Path,
     file: &File,
@@ -36,16 +34,13 @@ pub(super) fn read(
     Ok(Some(loaded))
 }
 
-/// Writes the data of a snapshot of this program as one of etcd.
-///
-/// # Errors
-/// [`Failure`] that names the file.
+/// Converts a Quicraft snapshot to an etcd snapshot.
 pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) -> Result {
     let target = Target::open(to, overwrite)?;
     if target.is_stdout() && io::stdout().is_terminal() {
-        return Err(Failure::usage("a snapshot is nothing for a terminal: give a file"));
+        return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
-    // The keys are a part of the file, so they fit into memory of its length.
+    // The file contains all keys, so its size is an upper bound for the arena.
     let arena_bytes = dir.describe(file).map_err(Failure::refused)?.bytes;
     let (store, _) =
         Store::load(dir, file, Options::new(arena_bytes, 0)).map_err(Failure::refused)?;
@@ -69,22 +64,22 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
     target.publish_whole(whole, &text)
 }
 
-/// The parts of a snapshot that a restore leaves out; `None` if there are none.
+/// Describes the parts of an etcd snapshot that a restore does not import, if there are any.
 pub(super) fn left_out(found: &Found) -> Option<String> {
     let parts = [(found.users, "user"), (found.roles, "role"), (found.alarms, "alarm")];
     let parts = parts.into_iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = parts.map(|(count, name)| counted(count, name)).collect();
-    (!parts.is_empty()).then(|| format!("not taken over: {}", parts.join(", ")))
+    (!parts.is_empty()).then(|| format!("not imported: {}", parts.join(", ")))
 }
 
-/// The description of a snapshot of etcd, as text or JSON.
+/// Formats the summary of an etcd snapshot as text or JSON.
 pub(super) fn shown(path: &Path, about: &Description, found: &Found, format: Format) -> String {
     let Description { keys, live_bytes, revision, oldest, .. } = about;
     let Found { bytes, leases, users, roles, alarms } = found;
     match format {
         Format::Text => format!(
-            "{}: a whole snapshot of etcd\nrevision {revision}, readable from {oldest} on\n\
-             {keys} keys, {} of keys and values, {} in the file\n{}{}",
+            "{}: OK (etcd snapshot)\nrevision {revision} (oldest readable: {oldest})\n{keys} \
+             keys, {} of keys and values, file size {}\n{}{}",
             path.display(),
             human_bytes(*live_bytes),
             human_bytes(*bytes),

@@ -1,8 +1,8 @@
-//! Data that is no snapshot of this version, as one: a file of etcd, a backup of an older version,
-//! the data directory of a stopped node.
+//! Converts other backup sources to the current snapshot format: an etcd snapshot, a backup from an
+//! older version, or the data directory of a stopped node.
 //!
-//! **Always:** the same data gives the same bytes everywhere, because all nodes of the new cluster
-//! must begin with the same snapshot.
+//! The conversion is deterministic, because all nodes of the new cluster must start from an
+//! identical snapshot.
 
 use std::fs::File;
 use std::io;
@@ -17,11 +17,8 @@ use crate::store::Store;
 use crate::store::snapshot::Dir;
 use crate::{node, wal};
 
-/// The snapshot of this version with the data of `file`. Also what it does not hold, if the file is
-/// one of etcd.
-///
-/// # Errors
-/// [`Failure`] that names the file.
+/// Converts `file` to the current snapshot format if necessary. For an etcd snapshot, also returns
+/// a summary of its other contents.
 pub(super) fn of_file(
     path: &Path,
     file: File,
@@ -37,10 +34,7 @@ pub(super) fn of_file(
     })
 }
 
-/// The snapshot of this version with the data of a stopped node.
-///
-/// # Errors
-/// [`Failure`] that names the directory.
+/// Converts the data directory of a stopped node to a snapshot.
 pub(super) fn of_directory(path: &Path) -> Result<File> {
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     let refused =
@@ -57,16 +51,16 @@ pub(super) fn of_directory(path: &Path) -> Result<File> {
     }
 }
 
-/// A file without a name.
+/// Writes `store` as a snapshot to an unnamed temporary file.
 fn snapshot_of(store: Store, cluster: [u8; 16]) -> Result<File> {
     let temporary = |error: io::Error| {
         let dir = std::env::temp_dir();
         Failure::usage(format!(
-            "cannot use the directory {}: {error}; TMPDIR names another one",
+            "cannot use the temporary directory {}: {error}; set TMPDIR to use another one",
             dir.display()
         ))
     };
-    // The open file stays when the directory is removed.
+    // The open file remains readable after the temporary directory is removed.
     let made = tempfile::tempdir().map_err(temporary)?;
     let to = Dir::new(Arc::new(OsDisk), made.path().to_owned());
     let written = migration::write(store, cluster, &to);

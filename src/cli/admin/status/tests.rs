@@ -1,12 +1,12 @@
-//! The table and the lines of `quicraft status`. `src/health` has the findings, and
-//! `tests/processes/status.rs` runs all of it against real nodes.
+//! Tests of the output of `quicraft status`. The findings are tested in `src/health`, and
+//! `tests/processes/status.rs` runs the command against real nodes.
 
 use super::*;
 use crate::client::MemberInfo;
 use crate::health::Silence;
 use crate::proto::report::Report;
 
-/// A leader, and a voter that does not answer.
+/// A two-voter cluster with a leader and an unreachable follower.
 fn facts() -> Facts {
     let member = |id: u64| MemberInfo {
         id,
@@ -63,7 +63,7 @@ fn a_narrow_terminal_shows_what_matters_most() {
     let mut facts = facts();
     let status = &mut facts.members[0].report.as_mut().unwrap().status;
     (status.commit_index, status.applied_index) = (u64::MAX / 3, u64::MAX / 3);
-    let problem = "1 of 2 voters is down (n2): writes wait".to_owned();
+    let problem = "no quorum: 1 of 2 voters is down (n2); writes are blocked".to_owned();
     let narrow = text(&facts, std::iter::once(problem), Some(40));
     assert!(narrow.lines().all(|line| line.chars().count() <= 40), "{narrow}");
     let header = narrow.lines().next().unwrap();

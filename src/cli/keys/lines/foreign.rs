@@ -1,24 +1,26 @@
-//! Files that are no lines of `quicraft export`, but come close: how to make such lines of them.
+//! Recognizes import files in other formats and suggests a command that converts them.
 
-/// The command that turns a file with this line into lines for an import.
+/// Returns a hint with the command that converts a file containing `line` to the import format.
 pub(super) fn cure(line: &[u8]) -> Option<&'static str> {
     let text = line.trim_ascii();
     let has = |name: &str| text.windows(name.len()).any(|part| part == name.as_bytes());
     Some(match text {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => "it is UTF-16: `iconv -f UTF-16 -t UTF-8`",
-        [0x1f, 0x8b, ..] => "it is compressed with gzip: `gunzip`",
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            "the file is UTF-16: convert it with `iconv -f UTF-16 -t UTF-8`"
+        }
+        [0x1f, 0x8b, ..] => "the file is compressed: decompress it with `gunzip`",
         _ if std::str::from_utf8(text).is_err() => {
-            "it has another encoding, perhaps that of Windows: `iconv -f WINDOWS-1252 -t UTF-8`"
+            "if the file has a Windows encoding, convert it with `iconv -f WINDOWS-1252 -t UTF-8`"
         }
         [b'{', ..] if has("\"kvs\"") => {
-            "it is of `etcdctl get -w json`: \
-             `jq -c '.kvs[] | {key: {b64: .key}, value: {b64: (.value // \"\")}}'`"
+            "this is the output of `etcdctl get -w json`: convert it with `jq -c '.kvs[] | {key: \
+             {b64: .key}, value: {b64: (.value // \"\")}}'`"
         }
         [b'[', ..] => {
-            "it is an array, and one object a line is needed: `jq -c '.[]'`; for that of `consul \
-             kv export`: `jq -c '.[] | {key, value: {b64: .value}}'`"
+            "expected one object per line, not an array: convert it with `jq -c '.[]'`; for the \
+             output of `consul kv export`, use `jq -c '.[] | {key, value: {b64: .value}}'`"
         }
-        b"{" => "its objects have several lines, and one line is needed for each: `jq -c .`",
+        b"{" => "expected one object per line, not pretty-printed JSON: convert it with `jq -c .`",
         _ => return None,
     })
 }
@@ -30,7 +32,7 @@ mod tests {
     #[test]
     fn each_form_has_the_command_that_helps() {
         for (line, command) in [
-            (&b"["[..], Some("jq -c '.[]'`; for that of `consul")),
+            (&b"["[..], Some("jq -c '.[]'`; for the output of `consul")),
             (b"[{\"key\": \"a\", \"value\": \"1\"}]", Some("jq -c '.[]'")),
             (b"{\r", Some("jq -c .`")),
             (b"{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}],\"count\":1}", Some("jq -c '.kvs[]")),

@@ -1,5 +1,4 @@
-//! Who has a lock, or leads an election: for those who wait for it, and for those who do not want
-//! to.
+//! Describes the current holder of a lock or leader of an election, for messages to waiters.
 
 use std::convert::Infallible;
 use std::fs;
@@ -11,13 +10,13 @@ use crate::cli::tools::{say, terminal_text};
 use crate::client::{Client, Error, Revision, Row, ScanMode, Sort, prefix};
 use crate::text;
 
-/// What others see of a lock that this process has.
+/// The lock value that identifies this process to waiters: its host name and PID.
 pub(super) fn this_process() -> String {
     let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}, process {}", host.trim_end(), std::process::id())
 }
 
-/// Says who has the lock once the waiting takes long, and again when somebody else has it.
+/// Reports the lock's holder once the wait gets long, and again whenever the holder changes.
 pub(super) async fn tell(client: &Client, name: &[u8]) -> Infallible {
     let shown = terminal_text(name);
     let (mut pause, mut told, mut is_silent) = (SILENCE, None, false);
@@ -29,14 +28,15 @@ pub(super) async fn tell(client: &Client, name: &[u8]) -> Infallible {
                 say(format_args!("{shown}: waiting for {}", describe(client, &holder).await));
                 if let Ok(Some(key)) = stranger(client, name, &holder).await {
                     say(format_args!(
-                        "{shown}: clients of etcd wait for the older key {}, too, which is no lock",
+                        "{shown}: etcd clients also wait for the older key {}, which is not a \
+                         lock key",
                         terminal_text(&key)
                     ));
                 }
                 (told, is_silent) = (Some(holder.key), false);
             }
             Err(_) if !is_silent => {
-                say(format_args!("{shown}: waiting for the cluster, which does not answer"));
+                say(format_args!("{shown}: waiting for the cluster, which is not responding"));
                 is_silent = true;
             }
             Ok(_) | Err(_) => {}
@@ -44,12 +44,12 @@ pub(super) async fn tell(client: &Client, name: &[u8]) -> Infallible {
     }
 }
 
-/// Why the lock was not taken.
+/// The error message for `--now` when the lock is already held.
 pub(super) async fn refusal(client: &Client, name: &[u8]) -> String {
-    let refusal = format!("others have the lock {}", terminal_text(name));
+    let refusal = format!("lock {} is held by another client", terminal_text(name));
     match client.leader_of(name).await {
         Ok(Some(holder)) => format!("{refusal}: {}", describe(client, &holder).await),
-        // It was given back just now.
+        // The lock has just been released, or its holder cannot be read.
         Ok(None) | Err(_) => refusal,
     }
 }
@@ -62,15 +62,15 @@ async fn describe(client: &Client, holder: &Row) -> String {
     };
     match written_at(client, holder.create_revision).await {
         Ok(Some(time)) => {
-            // The cluster's clock is as exact as that.
+            // Show only minutes, because the cluster's timestamps are no more precise.
             let minute = humantime::format_rfc3339_seconds(time).to_string();
-            format!("{who}, there since about {}Z", &minute[..MINUTE_CHARS])
+            format!("{who}, since about {}Z", &minute[..MINUTE_CHARS])
         }
         Ok(None) | Err(_) => who,
     }
 }
 
-/// The oldest key below the name, if it is older than the holder's: so it is none of the queue.
+/// Returns the oldest key under `NAME/` if it predates the holder's key and so is not a lock key.
 async fn stranger(client: &Client, name: &[u8], holder: &Row) -> Result<Option<Vec<u8>>, Error> {
     let all = prefix([name, b"/"].concat()).get().mode(ScanMode::Keys);
     let found = client.txn().then(all.sort(Sort::CreateRevision).limit(1)).commit().await?;
@@ -78,7 +78,7 @@ async fn stranger(client: &Client, name: &[u8], holder: &Row) -> Result<Option<V
     Ok(first.map(|row| row.key.to_vec()))
 }
 
-/// About when a revision was written; `None` if it is older than the history.
+/// Estimates when a revision was written. Returns `None` if it predates the retained history.
 async fn written_at(client: &Client, revision: Revision) -> Result<Option<SystemTime>, Error> {
     let now = SystemTime::now();
     let was_there = async |age_s: u64| match client.revision_ago(Duration::from_secs(age_s)).await {
@@ -86,7 +86,7 @@ async fn written_at(client: &Client, revision: Revision) -> Result<Option<System
         Err(Error::BeforeHistory { oldest, .. }) => Ok(oldest >= revision),
         Err(error) => Err(error),
     };
-    // It was there `least` seconds ago, and not `most` seconds ago.
+    // Binary search: the revision existed `least` seconds ago, but not `most` seconds ago.
     let (mut least, mut most) = (0, EXACT_S);
     while was_there(most).await? {
         (least, most) = (most, most * 2);
@@ -101,10 +101,10 @@ async fn written_at(client: &Client, revision: Revision) -> Result<Option<System
     Ok(Some(now - Duration::from_secs(least)))
 }
 
-/// Whoever waits for longer wants to know why.
+/// How long to wait for a lock before reporting its holder.
 const SILENCE: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 const EXACT_S: u64 = 30;
 const AGE_S_MAX: u64 = 30 * 24 * 3600;
-/// Of a time such as `2026-01-31T12:00:00Z`.
+/// Length of a timestamp such as `2026-01-31T12:00:00Z` when truncated after the minutes.
 const MINUTE_CHARS: usize = 16;

@@ -1,7 +1,7 @@
-//! Says what a transaction would do now, and changes nothing.
+//! `quicraft txn --dry-run`: reports what a transaction would do, without changing anything.
 //!
-//! **Always:** the conditions are judged by the cluster, together and at one revision. Another
-//! client may change their result before the transaction itself is sent.
+//! The cluster evaluates all conditions at a single revision. Another client may change the outcome
+//! before the real transaction is sent.
 
 use serde_json::{Value as Json, json};
 
@@ -9,10 +9,8 @@ use super::case_of;
 use crate::cli::tools::{Failure, Output, Result, keys, print_line, terminal_text};
 use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 
-/// Prints the case that would be done, and a line for each of its steps.
-///
-/// # Errors
-/// [`Failure`] for a transaction that would be refused.
+/// Prints the branch that would be taken and one line per operation. Fails if the cluster would
+/// reject the transaction.
 pub(super) async fn run(txn: &Txn, client: &Client, output: &Output) -> Result {
     txn.check()?;
     let found = client.transact(&question(txn)).await?;
@@ -39,7 +37,7 @@ pub(super) async fn run(txn: &Txn, client: &Client, output: &Output) -> Result {
     if succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
 }
 
-/// The same transaction with a read in the place of each step.
+/// Returns a copy of the transaction with each operation replaced by a read of the same keys.
 fn question(txn: &Txn) -> Txn {
     let read = |action: &Action| match action {
         Action::Put(put) => crate::client::key(&*put.key).get().mode(ScanMode::Keys).into(),
@@ -58,13 +56,13 @@ fn count(keys: &Keys) -> Action {
     keys.get().mode(ScanMode::Count).into()
 }
 
-/// The steps that would be done.
+/// A description of the operations that a transaction would perform.
 #[derive(Default)]
 struct Would {
     lines: Vec<String>,
-    /// A step needs a key that does not exist.
+    /// Whether an operation requires a key that does not exist.
     lacks_key: bool,
-    /// The leases that must exist.
+    /// The leases that the operations require.
     leases: Vec<LeaseId>,
 }
 
@@ -84,8 +82,10 @@ impl Would {
                 (Action::Put(put), _) => {
                     self.leases.extend(put.needs_lease());
                     let old = match found.rows() {
-                        [] => "it is new".to_owned(),
-                        [Row { revision, .. }, ..] => format!("now of revision {revision}"),
+                        [] => "new key".to_owned(),
+                        [Row { revision, .. }, ..] => {
+                            format!("last modified at revision {revision}")
+                        }
                     };
                     self.lacks_key |= put.needs_key() && found.rows().is_empty();
                     format!("{indent}write {} ({old})", terminal_text(&put.key))
@@ -107,6 +107,6 @@ fn name(keys: &Keys) -> String {
     match to {
         _ if keys.one().is_some() => terminal_text(from),
         Some(to) => format!("{} up to {}", terminal_text(from), terminal_text(to)),
-        None => format!("{} and all after it", terminal_text(from)),
+        None => format!("{} and all later keys", terminal_text(from)),
     }
 }

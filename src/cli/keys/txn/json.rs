@@ -1,4 +1,4 @@
-//! Transactions as JSON, for programs.
+//! Parses the JSON form of a transaction.
 //!
 //! ```json
 //! {"if": [{"value": ["stock", "=", "5"]}, {"missing": "order/7"}],
@@ -6,8 +6,8 @@
 //!  "else": [{"get": {"keys": "stock"}}]}
 //! ```
 //!
-//! **In and out:** keys and values are strings, or `{"b64": "…"}` for bytes that are no UTF-8.
-//! Where several keys may stand, `{"prefix": …}` and `{"from": …, "to": …}` name them.
+//! Keys and values are strings, or `{"b64": "…"}` if they are not valid UTF-8. Where multiple keys
+//! are allowed, `{"prefix": …}` and `{"from": …, "to": …}` select them.
 
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ struct Txn {
     otherwise: Vec<Step>,
 }
 
-/// A condition. Those with a relation are lists of keys, relation and operand.
+/// A transaction condition. A comparison is written as `[keys, operator, operand]`.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum When {
@@ -132,7 +132,7 @@ impl TryFrom<String> for Lease {
     }
 }
 
-/// The time of a lease.
+/// A lease TTL, such as `"30s"`.
 #[derive(Deserialize)]
 #[serde(try_from = "String")]
 struct Time(Duration);
@@ -142,11 +142,11 @@ impl TryFrom<String> for Time {
 
     fn try_from(text: String) -> Result<Time, String> {
         let time = LEASE_TIME.read(&text).map(Time);
-        time.ok_or_else(|| format!("give {}", LEASE_TIME.allowed()))
+        time.ok_or_else(|| format!("expected {}", LEASE_TIME.allowed()))
     }
 }
 
-/// The transaction of a text. The error names the line.
+/// Parses a JSON transaction. A syntax error includes the line number.
 pub(super) fn parse(text: &[u8]) -> Result<client::Txn, String> {
     serde_json::from_slice::<Txn>(text).map_err(|error| error.to_string())?.txn()
 }
@@ -196,7 +196,9 @@ impl Keys {
 impl Step {
     fn action(self) -> Result<Action, String> {
         let value = |value: Option<Bytes>| {
-            value.map(|Bytes(value)| value).ok_or_else(|| "a put without a value".to_owned())
+            value
+                .map(|Bytes(value)| value)
+                .ok_or_else(|| "`put` and `append` require a value".to_owned())
         };
         Ok(match self {
             Step::Put(mut put) => {
@@ -208,7 +210,7 @@ impl Step {
                 put.action(|name| name.append(value))
             }
             Step::Touch(Put { value: Some(_), .. }) => {
-                return Err("a touch keeps the value: leave it out".to_owned());
+                return Err("`touch` does not take a value".to_owned());
             }
             Step::Touch(put) => put.action(client::Key::touch),
             Step::Del(Del { keys, prev }) => {
@@ -266,7 +268,7 @@ mod tests {
             (r#"{"then": [{"putt": {}}]}"#, "unknown variant `putt`"),
             (r#"{"than": []}"#, "unknown field `than`"),
             (r#"{"then": [{"del": {"keys": 1}}]}"#, "keys are"),
-            (r#"{"then": [{"put": {"key": "a"}}]}"#, "a put without a value"),
+            (r#"{"then": [{"put": {"key": "a"}}]}"#, "require a value"),
             (r#"{"if": [{"lease": ["a", "=", "x"]}]}"#, "quicraft lease list"),
             ("{", "line 1 column 1"),
         ] {

@@ -1,4 +1,4 @@
-//! The lines of a transaction, as people write them.
+//! Parses the line-based syntax of a transaction.
 //!
 //! ```text
 //! if value stock = 5
@@ -11,9 +11,8 @@
 //! end
 //! ```
 //!
-//! **In and out:** lines go in, and a [`Txn`] comes out. `if`, `and`, `then` and `else` may have
-//! their first condition or step behind them. `end` may be missing at the end of the text. Quotes,
-//! escapes and comments work as in the shell (`shell_words`).
+//! `if`, `and`, `then` and `else` may be followed by a condition or operation on the same line. A
+//! final `end` is optional. Quotes, escapes and comments follow the rules of `shell_words`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -31,9 +30,9 @@ use crate::client::{
 use crate::config::LEASE_TIME;
 use crate::proto::limits::TXN_DEPTH_MAX;
 
-/// A transaction of which some lines were read.
+/// An incremental parser that builds a transaction line by line.
 pub(crate) struct Script {
-    /// The transaction, and those within it that are not complete.
+    /// Stack of unfinished transactions, from the outermost to the innermost.
     open: Vec<Open>,
 }
 
@@ -49,7 +48,7 @@ enum Part {
     Else,
 }
 
-/// A step.
+/// An operation line of a transaction.
 #[derive(Debug, Parser)]
 #[command(
     name = "",
@@ -104,7 +103,7 @@ enum Step {
     Scan(ScanArgs),
 }
 
-/// One key, or a range.
+/// Arguments that select a single key, a prefix or a range.
 #[derive(Debug, Args)]
 struct KeysArgs {
     #[arg(allow_negative_numbers = true, required_unless_present_any = ["prefix", "from"])]
@@ -118,12 +117,11 @@ struct KeysArgs {
 }
 
 impl Script {
-    /// Without lines.
     pub(crate) fn new() -> Script {
         Script { open: vec![Open { txn: Txn::new(), part: Part::Then }] }
     }
 
-    /// The transaction of a whole text. The error names the line.
+    /// Parses a complete transaction. An error includes the line number.
     pub(super) fn parse(text: &[u8]) -> Result<Txn, String> {
         let mut script = Script::new();
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -132,10 +130,7 @@ impl Script {
         Ok(script.finish())
     }
 
-    /// Takes the next line.
-    ///
-    /// # Errors
-    /// The mistake in it. The line has no effect then.
+    /// Parses the next line. On a syntax error, the line has no effect.
     pub(crate) fn take(&mut self, line: &[u8]) -> Result<(), String> {
         self.take_words(shell_words::split(line)?)
     }
@@ -148,10 +143,12 @@ impl Script {
         let part = self.top().part;
         match first.as_bytes() {
             b"if" if self.open.len() > TXN_DEPTH_MAX => {
-                return Err(format!("transactions lie at most {TXN_DEPTH_MAX} deep in each other"));
+                return Err(format!(
+                    "transactions can be nested at most {TXN_DEPTH_MAX} levels deep"
+                ));
             }
             b"if" if part == Part::Conditions => {
-                return Err("an `if` within an `if` comes after `then` or `else`".to_owned());
+                return Err("a nested `if` must come after `then` or `else`".to_owned());
             }
             b"if" => {
                 let txn = match rest() {
@@ -175,14 +172,14 @@ impl Script {
         Ok(())
     }
 
-    /// The whole transaction.
+    /// Closes any open `if` blocks and returns the transaction.
     pub(crate) fn finish(mut self) -> Txn {
         while self.open.len() > 1 {
             self.end();
         }
         let Open { mut txn, .. } = self.open.remove(0);
         match txn.then.pop() {
-            // All lines are one `if`.
+            // The script is a single `if` block, so no wrapper transaction is needed.
             Some(Action::Txn(only)) if txn.then.is_empty() => only,
             last => {
                 txn.then.extend(last);
@@ -192,10 +189,10 @@ impl Script {
     }
 
     fn top(&mut self) -> &mut Open {
-        self.open.last_mut().expect("the first one stays")
+        self.open.last_mut().expect("the outermost transaction is never popped")
     }
 
-    /// Begins a part with what stands behind its name: a step, an `if`, or nothing.
+    /// Starts a `then` or `else` branch, and parses the rest of its line (`words`).
     fn begin(&mut self, part: Part, words: Vec<OsString>) -> Result<(), String> {
         let before = std::mem::replace(&mut self.top().part, part);
         let depth = self.open.len();
@@ -206,7 +203,7 @@ impl Script {
         begun
     }
 
-    /// The innermost transaction is complete.
+    /// Closes the innermost `if` block and adds it to its parent as an operation.
     fn end(&mut self) {
         let Some(Open { txn, .. }) = self.open.pop() else { return };
         self.add_step(txn.into());
@@ -225,7 +222,7 @@ impl Script {
     }
 }
 
-/// A condition: `exists KEY`, `missing KEY`, or `PROPERTY KEY RELATION OPERAND`.
+/// Parses a condition: `exists KEY`, `missing KEY`, or `PROPERTY KEY OPERATOR OPERAND`.
 fn condition(words: Vec<OsString>) -> Result<Condition, String> {
     let mut words = words.into_iter();
     let mut next = |what: &str| words.next().ok_or_else(|| format!("the condition needs {what}"));
@@ -239,11 +236,11 @@ fn condition(words: Vec<OsString>) -> Result<Condition, String> {
         b"exists" => keys.exists(),
         b"missing" => keys.is_missing(),
         property @ (b"value" | b"version" | b"created" | b"revision" | b"lease") => {
-            let relation = relation(&next("a relation: =, !=, < or >")?.to_string_lossy())?;
+            let relation = relation(&next("an operator: =, !=, < or >")?.to_string_lossy())?;
             let operand = next("an operand")?;
             let number = || {
                 let number = operand.to_str().and_then(|text| text.parse::<u64>().ok());
-                number.ok_or_else(|| format!("{} is no number", operand.to_string_lossy()))
+                number.ok_or_else(|| format!("{} is not a number", operand.to_string_lossy()))
             };
             match property {
                 b"value" => keys.value(relation, read(&operand)?),
@@ -257,14 +254,14 @@ fn condition(words: Vec<OsString>) -> Result<Condition, String> {
         other => {
             let other = String::from_utf8_lossy(other);
             return Err(format!(
-                "`{other}` is no condition: exists, missing, value, version, revision, created or \
-                 lease; `then` begins the steps"
+                "unknown condition `{other}`: expected exists, missing, value, version, revision, \
+                 created or lease; operations go after `then`"
             ));
         }
     };
     match words.next() {
         None => Ok(condition),
-        Some(word) => Err(format!("`{}` is one word too many", word.to_string_lossy())),
+        Some(word) => Err(format!("unexpected `{}` after the condition", word.to_string_lossy())),
     }
 }
 
@@ -274,7 +271,7 @@ pub(super) fn relation(word: &str) -> Result<Relation, String> {
         "!=" => Relation::NotEqual,
         ">" => Relation::Greater,
         "<" => Relation::Less,
-        _ => return Err(format!("`{word}` is no relation: =, !=, < or >")),
+        _ => return Err(format!("unknown operator `{word}`: expected =, !=, < or >")),
     })
 }
 
@@ -309,7 +306,7 @@ fn step(mut words: Vec<OsString>) -> Result<Action, String> {
 
 fn scan(asked: ScanRequest) -> Result<Action, String> {
     if asked.consistency == Consistency::Local {
-        return Err("--local is for whole reads, not for a step".to_owned());
+        return Err("--local cannot be used inside a transaction".to_owned());
     }
     let keys = match asked.to {
         Some(to) => range(asked.from, to),

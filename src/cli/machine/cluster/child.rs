@@ -1,4 +1,4 @@
-//! One node process: its start, its log lines, its end. They are events for the supervisor.
+//! Starts a node of a local cluster, and reports its log lines and its exit to the supervisor.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -13,25 +13,25 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::files::{Plan, config_path};
 use crate::cli::tools::{Failure, Result};
 
-/// A longer line is shown in pieces.
+/// Log lines longer than this are split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
-/// At a start, a log longer than this becomes `NAME.log.1`, and the one before goes.
+/// A log file larger than this is rotated to `NAME.log.1` when its node starts.
 const LOG_BYTES_MAX: u64 = 64 << 20;
 
-/// What a thread of the supervisor reports to its loop.
+/// An event that a helper thread sends to the supervisor's loop.
 pub(super) enum Event {
-    /// A node wrote a line; `missed` lines before it were not passed on.
+    /// A node logged a line. `missed` earlier lines were dropped because the channel was full.
     Line { place: usize, run: u64, text: String, missed: u64 },
-    /// A node's standard error closed: it ended. `last` is its last line.
+    /// A node exited, as detected by its standard error closing. `last` is its last log line.
     Ended { place: usize, run: u64, last: String },
-    /// A request from a second terminal.
+    /// A request from the control socket, such as `quicraft cluster kill`.
     Ask { verb: String, node: String, reply: SyncSender<Result<String, String>> },
-    /// SIGINT, SIGTERM or SIGHUP.
+    /// The supervisor received SIGINT, SIGTERM or SIGHUP.
     Stop,
 }
 
-/// Starts the node at this place of the plan; with `rejoins` as a new member in its own place. It
-/// stops when its standard input closes. Its lines and its end arrive as events with `place` and
+/// Starts the node at `index` in the plan, with `--rejoin` if `rejoins` is set. The node stops when
+/// its standard input closes. Its log lines and exit arrive as events tagged with `index` and
 /// `run`.
 pub(super) fn start(
     plan: &Plan,
@@ -42,28 +42,28 @@ pub(super) fn start(
     let node = &plan.nodes[place];
     let log = open_log(&plan.args.data.join(format!("{}.log", node.name)))?;
     let mut command = Command::new(PROGRAM);
-    // Lists of processes show the name by which the supervisor was started.
+    // Show the supervisor's program name in `ps`, not /proc/self/exe.
     if let Some(name) = std::env::args_os().next() {
         command.arg0(name);
     }
-    // A variable for one node must not reach all of them.
+    // Settings in the environment are meant for a single node and must not apply to all of them.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUICRAFT_") {
             command.env_remove(name);
         }
     }
-    // A service manager that started the supervisor waits for its word, not for a node's.
+    // Only the supervisor notifies the service manager, not the nodes.
     command.env_remove("NOTIFY_SOCKET");
     command.arg("node").arg("--stop-on-stdin-eof").arg("--config");
     command.arg(config_path(&plan.args.data, &node.name));
-    // Paths in the configuration are relative to the directory in which the cluster was made.
-    // These paths are valid here.
+    // Override the paths in the configuration, which are relative to the directory where the
+    // cluster was created, not necessarily the current one.
     command.arg("--data").arg(plan.args.data.join(&node.name));
     command.arg("--certs").arg(&plan.args.certs);
     command.args(rejoins.then_some("--rejoin"));
     command.args(plan.args.etcd_tls.iter().flat_map(|how| ["--etcd-tls", how]));
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    // A group of its own: Ctrl-C reaches only the supervisor, which stops the nodes in order.
+    // A separate process group: Ctrl-C reaches only the supervisor, which stops the nodes in order.
     command.process_group(0);
     let mut child = command.spawn().map_err(Failure::io("start", Path::new(PROGRAM)))?;
     if let Some(stderr) = child.stderr.take() {
@@ -72,27 +72,27 @@ pub(super) fn start(
     Ok(child)
 }
 
-/// Asks a node to stop gracefully. The process is not reaped yet, so its id is still valid.
+/// Sends SIGTERM to a node. The process has not been reaped, so its PID is still valid.
 pub(super) fn terminate(child: &Child) {
     let _ = kill_process(Pid::from_child(child), Signal::TERM);
 }
 
-/// Ends a node with signal 9 and returns how it ended.
+/// Kills a node with SIGKILL and returns a description of its exit status.
 pub(super) fn kill(mut child: Child) -> String {
     let _ = child.kill();
     end(child)
 }
 
-/// Waits for the end of a node, which must be near, and returns how it ended.
+/// Waits for a node that is already exiting, and returns a description of its exit status.
 pub(super) fn end(mut child: Child) -> String {
     match child.wait() {
         Ok(status) => show_status(status),
-        Err(error) => format!("its end is not known: {error}"),
+        Err(error) => format!("exit status unknown: {error}"),
     }
 }
 
-/// The running program. A build or an upgrade may have replaced its file. The link still leads to
-/// the old one.
+/// The running binary. This link stays valid even if a build or upgrade has replaced the file on
+/// disk.
 const PROGRAM: &str = "/proc/self/exe";
 
 fn show_status(status: ExitStatus) -> String {
@@ -103,8 +103,8 @@ fn show_status(status: ExitStatus) -> String {
     }
 }
 
-/// Copies all lines to the log and offers each to the supervisor. Lines for which the supervisor is
-/// too busy are only in the log. So a stopped terminal never stops a node.
+/// Copies a node's standard error to its log file and forwards each line to the supervisor. Lines
+/// are not forwarded if the channel is full, so a paused terminal never blocks a node.
 fn follow(
     stderr: ChildStderr,
     mut log: File,

@@ -1,9 +1,7 @@
-//! The socket in the data directory, through which a second terminal reaches the supervisor.
+//! The supervisor's control socket, used by `quicraft cluster kill` and `start`.
 //!
-//! **In and out:** one line goes in, `kill n2` or `start n2`. One line comes back, `ok …` or `no
-//! …`.
-//!
-//! **Always:** the socket has mode 0600, so only the directory's owner can use it.
+//! A request is one line, such as `kill n2`. The response is one line that starts with `ok` or
+//! `no`. The socket is in the data directory and has mode 0600, so only its owner can use it.
 
 use std::fs;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -19,27 +17,28 @@ use super::child::Event;
 use super::show;
 use crate::cli::tools::{Failure, Result};
 
-/// A socket's path has at most 108 bytes on Linux and 104 elsewhere, its closing zero included.
+/// A Unix socket path is limited to 108 bytes on Linux and 104 elsewhere, including the final NUL.
 const PATH_BYTES_MAX: usize = 103;
 const REQUEST_BYTES_MAX: u64 = 256;
-/// A silent connection is closed after this time.
+/// A control connection that sends no request is closed after this time.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(2);
 const REPLY_PATIENCE: Duration = Duration::from_secs(20);
 
-/// The supervisor's end. The socket's file goes with it.
+/// The listening control socket. Dropping it removes the socket file.
 pub(super) struct Control {
     listener: UnixListener,
     path: PathBuf,
 }
 
 impl Control {
-    /// Takes the socket in `data`. One that a dead supervisor left behind is replaced.
+    /// Binds the control socket in `data`, replacing a stale one left by a dead supervisor.
     pub(super) fn open(data: &Path) -> Result<Self> {
         let path = socket_path(data)?;
         match UnixStream::connect(&path) {
             Ok(_) => {
                 return Err(Failure::refused(format!(
-                    "a cluster is already running in {}: stop it first, or give another --data",
+                    "a cluster is already running in {}: stop it first, or use another --data \
+                     directory",
                     data.display()
                 )));
             }
@@ -55,14 +54,14 @@ impl Control {
         Ok(Self { listener: bound.map_err(Failure::io("open", &path))?, path })
     }
 
-    /// Turns requests into events, on a thread of its own that ends with the process.
+    /// Spawns a detached thread that turns control requests into supervisor events.
     pub(super) fn serve(&self, events: SyncSender<Event>) -> Result {
         let listener = self.listener.try_clone().map_err(Failure::io("open", &self.path))?;
         thread::spawn(move || {
             for stream in listener.incoming() {
                 match stream {
                     Ok(stream) => drop(answer(stream, &events)),
-                    Err(_) => thread::sleep(Duration::from_millis(100)), // no descriptor left
+                    Err(_) => thread::sleep(Duration::from_millis(100)), // out of file descriptors
                 }
             }
         });
@@ -82,11 +81,11 @@ fn answer(mut stream: UnixStream, events: &SyncSender<Event>) -> std::io::Result
     let mut line = String::new();
     BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
     let Some((verb, node)) = line.trim_end().split_once(' ') else {
-        return Ok(()); // another supervisor that looks whether this one lives
+        return Ok(()); // a liveness probe from another supervisor
     };
     let (reply, replied) = sync_channel(1);
     let ask = Event::Ask { verb: verb.to_owned(), node: node.to_owned(), reply };
-    // Without the supervisor's loop, its end of the channel is gone at once.
+    // If the supervisor's loop has exited, `reply` is dropped and the wait below fails immediately.
     let _ = events.send(ask);
     match replied.recv_timeout(REPLY_PATIENCE) {
         Ok(Ok(text)) => writeln!(stream, "ok {text}"),
@@ -95,7 +94,7 @@ fn answer(mut stream: UnixStream, events: &SyncSender<Event>) -> std::io::Result
     }
 }
 
-/// Sends one request to the supervisor in `data`, and prints its answer.
+/// Sends one request to the supervisor in `data`, and prints its response.
 pub(super) fn ask(data: &Path, verb: &str, node: &str) -> Result {
     let path = socket_path(data)?;
     let io = Failure::io("use", &path);
@@ -116,7 +115,7 @@ pub(super) fn ask(data: &Path, verb: &str, node: &str) -> Result {
             Ok(())
         }
         Some((_, text)) => Err(Failure::refused(text)),
-        None => Err(Failure::refused("the supervisor gave no answer")),
+        None => Err(Failure::refused("the supervisor did not respond")),
     }
 }
 
@@ -124,8 +123,8 @@ fn socket_path(data: &Path) -> Result<PathBuf> {
     let path = data.join("cluster.sock");
     if path.as_os_str().len() > PATH_BYTES_MAX {
         return Err(Failure::usage(format!(
-            "{}: {} bytes are too many for a socket's path, at most {PATH_BYTES_MAX}; give a \
-             shorter or relative --data",
+            "{}: the socket path is too long ({} bytes, at most {PATH_BYTES_MAX}); use a shorter \
+             or relative --data directory",
             path.display(),
             path.as_os_str().len()
         )));

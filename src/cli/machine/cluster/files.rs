@@ -1,5 +1,5 @@
-//! The files of a local cluster: certificates, a configuration for each node, and the client's list
-//! of addresses.
+//! Creates the files of a local cluster: certificates, a data directory and configuration file per
+//! node, and `client.toml`.
 
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
@@ -20,30 +20,30 @@ use crate::pki::{Authority, Issue, Role};
 use crate::server::{self, Member, Settings};
 use crate::store::snapshot::Dir;
 
-/// The name of a local cluster, before its random part.
+/// The name of a local cluster, to which a random suffix is added.
 const CLUSTER_NAME: &str = "local";
-/// The name in the certificate that the command line uses unless told otherwise.
+/// The client name that commands use by default.
 const CLIENT_NAME: &str = "client";
-/// Nodes of a supervisor that was killed need about this long to stop and free their ports.
+/// How long to wait for the nodes of a killed supervisor to exit and release their ports.
 const PORT_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The nodes to run.
+/// The nodes that the supervisor is to run.
 pub(super) struct Plan {
     pub(super) args: ClusterArgs,
     pub(super) nodes: Vec<Settings>,
-    /// The nodes' ports, until they start.
+    /// Sockets that reserve the nodes' ports until the nodes start.
     pub(super) held: Held,
-    /// Messages for the user, a line each.
+    /// One-line messages to show the user at startup.
     pub(super) notes: Vec<String>,
-    /// One node's address, if `client.toml` leads to another cluster.
+    /// The address of one node, if `client.toml` points to a different cluster.
     pub(super) endpoint: Option<String>,
 }
 
-/// Makes missing files, and prints the steps that take long. `new` is the choice for a new cluster.
+/// Creates any missing files, printing progress. `new` holds the members chosen for a new cluster.
 pub(super) fn prepare(args: &ClusterArgs, new: Option<New>) -> Result<Plan> {
     match (members::existing(&args.data)?, new) {
         (None, Some(new)) => make(args, new),
-        // The process that was here first has just made it.
+        // No cluster exists after all, so choose its members now.
         (None, None) => make(args, members::choose(args)?),
         (Some(members), _) => resume(args, members),
     }
@@ -64,25 +64,25 @@ fn make(args: &ClusterArgs, new: New) -> Result<Plan> {
     Ok(Plan { args: args.clone(), nodes, held, notes: note.into_iter().collect(), endpoint })
 }
 
-/// Makes the data directories of all nodes, or of none.
+/// Restores the snapshot into the data directories of all nodes, or of none if one restore fails.
 fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
     let mut made = Vec::new();
     for settings in nodes {
-        // After an error the state is unknown, so the directory stays.
+        // Clean up only directories that are known not to have existed before.
         if matches!(settings.data.try_exists(), Ok(false)) {
             made.push(&settings.data);
         }
-        show::line(format_args!("filling {} from the snapshot", settings.data.display()));
+        show::line(format_args!("restoring {} from the snapshot", settings.data.display()));
         let restored = server::restore(settings, snapshot, path, SKIPPED_USUALLY);
         if let Err(error) = restored {
             for data in made {
-                // The next try reports a directory that stays.
+                // Ignore the error: the next attempt reports a leftover directory.
                 let _ = fs::remove_dir_all(data);
             }
             return Err(match error {
                 server::Error::Data(node::Error::SameCluster) => Failure::refused(format!(
-                    "{} is of the cluster that {} is for, and two clusters must not be taken \
-                     for each other: give another --certs for the new one",
+                    "{} was saved from the cluster that uses the certificates in {}; a restored \
+                     cluster needs its own CA, so use another --certs directory",
                     path.display(),
                     settings.certs.display()
                 )),
@@ -108,9 +108,12 @@ fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
     let first = listen.first().map_or(ports::BASE_PORT_DEFAULT, |first| first.port());
     let hint = || match ports::next_free(first, n) {
         Some((free, _)) => {
-            format!("end what uses it, or move this cluster to free ports with --base-port {free}")
+            format!(
+                "stop the process that uses it, or move this cluster to free ports with \
+                 --base-port {free}"
+            )
         }
-        None => "end what uses it, or move this cluster with --base-port".to_owned(),
+        None => "stop the process that uses it, or move this cluster with --base-port".to_owned(),
     };
     let held = ports::hold(&listen, Instant::now() + PORT_PATIENCE, hint)?;
     let moves = wanted.filter(|wanted| *wanted != members);
@@ -120,20 +123,20 @@ fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
         }
         members.clone_from(wanted);
         nodes = plan_nodes(args, &members)?;
-        notes.push(format!("The cluster has moved to the ports from {first} on."));
+        notes.push(format!("The cluster has moved to ports starting at {first}."));
     }
     let endpoint = write_client(args, &members, moves.is_some())?;
     Ok(Plan { args: args.clone(), nodes, held, notes, endpoint })
 }
 
-/// Creates a directory that only its owner may enter, if it is not there.
+/// Creates a directory with mode 0700 if it does not exist.
 pub(super) fn make_directory(path: &Path) -> Result {
     let mut builder = fs::DirBuilder::new();
     builder
         .recursive(true)
         .mode(0o700)
         .create(path)
-        .map_err(Failure::io("make the directory", path))
+        .map_err(Failure::io("create the directory", path))
 }
 
 fn make_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Result {
@@ -150,13 +153,13 @@ fn make_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Resul
     }
     if old && !has_authority {
         return Err(Failure::usage(format!(
-            "{} is missing, but {} holds a cluster that was made with it: bring it back, or give \
-             another --data",
+            "{} is missing, but the cluster in {} requires it: restore the file, or use another \
+             --data directory",
             args.certs.join("ca.crt").display(),
             args.data.display()
         )));
     }
-    show::line(format_args!("making certificates in {}", args.certs.display()));
+    show::line(format_args!("creating certificates in {}", args.certs.display()));
     let authority = if has_authority {
         Authority::load_root(&args.certs)?
     } else {
@@ -164,7 +167,7 @@ fn make_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Resul
     };
     for name in missing {
         let Some(member) = members.iter().find(|member| member.name == name) else {
-            // The user who runs the cluster may change it.
+            // The user who runs a local cluster is its administrator.
             authority.issue_client(name, Role::Admin, Issue::default())?;
             continue;
         };
@@ -175,7 +178,7 @@ fn make_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Resul
     Ok(())
 }
 
-/// Reads the nodes' configurations, which are made first where they are missing.
+/// Loads each node's configuration, first initializing any node that has none.
 fn plan_nodes(args: &ClusterArgs, members: &[Member]) -> Result<Vec<Settings>> {
     members.iter().map(|member| plan_node(args, members, member)).collect()
 }
@@ -183,12 +186,12 @@ fn plan_nodes(args: &ClusterArgs, members: &[Member]) -> Result<Vec<Settings>> {
 fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<Settings> {
     let config = config_path(&args.data, &member.name);
     if !exists(&config)? {
-        // The data directory first. A configuration means that its node was made, and must never be
-        // made again.
+        // Initialize the data directory before writing the configuration: an existing configuration
+        // marks a node that must never be initialized again.
         let text = config_text(args, members, member)?;
         let settings = Config::parse(&config, &text)?.settings;
         if args.restore.is_none() {
-            show::line(format_args!("making the data directory {}", settings.data.display()));
+            show::line(format_args!("creating the data directory {}", settings.data.display()));
         }
         match server::init(&settings) {
             Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
@@ -200,7 +203,7 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
     Ok(Config::gather(Some(&config), |_| None, &flags, None)?.settings)
 }
 
-/// The addresses at which a node listens.
+/// Returns all addresses that a node listens on.
 fn listening(node: &Settings) -> impl Iterator<Item = Listen> {
     let udp = [node.client_listen, node.peer_listen].map(Listen::Udp);
     let tcp = [node.etcd.listen, node.http.listen].into_iter().flatten().map(Listen::Tcp);
@@ -227,11 +230,11 @@ fn config_text(args: &ClusterArgs, members: &[Member], member: &Member) -> Resul
     Ok(Config::gather(None, |_| None, &[], None)?.first_file(&keys, members))
 }
 
-/// Changes the members' addresses in a node's configuration, and nothing else in it.
+/// Replaces the members' addresses in a node's configuration file, preserving all other text.
 fn move_node(config: &Path, members: &[Member]) -> Result {
     let text = fs::read_to_string(config).map_err(Failure::io("read", config))?;
-    // The file's own list has the old addresses. After a crash in between, some files have the new
-    // ones and others do not.
+    // Take the old addresses from this file itself: after a crash during a move, only some files
+    // have been updated.
     let old = Config::parse(config, &text)?.settings.members;
     let moved = |part: &str| {
         let is = |address: &String| address == part;
@@ -249,8 +252,8 @@ fn move_node(config: &Path, members: &[Member]) -> Result {
     write_text(config, &parts.join("\""))
 }
 
-/// Writes the client's list of addresses if it is missing or out of date. If the list leads to
-/// another running cluster, it stays, and the address for clients is returned.
+/// Writes `client.toml` if it is missing or outdated. If it points to another running cluster,
+/// leaves it unchanged and returns a client address of this cluster instead.
 fn write_client(args: &ClusterArgs, members: &[Member], is_news: bool) -> Result<Option<String>> {
     let path = args.certs.join("client.toml");
     let is_there = exists(&path)?;
@@ -270,13 +273,13 @@ fn write_client(args: &ClusterArgs, members: &[Member], is_news: bool) -> Result
     }
     let endpoints: Vec<_> = members.iter().map(|member| &member.client_address).collect();
     let text = format!(
-        "# Where the cluster's nodes listen for clients, made by `quicraft cluster`.\n\
-         endpoints = {endpoints:?}\n"
+        "# Client addresses of the cluster's nodes. Generated by `quicraft cluster`.\nendpoints = \
+         {endpoints:?}\n"
     );
     write_text(&path, &text)?;
     Ok(None)
 }
 
 fn exists(path: &Path) -> Result<bool> {
-    path.try_exists().map_err(Failure::io("look for", path))
+    path.try_exists().map_err(Failure::io("access", path))
 }

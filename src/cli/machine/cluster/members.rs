@@ -1,6 +1,6 @@
-//! The list of nodes, from the configurations in the data directory or for a new cluster.
+//! Determines the members of a local cluster, from existing configuration files or from the flags.
 //!
-//! **Always:** nothing is written here. The ports of a new cluster are free, and held.
+//! This module writes no files. It reserves the ports of a new cluster by binding them.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -19,13 +19,13 @@ use crate::store::snapshot::Dir;
 
 const NODES_DEFAULT: u16 = 3;
 
-/// The nodes of a new cluster.
+/// The members and reserved ports chosen for a new cluster.
 pub(super) struct New {
     pub(super) members: Vec<Member>,
     pub(super) held: Held,
-    /// A message for the user about the choice.
+    /// A message for the user if the default ports were unavailable.
     pub(super) note: Option<String>,
-    /// Its first data, fully checked.
+    /// The verified snapshot to restore from, with `--restore`.
     pub(super) snapshot: Option<Dir>,
 }
 
@@ -33,7 +33,7 @@ pub(super) struct New {
 pub(super) fn choose(args: &ClusterArgs) -> Result<New> {
     let n = args.n.unwrap_or(NODES_DEFAULT);
     let check = |path: &PathBuf| {
-        show::line(format_args!("checking the snapshot {}", path.display()));
+        show::line(format_args!("verifying the snapshot {}", path.display()));
         let snapshot = snapshot::open(path, args.skip_hash_check)?;
         snapshot.verify(path).map_err(Failure::refused)?;
         Ok::<_, Failure>(snapshot)
@@ -42,24 +42,26 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<New> {
     let names = (1..=u64::from(n)).map(|id| (id, format!("n{id}")));
     let (members, held, note) = if let Some(path) = &args.members_from {
         let members = from_file(path)?;
-        let hint = || format!("end what uses it, or change {}", path.display());
+        let hint = || format!("stop the process that uses it, or edit {}", path.display());
         let held = ports::hold(&listening(&members), Instant::now(), hint)?;
         (members, held, None)
     } else if let Some(base) = args.base_port {
         let hint = || match ports::next_free(base, n) {
-            Some((free, _)) => format!("leave --base-port out, or give --base-port {free}"),
-            None => "give a lower --base-port, or leave it out".to_owned(),
+            Some((free, _)) => format!("omit --base-port, or use --base-port {free}"),
+            None => "use a lower --base-port, or omit it".to_owned(),
         };
         let members = on_ports(names, base);
         let held = ports::hold(&listening(&members), Instant::now(), hint)?;
         (members, held, None)
     } else {
         let (base, held) = ports::next_free(BASE_PORT_DEFAULT, n).ok_or_else(|| {
-            let hint = format!("so are those above it; end what uses them: {n} nodes find no room");
+            let hint = format!(
+                "no higher ports are free for {n} nodes either; stop the processes that use them"
+            );
             ports::in_use(BASE_PORT_DEFAULT, &hint)
         })?;
         let moved = format!(
-            "The ports from {BASE_PORT_DEFAULT} on are in use: this cluster takes {base} to {}.",
+            "Ports starting at {BASE_PORT_DEFAULT} are in use, so this cluster uses {base} to {}.",
             base + n - 1
         );
         (on_ports(names, base), held, (base != BASE_PORT_DEFAULT).then_some(moved))
@@ -67,7 +69,7 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<New> {
     Ok(New { members, held, note, snapshot })
 }
 
-/// Members of these ids and names, on ports from `base` on.
+/// Builds members from IDs and names, with consecutive client ports starting at `base`.
 pub(super) fn on_ports(who: impl Iterator<Item = (u64, String)>, base: u16) -> Vec<Member> {
     let at = |(i, (id, name))| {
         let [client_address, peer_address] =
@@ -77,7 +79,7 @@ pub(super) fn on_ports(who: impl Iterator<Item = (u64, String)>, base: u16) -> V
     (0..).zip(who).map(at).collect()
 }
 
-/// The addresses at which members listen that were chosen here.
+/// Returns all addresses that these local members listen on.
 pub(super) fn listening(members: &[Member]) -> Vec<Listen> {
     let each = members.iter().filter_map(|member| {
         let (client, peer) = (member.client_address.parse(), member.peer_address.parse());
@@ -86,7 +88,7 @@ pub(super) fn listening(members: &[Member]) -> Vec<Listen> {
     each.flatten().collect()
 }
 
-/// The members that a file in the form `node0ip=…` lists, by addresses of this machine.
+/// Reads a `--members-from` file, and resolves its addresses, which must all be local.
 fn from_file(path: &Path) -> Result<Vec<Member>> {
     let mut members = Vec::new();
     for (member, origin) in Config::members_from(path)? {
@@ -94,8 +96,8 @@ fn from_file(path: &Path) -> Result<Vec<Member>> {
             local(address).ok_or_else(|| {
                 let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
                 Failure::usage(format!(
-                    "{origin}: {host} is not this machine: give 127.0.0.1 here, or run `quicraft \
-                     node --members-from` on each machine"
+                    "{origin}: {host} is not an address of this machine: use 127.0.0.1, or run \
+                     `quicraft node --members-from` on each machine"
                 ))
             })
         };
@@ -106,7 +108,7 @@ fn from_file(path: &Path) -> Result<Vec<Member>> {
     Ok(members)
 }
 
-/// The address as one of this machine, if it is one.
+/// Resolves `address`, and returns it if it belongs to this machine.
 fn local(address: &str) -> Option<SocketAddr> {
     let is_here = |found: &SocketAddr| {
         !found.ip().is_unspecified() && UdpSocket::bind((found.ip(), 0)).is_ok()
@@ -114,7 +116,7 @@ fn local(address: &str) -> Option<SocketAddr> {
     address.to_socket_addrs().ok()?.find(is_here)
 }
 
-/// The members of the cluster whose configurations are in `data`, from the first of them.
+/// Reads the members of the existing cluster in `data` from its first configuration file, if any.
 pub(super) fn existing(data: &Path) -> Result<Option<Vec<Member>>> {
     let files = match fs::read_dir(data) {
         Ok(files) => files,
@@ -131,11 +133,12 @@ pub(super) fn existing(data: &Path) -> Result<Option<Vec<Member>>> {
     Ok(Some(Config::gather(Some(&path), |_| None, &[], None)?.settings.members))
 }
 
-/// Refuses options that contradict an existing cluster.
+/// Rejects flags that contradict the existing cluster.
 pub(super) fn check_asked(args: &ClusterArgs, members: &[Member]) -> Result {
     let other = |is: String, asked: String, flag: &str| {
         Err(Failure::usage(format!(
-            "{} holds a cluster {is}, not {asked}: leave {flag} out, or give another --data",
+            "{} already contains a cluster {is}, not {asked}: omit {flag}, or use another --data \
+             directory",
             args.data.display()
         )))
     };
@@ -143,8 +146,8 @@ pub(super) fn check_asked(args: &ClusterArgs, members: &[Member]) -> Result {
         return other(format!("with -n {}", members.len()), format!("-n {n}"), "-n");
     }
     if let Some(snapshot) = &args.restore {
-        let asked = format!("the one of {}", snapshot.display());
-        return other("with data of its own".to_owned(), asked, "--restore");
+        let asked = format!("the data of {}", snapshot.display());
+        return other("with its own data".to_owned(), asked, "--restore");
     }
     let Some(path) = &args.members_from else { return Ok(()) };
     let wanted = from_file(path)?;

@@ -1,18 +1,15 @@
-//! `quicraft cluster`: a whole cluster on this machine, as real node processes under one
-//! supervisor.
+//! `quicraft cluster`: runs a local cluster of node processes under one supervisor.
 //!
-//! **In and out:** a number of nodes or a list of them goes in at the first start. Missing
-//! certificates and configurations are made, then events are printed on stdout until Ctrl-C. `kill`
-//! and `start` reach the supervisor from a second terminal, through a socket in the data directory.
+//! The first start creates the certificates and configuration files; later starts resume the same
+//! cluster. The supervisor prints events until Ctrl-C, and accepts `kill` and `start` requests on a
+//! Unix socket in the data directory.
 //!
-//! **Always:** free ports are found before anything is written. The nodes end when the supervisor
-//! does, however it ends, because their standard input closes. The next start continues the same
-//! cluster with the same data. A node that ends by itself stays down until `start`.
+//! # Invariants
 //!
-//! **Left out:** nodes on other machines, where each node runs as `quicraft node`.
-//!
-//! **More:** `members` has the list of nodes, `ports` their ports, `files` their files.
-//! `supervisor` is the loop, `child` one process, `control` the socket.
+//! - Free ports are reserved before any file is written.
+//! - The nodes exit whenever the supervisor does, even if it is killed, because their standard
+//!   input closes.
+//! - A node that exits stays down until `quicraft cluster start`.
 
 mod child;
 mod control;
@@ -30,46 +27,44 @@ use super::plan::{self, PlanArgs};
 use crate::cli::tools::Result;
 use crate::config::count;
 
-/// Run a cluster of real nodes on this machine
+/// Run a local cluster for development and testing
 ///
-/// Makes certificates and configurations where they are missing. Started again it is the same
-/// cluster with the same data. Ctrl-C stops all nodes gracefully.
+/// Runs each node as a separate process, creating certificates and configuration files as needed.
+/// Ctrl-C shuts all nodes down gracefully. Running the command again restarts the same cluster with
+/// the same data.
 ///
-/// A new cluster takes the first free ports from 7001 on. With --base-port, an existing one moves
-/// to other ports.
+/// A new cluster uses the first free ports starting at 7001. Use --base-port to choose the ports,
+/// or to move an existing cluster.
 ///
-/// With --members-from, the nodes of a list run at the addresses that it says: node0 is n1, node1
-/// is n2. With --restore, a new cluster begins with the data of a snapshot.
-///
-/// All nodes run the program that the cluster was started with, also after its file was replaced:
-/// stop the cluster and start it again to run another version.
+/// The nodes always run the binary that the cluster was started with, even if the file has been
+/// replaced. To run another version, stop the cluster and start it again.
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = false)]
 pub(crate) struct ClusterArgs {
-    /// Number of nodes; 3 for a new cluster, else as many as there are
+    /// Number of nodes [default: 3 for a new cluster]
     #[arg(short, value_name = "N", value_parser = count(1, ports::NODES_MAX))]
     n: Option<u16>,
-    /// Directory of the cluster's data
+    /// Directory for the nodes' data, configuration files and logs
     #[arg(long, value_name = "DIR", default_value = "data", global = true)]
     data: PathBuf,
-    /// Directory of the certificates
+    /// Certificate directory
     #[arg(long, value_name = "DIR", default_value = "certs")]
     certs: PathBuf,
-    /// The nodes of a file with lines such as node0ip=127.0.0.1 and node0port=29016, numbered from
-    /// 0 without a gap, at the ports that it says
+    /// Read the nodes' addresses from a file with lines such as node0ip=127.0.0.1 and
+    /// node0port=29016, numbered consecutively from 0 (node0 becomes n1)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["n", "base_port"])]
     members_from: Option<PathBuf>,
-    /// Begin a new cluster with the data of this snapshot (of `quicraft snapshot save`)
+    /// Bootstrap a new cluster from a Quicraft or etcd snapshot
     #[arg(long, value_name = "FILE")]
     restore: Option<PathBuf>,
-    /// The snapshot is the file `member/snap/db` of a stopped etcd, which has no checksum
+    /// Accept `member/snap/db` from a stopped etcd, which has no checksum, as the snapshot
     #[arg(long, requires = "restore")]
     skip_hash_check: bool,
-    /// How clients of etcd prove their identity to all nodes: mutual, server or off. `off` is for
-    /// tutorials, whose commands have no certificates
-    #[arg(long, value_name = "HOW", value_parser = ["mutual", "server", "off"])]
+    /// TLS mode of the etcd port on all nodes: mutual (client certificates required), server, or
+    /// off (plaintext, for tutorials)
+    #[arg(long, value_name = "MODE", value_parser = ["mutual", "server", "off"])]
     etcd_tls: Option<String>,
-    /// Client port of the first node; the next node has the next one, peer ports lie 100 above
+    /// Client port of the first node; further nodes count up, and peer ports are 100 higher
     #[arg(long, value_name = "PORT", env = "QUICRAFT_BASE_PORT",
           value_parser = count(1, ports::BASE_PORT_MAX))]
     base_port: Option<u16>,
@@ -79,30 +74,27 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Writes the files of a cluster of several machines: a folder for each, ready to copy
+    /// Generate the files for a multi-machine cluster, one directory per node
     ///
-    /// `quicraft node --new` needs no files. This is for those who bring files to machines with a
-    /// tool, or put them into an image.
+    /// Use this with configuration management tools or machine images. To set up a cluster without
+    /// copying files, use `quicraft node --new` instead.
     Plan(PlanArgs),
-    /// Kills one node of the running cluster with signal 9
+    /// Kill a node of the running cluster with SIGKILL
     Kill {
-        /// Its name, such as n2
+        /// Name of the node, such as n2
         node: String,
     },
-    /// Starts a node that was killed or ended
+    /// Restart a node that was killed or has exited
     Start {
-        /// Its name, such as n2
+        /// Name of the node, such as n2
         node: String,
-        /// It has lost its data: a new member takes its place
+        /// Rejoin as a new member, because the node has lost its data
         #[arg(long)]
         rejoin: bool,
     },
 }
 
-/// Runs the supervisor, or sends a command to a running one.
-///
-/// # Errors
-/// [`Failure`](crate::cli::tools::Failure) with the exit code that fits.
+/// Runs `quicraft cluster`: starts the supervisor, or executes a subcommand.
 pub(crate) fn run(args: &ClusterArgs) -> Result {
     match &args.command {
         Some(Command::Plan(args)) => plan::run(args),
@@ -120,7 +112,7 @@ fn supervise(args: &ClusterArgs) -> Result {
         None => Some(members::choose(args)?),
     };
     files::make_directory(&args.data)?;
-    // From now on no other supervisor touches the directory.
+    // Binding the control socket keeps other supervisors out of the directory.
     let control = control::Control::open(&args.data)?;
     let plan = files::prepare(args, new)?;
     supervisor::run(plan, control)

@@ -1,5 +1,5 @@
-//! Free ports, held until the nodes take them, so that another cluster that starts meanwhile finds
-//! others.
+//! Finds free ports for a local cluster, and keeps them bound until the nodes start, so that a
+//! cluster started concurrently picks different ones.
 
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -10,27 +10,27 @@ use std::time::{Duration, Instant};
 
 use crate::cli::tools::{Failure, Result};
 
-/// From a node's client port to its peer port.
+/// A node's peer port is its client port plus this offset.
 pub(super) const PEER_PORT_OFFSET: u16 = 100;
-/// Unit tests avoid the ports of a cluster that is in use on this machine.
+/// Default client port of the first node. Unit tests use another one, to avoid a running cluster.
 pub(super) const BASE_PORT_DEFAULT: u16 = if cfg!(test) { 17_001 } else { 7001 };
-/// More nodes on one machine have no use.
+/// Maximum number of nodes in a local cluster.
 pub(super) const NODES_MAX: u16 = 7;
-/// Only the system's own services take ports below this one.
+/// The lowest unprivileged port.
 const PORT_FREE_MIN: u16 = 1024;
-/// From a node's client port to its port for HTTP.
+/// A node's HTTP port is its client port plus this offset.
 const HTTP_PORT_OFFSET: u16 = 200;
-/// The last port for HTTP must still be a port.
+/// The highest base port for which the last node's HTTP port is still valid.
 pub(super) const BASE_PORT_MAX: u16 = u16::MAX - HTTP_PORT_OFFSET - NODES_MAX + 1;
 
-/// From a node's port for clients of etcd to its client port. The first node of a cluster on the
-/// usual ports has 2379, like etcd.
+/// A node's etcd port is its client port minus this offset, so that by default the first node uses
+/// etcd's standard port 2379.
 const ETCD_PORT_OFFSET: u16 = 7001 - 2379;
 
-/// Sockets that keep other processes off the ports.
+/// Bound sockets that reserve ports against other processes.
 pub(super) type Held = Vec<OwnedFd>;
 
-/// An address at which a node listens.
+/// A UDP or TCP address that a node listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listen {
     Udp(SocketAddr),
@@ -52,39 +52,39 @@ impl Listen {
     }
 }
 
-/// The address for clients of etcd of the node that listens there for clients.
+/// Derives a node's etcd address from its client address.
 fn etcd_address(client: SocketAddr) -> SocketAddr {
     let port = client.port();
     let below = port.checked_sub(ETCD_PORT_OFFSET).filter(|below| *below >= PORT_FREE_MIN);
     SocketAddr::new(client.ip(), below.unwrap_or(port.saturating_add(ETCD_PORT_OFFSET)))
 }
 
-/// The address for HTTP of the node that listens there for clients.
+/// Derives a node's HTTP address from its client address.
 fn http_address(client: SocketAddr) -> SocketAddr {
     let port = client.port();
     let above = port.checked_add(HTTP_PORT_OFFSET);
     SocketAddr::new(client.ip(), above.unwrap_or_else(|| port - HTTP_PORT_OFFSET))
 }
 
-/// Both as text, that for clients of etcd first.
+/// Derives a node's etcd address and HTTP address, in this order, from its client address.
 pub(super) fn tcp_addresses_of(client_address: &str) -> Option<[String; 2]> {
     let client = client_address.parse().ok()?;
     Some([etcd_address(client), http_address(client)].map(|address| address.to_string()))
 }
 
-/// All addresses of a node that listens there for clients and for other nodes.
+/// Returns all listen addresses of a node with these client and peer addresses.
 pub(super) fn of_node(client: SocketAddr, peer: SocketAddr) -> [Listen; 4] {
     let (etcd, http) = (etcd_address(client), http_address(client));
     [Listen::Udp(client), Listen::Udp(peer), Listen::Tcp(etcd), Listen::Tcp(http)]
 }
 
-/// The addresses of node `i` for clients and for other nodes.
+/// Returns the client address and peer address of the node with index `i`.
 pub(super) fn addresses(base: u16, i: u16) -> [SocketAddr; 2] {
     [base + i, base + PEER_PORT_OFFSET + i].map(|port| (Ipv4Addr::LOCALHOST, port).into())
 }
 
-/// Binds all these addresses, and waits until `deadline` for those that are in use. `hint` is the
-/// advice for one that stays in use.
+/// Binds all `addresses`, waiting until `deadline` for those in use. `hint` supplies the advice in
+/// the error for a port that stays in use.
 pub(super) fn hold(
     addresses: &[Listen],
     deadline: Instant,
@@ -97,7 +97,7 @@ pub(super) fn hold(
                 Ok(socket) => break held.push(socket),
                 Err(source) if source.kind() != ErrorKind::AddrInUse => {
                     let port = address.port().to_string();
-                    return Err(Failure::io("listen at", Path::new(&port))(source));
+                    return Err(Failure::io("listen on port", Path::new(&port))(source));
                 }
                 Err(_) if Instant::now() >= deadline => {
                     return Err(in_use(address.port(), &hint()));
@@ -109,12 +109,12 @@ pub(super) fn hold(
     Ok(held)
 }
 
-/// The failure for a port that stays in use.
+/// The failure for a port that another process is using.
 pub(super) fn in_use(port: u16, hint: &str) -> Failure {
     Failure::usage(format!("port {port} is in use: {hint}"))
 }
 
-/// The first port from `from` on at which `n` nodes have room.
+/// Finds and reserves the lowest base port, starting at `from`, with free ports for `n` nodes.
 pub(super) fn next_free(from: u16, n: u16) -> Option<(u16, Held)> {
     (from..=BASE_PORT_MAX).find_map(|base| {
         let all = (0..n).flat_map(|i| {

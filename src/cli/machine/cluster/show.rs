@@ -1,4 +1,4 @@
-//! The supervisor's lines: `12:00:00.123 n2 became leader in term 3`.
+//! Formats the supervisor's output, such as `12:00:00.123 n2 became leader in term 3`.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal};
@@ -7,8 +7,8 @@ use std::time::SystemTime;
 
 use crate::cli::tools::print_line;
 
-/// One event of the node at place `i` in the cluster. It is coloured only on a terminal, and not
-/// where `NO_COLOR` is set.
+/// Prints an event of the node with index `i`. The name is coloured on a terminal, unless
+/// `NO_COLOR` is set.
 pub(super) fn event(i: usize, name: &str, text: &str) {
     let now = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
     let time = now.get(TIME_OF_DAY).unwrap_or_default();
@@ -21,12 +21,12 @@ pub(super) fn event(i: usize, name: &str, text: &str) {
     }
 }
 
-/// A line as it is. A closed stdout does not stop the cluster.
+/// Prints a line, ignoring errors: a closed standard output must not stop the cluster.
 pub(super) fn line(text: impl Display) {
     let _ = print_line(text);
 }
 
-/// A path as one word of a shell.
+/// Quotes a path as a single shell word.
 pub(super) fn shell_word(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = |letter: char| letter.is_alphanumeric() || "/._-+,:@%=".contains(letter);
@@ -36,14 +36,14 @@ pub(super) fn shell_word(path: &Path) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-/// Cyan, yellow, magenta, green, blue, red, white.
+/// ANSI colour codes for node names: cyan, yellow, magenta, green, blue, red, white.
 const COLORS: [u8; 7] = [36, 33, 35, 32, 34, 31, 37];
-/// `12:00:00.123` in `2026-01-31T12:00:00.123Z`.
+/// Byte range of `12:00:00.123` within a timestamp such as `2026-01-31T12:00:00.123Z`.
 const TIME_OF_DAY: std::ops::Range<usize> = 11..23;
 const TIME_BYTES: usize = "2026-01-31T12:00:00.123Z".len();
 
-/// The part of a node's log line that is worth showing. `None` for messages below INFO. Lines in
-/// another form, such as a panic, are shown whole.
+/// Strips the timestamp from a node's log line, or returns `None` for levels below INFO. Lines in
+/// another format, such as a panic message, are returned unchanged.
 pub(super) fn worth_showing(line: &str) -> Option<String> {
     let Some((time, rest)) = line.split_once(' ') else {
         return (!line.is_empty()).then(|| line.to_owned());

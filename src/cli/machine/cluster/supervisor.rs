@@ -1,5 +1,5 @@
-//! The supervisor's loop: one thread owns all nodes; signals, the nodes' lines and requests arrive
-//! as events.
+//! The supervisor's event loop. One thread owns all node processes, and receives signals, log lines
+//! and control requests as events.
 
 use std::path::Path;
 use std::process::Child;
@@ -13,14 +13,13 @@ use super::files::Plan;
 use super::show::{self, shell_word, worth_showing};
 use crate::cli::tools::{Failure, Result, Signals, counted, runtime};
 
-/// Waiting events. Further lines are only in the nodes' logs, further events of other kinds wait.
+/// Capacity of the event channel. When it is full, log lines are dropped and other events block.
 const EVENTS_MAX: usize = 1024;
-const ALL_ENDED: &str =
-    "no node is running any more; the reasons stand above and in the nodes' logs";
-/// A node that was asked to stop is killed after this time.
+const ALL_ENDED: &str = "all nodes have exited; see the messages above and the nodes' log files";
+/// A node that has not exited this long after SIGTERM is killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Runs the nodes until a signal, or until none is left.
+/// Runs the nodes until a signal arrives or all of them have exited unexpectedly.
 pub(super) fn run(plan: Plan, control: Control) -> Result {
     let (sender, events) = sync_channel(EVENTS_MAX);
     watch_signals(sender.clone())?;
@@ -37,13 +36,13 @@ pub(super) fn run(plan: Plan, control: Control) -> Result {
     ended
 }
 
-/// The state of one node, at the place of its plan.
+/// The process state of one node, at the same index as its settings in the plan.
 #[derive(Default)]
 struct Node {
     process: Option<Child>,
-    /// How often it was started; events of earlier runs are ignored.
+    /// Number of times the node has been started. Events from earlier runs are ignored.
     run: u64,
-    /// Whether its last end was asked for.
+    /// Whether the supervisor stopped or killed the node, as opposed to an unexpected exit.
     end_asked: bool,
 }
 
@@ -63,7 +62,7 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Prints commands for the cluster that can be copied.
+    /// Prints example commands for this cluster, ready to copy and paste.
     fn show_help(&self) {
         let plan = &self.plan;
         let data = if plan.args.data == Path::new("data") {
@@ -79,7 +78,7 @@ impl Supervisor {
              export {}\n  \
              quicraft put greeting hello\n  quicraft get greeting\n  quicraft status\n  \
              quicraft cluster{data} kill {last}\n  quicraft cluster{data} start {last}\n\
-             Ctrl-C stops all.",
+             Press Ctrl-C to stop all nodes.",
             plan.args.data.display(),
             self.variables().join(" "),
         ));
@@ -88,18 +87,18 @@ impl Supervisor {
         let http: Vec<_> = http.map(|address| format!("http://{address}")).collect();
         if !http.is_empty() {
             let all = http.join(", ");
-            show::line(format_args!("Status pages: {all}; a link with a token: quicraft ui"));
+            show::line(format_args!("Status pages: {all} (`quicraft ui` prints a login link)"));
         }
     }
 
-    /// The variables with which a shell in any directory finds the program and the cluster.
+    /// The environment variables that let a shell in any directory find the binary and the cluster.
     fn variables(&self) -> Vec<String> {
         let certs = std::path::absolute(&self.plan.args.certs);
         let certs = certs.unwrap_or_else(|_| self.plan.args.certs.clone());
         let mut all = vec![format!("QUICRAFT_CERTS={}", shell_word(&certs))];
         let endpoint = self.plan.endpoint.iter();
         all.extend(endpoint.map(|address| format!("QUICRAFT_ENDPOINTS={address}")));
-        // A shell that has found the program by its name needs no path.
+        // If the binary was started without a path, it is already in `PATH`.
         let is_found = std::env::args().next().is_some_and(|name| !name.contains('/'));
         let program = std::env::current_exe().ok().filter(|_| !is_found);
         let dir = program.as_deref().and_then(Path::parent);
@@ -107,12 +106,12 @@ impl Supervisor {
         all
     }
 
-    /// Prints what a client of etcd needs, as its tools call it.
+    /// Prints the `etcdctl` flags for connecting to this cluster.
     fn show_etcd(&self) {
         let urls = self.plan.nodes.iter().filter_map(|node| node.etcd.url());
         let urls: Vec<_> = urls.collect();
         let Some(first) = urls.first() else { return };
-        let mut line = format!("Clients of etcd: --endpoints {}", urls.join(","));
+        let mut line = format!("etcd clients: --endpoints {}", urls.join(","));
         if first.starts_with("https:") {
             let file = |name| shell_word(&self.plan.args.certs.join(name));
             let (cert, key) = (file("client.crt"), file("client.key"));
@@ -121,7 +120,7 @@ impl Supervisor {
         show::line(line);
     }
 
-    /// Handles events until it is time to stop.
+    /// Handles events until a signal arrives or all nodes have exited unexpectedly.
     fn follow(&mut self, events: &Receiver<Event>) -> Result {
         while let Ok(event) = events.recv() {
             if let Event::Stop = event {
@@ -139,7 +138,7 @@ impl Supervisor {
         match event {
             Event::Line { place, run, text, missed } => {
                 if missed > 0 {
-                    let text = format!("{missed} lines are only in its log");
+                    let text = format!("{missed} lines not shown; see the node's log file");
                     self.event(place, &text);
                 }
                 if run == self.nodes[place].run
@@ -150,7 +149,7 @@ impl Supervisor {
             }
             Event::Ended { place, run, last } => self.on_ended(place, run, &last),
             Event::Ask { verb, node, reply } => {
-                // The other terminal may be gone.
+                // Ignore the error: the requester may have disconnected.
                 let _ = reply.try_send(self.on_ask(&verb, &node));
             }
             Event::Stop => {}
@@ -169,51 +168,51 @@ impl Supervisor {
             self.event(place, &format!("stopped ({status})"));
         } else {
             let last = worth_showing(last).unwrap_or_default();
-            self.event(place, &format!("lost ({status}); its last line: {last}"));
+            self.event(place, &format!("exited unexpectedly ({status}); last log line: {last}"));
         }
     }
 
     fn on_ask(&mut self, verb: &str, name: &str) -> Result<String, String> {
         let Some(place) = self.plan.nodes.iter().position(|node| node.name == name) else {
             let names: Vec<_> = self.plan.nodes.iter().map(|node| &*node.name).collect();
-            return Err(format!("there is no node {name}; they are {}", names.join(", ")));
+            return Err(format!("unknown node {name}; the nodes are {}", names.join(", ")));
         };
         match (verb, self.nodes[place].process.take()) {
             ("kill", Some(process)) => {
                 self.nodes[place].end_asked = true;
                 let status = child::kill(process);
-                self.event(place, &format!("lost ({status})"));
+                self.event(place, &format!("down ({status})"));
                 Ok(format!("{name} killed"))
             }
             ("kill", None) => Err(format!("{name} is not running")),
             ("start", None) if !self.holds_data(name)? => Err(format!(
-                "{name} has no data any more, so it has forgotten what it voted for and \
-                 confirmed: let a new member take \
-                 its place with `quicraft cluster start {name} --rejoin`"
+                "{name} has lost its data, including its votes and acknowledged entries: replace \
+                 it with a new member by running `quicraft cluster start {name} --rejoin`"
             )),
             ("start" | "rejoin", None) => {
                 self.start(place, verb == "rejoin").map_err(|error| error.to_string())?;
                 let pid = self.nodes[place].process.as_ref().map_or(0, Child::id);
-                self.event(place, &format!("back (process {pid})"));
+                self.event(place, &format!("restarted (process {pid})"));
                 Ok(format!("{name} started"))
             }
             (verb, process) => {
                 self.nodes[place].process = process;
                 match verb {
-                    "start" | "rejoin" => Err(format!("{name} is running")),
-                    _ => Err(format!("unknown request {verb}; they are kill, start and rejoin")),
+                    "start" | "rejoin" => Err(format!("{name} is already running")),
+                    _ => Err(format!("unknown request {verb}; expected kill, start or rejoin")),
                 }
             }
         }
     }
 
-    /// Whether a node's data directory has a log.
+    /// Whether the named node's data directory contains a WAL.
     fn holds_data(&self, name: &str) -> Result<bool, String> {
         let held = crate::node::holds_data(&crate::disk::OsDisk, &self.plan.args.data.join(name));
         held.map_err(|error| error.to_string())
     }
 
-    /// Stops all gracefully. Nodes that run on for long, or after a second signal, are killed.
+    /// Stops all nodes gracefully, and kills those still running after a timeout or a second
+    /// signal.
     fn stop(mut self, events: &Receiver<Event>) {
         if self.nodes.iter().all(|node| node.process.is_none()) {
             return;
@@ -249,7 +248,7 @@ impl Supervisor {
     }
 }
 
-/// A thread that turns signals into events.
+/// Spawns a thread that turns termination signals into [`Event::Stop`].
 fn watch_signals(events: SyncSender<Event>) -> Result {
     let io = Failure::io("handle", Path::new("signals"));
     let runtime = runtime()?;

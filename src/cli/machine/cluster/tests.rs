@@ -1,4 +1,4 @@
-//! The parts of the supervisor that need no processes; the whole is tested in `tests/`.
+//! Supervisor tests that need no node processes. End-to-end tests are in `tests/`.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use super::*;
 use crate::config::Config;
 
-/// Two nodes on ports that were free a moment ago, above those that a cluster takes by itself.
+/// Arguments for a two-node cluster on recently free ports, above the default port range.
 fn args(dir: &Path) -> ClusterArgs {
-    // Each test has a range of its own: they run at the same time.
+    // Each test gets its own port range, because tests run concurrently.
     static RANGES: AtomicU16 = AtomicU16::new(0);
     let start = 20_000 + (std::process::id() % 50) as u16 * 100 + RANGES.fetch_add(250, Relaxed);
     let (port, _held) = ports::next_free(start, 2).unwrap();
@@ -26,7 +26,7 @@ fn args(dir: &Path) -> ClusterArgs {
     }
 }
 
-/// The steps of a supervisor before it starts nodes, without its socket.
+/// Runs the supervisor's preparation steps, without opening the control socket.
 fn prepare(args: &ClusterArgs) -> Result<files::Plan> {
     let new = match members::existing(&args.data)? {
         Some(_) => None,
@@ -37,7 +37,7 @@ fn prepare(args: &ClusterArgs) -> Result<files::Plan> {
 }
 
 fn refusal(args: &ClusterArgs) -> String {
-    prepare(args).err().expect("it is refused").to_string()
+    prepare(args).err().expect("preparation should fail").to_string()
 }
 
 fn settings(args: &ClusterArgs, name: &str) -> crate::server::Settings {
@@ -96,7 +96,7 @@ fn a_cluster_is_not_run_as_another_one() {
     let args = args(dir.path());
     prepare(&args).unwrap();
     let message = refusal(&ClusterArgs { n: Some(3), ..args.clone() });
-    assert!(message.contains("holds a cluster with -n 2, not -n 3: leave -n out"), "{message}");
+    assert!(message.contains("contains a cluster with -n 2, not -n 3: omit -n"), "{message}");
     std::fs::remove_dir_all(&args.certs).unwrap();
     assert!(refusal(&args).contains("ca.crt is missing"));
 }
@@ -109,7 +109,7 @@ fn a_new_cluster_writes_nothing_before_it_has_ports() {
     for port in [base + 1, base + ports::PEER_PORT_OFFSET] {
         let _taken = std::net::UdpSocket::bind(("127.0.0.1", port)).unwrap();
         let message = refusal(&args);
-        assert!(message.starts_with(&format!("port {port} is in use: leave --base-port out")));
+        assert!(message.starts_with(&format!("port {port} is in use: omit --base-port")));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
@@ -122,10 +122,10 @@ fn clusters_take_free_ports_by_themselves() {
         .map(|dir| prepare(&ClusterArgs { base_port: None, ..args(dir.path()) }).unwrap());
     let ports = plans.each_ref().map(|plan| plan.nodes[0].client_listen.port());
     assert_ne!(ports[0], ports[1]);
-    // Their numbers depend on the other processes of this machine.
+    // The chosen ports depend on what other processes on this machine are using.
     for (plan, port) in plans.iter().zip(ports) {
         let says =
-            plan.notes.iter().any(|note| note.contains(&format!("this cluster takes {port} to")));
+            plan.notes.iter().any(|note| note.contains(&format!("this cluster uses {port} to")));
         assert_eq!(says, port != ports::BASE_PORT_DEFAULT, "{port}: {:?}", plan.notes);
     }
 }
@@ -139,14 +139,14 @@ fn a_cluster_whose_port_is_taken_can_move() {
     let n2 = args.data.join("n2.toml");
     let text = std::fs::read_to_string(&n2).unwrap();
     std::fs::write(&n2, format!("heartbeat = \"20ms\" # mine\n{text}")).unwrap();
-    // To ports that overlap with the old ones.
+    // Occupy the first port, so that the new range overlaps the old one.
     let _taken = std::net::UdpSocket::bind(("127.0.0.1", old)).unwrap();
     let message = refusal(&ClusterArgs { n: None, base_port: None, ..args.clone() });
     let way_out = message.split_once("move this cluster to free ports with --base-port ");
-    let new: u16 = way_out.expect("the message says how").1.parse().unwrap();
+    let new: u16 = way_out.expect("the message suggests a port").1.parse().unwrap();
     let moving = ClusterArgs { n: None, base_port: Some(new), ..args.clone() };
     let plan = prepare(&moving).unwrap();
-    assert!(plan.notes[0].contains(&format!("to the ports from {new} on")), "{:?}", plan.notes);
+    assert!(plan.notes[0].contains(&format!("to ports starting at {new}")), "{:?}", plan.notes);
     drop(plan);
     let second = settings(&args, "n2");
     assert_eq!(second.heartbeat.as_millis(), 20);
@@ -174,9 +174,9 @@ fn two_clusters_with_one_authority_leave_each_other_their_clients() {
     assert_ne!(client(), before);
 }
 
-/// A list of `n` nodes on free ports, the last one first.
+/// Writes a `--members-from` file for `n` nodes on free ports, in reverse order.
 fn conf(path: &Path, n: u16) -> u16 {
-    // The system gives ports from 32768 on to sockets of other tests.
+    // Stay below 32768, where the ephemeral ports used by other tests start.
     let base = ports::next_free(28_000 + (std::process::id() % 200) as u16 * 20, n).unwrap().0;
     let lines =
         (0..n).rev().map(|i| format!("node{i}port = {}\r\nnode{i}ip=127.0.0.1\r\n", base + i));
@@ -198,8 +198,8 @@ fn a_cluster_can_come_from_a_list_and_stays_what_the_list_says() {
     }
     conf(&other, 3);
     let message = refusal(&from(&other));
-    let part = "holds a cluster of n1, n2, n3, n4, n5, not n1, n2, n3 as in ";
-    assert!(message.contains(part) && message.contains("leave --members-from out"), "{message}");
+    let part = "contains a cluster of n1, n2, n3, n4, n5, not n1, n2, n3 as in ";
+    assert!(message.contains(part) && message.contains("omit --members-from"), "{message}");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&other, text.replace(&format!("{}", base + 1), "999")).unwrap();
     let message = refusal(&from(&other));
@@ -213,7 +213,7 @@ fn a_list_of_other_machines_is_refused_with_what_to_do() {
     let path = dir.path().join("test.conf");
     let args = ClusterArgs { members_from: Some(path.clone()), ..args(dir.path()) };
     for (host, advice) in [
-        ("192.0.2.1", "give 127.0.0.1"),
+        ("192.0.2.1", "use 127.0.0.1"),
         ("0.0.0.0", "must be dialled at one of them"),
         ("::", "must be dialled at one of them"),
     ] {
@@ -238,8 +238,8 @@ fn only_one_supervisor_has_a_directory() {
     assert!(!socket.exists());
     let error = control::ask(dir.path(), "kill", "n1").unwrap_err();
     assert!(error.to_string().starts_with("no cluster is running in ") && error.code() == 3);
-    drop(std::os::unix::net::UnixListener::bind(&socket)); // what a killed supervisor leaves
+    drop(std::os::unix::net::UnixListener::bind(&socket)); // a stale socket file
     control::Control::open(dir.path()).unwrap();
     let long = dir.path().join("x".repeat(120));
-    assert!(control::Control::open(&long).err().unwrap().to_string().contains("too many"));
+    assert!(control::Control::open(&long).err().unwrap().to_string().contains("too long"));
 }

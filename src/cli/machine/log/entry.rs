@@ -1,4 +1,4 @@
-//! Commands of log entries, for people and as JSON.
+//! Formats the command in a Raft log entry as text or JSON, for `quicraft log dump`.
 
 use serde_json::{Value as Json, json};
 
@@ -7,10 +7,13 @@ use crate::proto::command::{Command, Op, decode_entry};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewValue, Step};
 
-/// The command in one line; `bodies`: with the values, and not only their lengths.
+/// Formats a command as one line. Shows values if `bodies` is set, and only their sizes otherwise.
 pub(super) fn text(body: &[u8], bodies: bool) -> String {
     let Ok((owner, command)) = decode_entry(body) else {
-        return format!("a command of {} bytes that needs a newer quicraft", body.len());
+        return format!(
+            "unknown command of {} bytes (requires a newer version of Quicraft)",
+            body.len()
+        );
     };
     match command {
         Command::Clock { now_ms } => format!("clock {now_ms} ms"),
@@ -18,13 +21,13 @@ pub(super) fn text(body: &[u8], bodies: bool) -> String {
         Command::RaiseLevel { to } => format!("raise the feature level to {to}"),
         Command::ExpireLeases { ids } => {
             let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
-            format!("the time is up for the leases {}", ids.join(", "))
+            format!("expire leases {}", ids.join(", "))
         }
         Command::AgeLeases { left_ms } => {
             let left = left_ms.iter().map(|(id, left_ms)| format!("{id} has {left_ms} ms left"));
             format!("leases: {}", left.collect::<Vec<_>>().join(", "))
         }
-        Command::RenewLease { id } => format!("lease {id} begins its time anew"),
+        Command::RenewLease { id } => format!("renew lease {id}"),
         Command::OpenSession => format!("open a session of {:016x}", owner.0),
         Command::CloseSession(session) => {
             format!("close session {} of {:016x}", session.0, owner.0)
@@ -39,7 +42,7 @@ pub(super) fn text(body: &[u8], bodies: bool) -> String {
     }
 }
 
-/// Adds the operation, if it is one of a client.
+/// Adds the client operation in the entry, if there is one, to the entry's JSON.
 pub(super) fn add_json(entry: &mut Json, body: &[u8], bodies: bool) {
     let Ok((_, Command::Write { op, .. } | Command::WriteOnce { op, .. })) = decode_entry(body)
     else {

@@ -1,8 +1,7 @@
-//! `quicraft log salvage --keys`: all keys of a stopped node, for a new cluster.
+//! `quicraft log salvage --keys`: exports all keys of a stopped node without modifying its data.
 //!
-//! **In and out:** a data directory goes in, and is not changed. Lines as of `scan -o json` come
-//! out, which `quicraft import` takes. The values of entries that may not be committed have
-//! `"uncommitted":true`.
+//! The output has the format of `scan -o json`, which `quicraft import` accepts. Values from
+//! entries that may be uncommitted are marked with `"uncommitted":true`.
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -17,10 +16,8 @@ use crate::client::{LeaseId, Row};
 use crate::node::{self, Salvaged};
 use crate::store::{self, Range};
 
-/// Writes the keys to a file.
-///
-/// # Errors
-/// [`Failure`]. If a part of the log is lost, everything before it is written.
+/// Exports the keys to `file`. If part of the WAL is lost, exports the state before the loss and
+/// then fails with a partial success.
 pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Result {
     let target = Target::open(file, overwrite)?;
     let found = node::salvage(&reading(), data).map_err(Failure::refused)?;
@@ -51,16 +48,16 @@ pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) 
     target.publish_whole(whole, &about)?;
     if index > committed {
         say(format_args!(
-            "entries {} to {index} are not known to be committed: acknowledged writes may be among \
-             them, and others that never were. Values from there have \"uncommitted\":true ({}). \
-             Keys that they delete are left out",
+            "entries {} to {index} are not known to be committed: they may include both \
+             acknowledged and unacknowledged writes. Their values are marked \"uncommitted\":true \
+             ({}), and keys that they delete are omitted",
             committed.next(),
             keys(uncommitted)
         ));
     }
     match damage {
         Some(damage) => Err(Failure::Partial(format!(
-            "{damage}; what came after entry {index} may be lost, and is not in the file"
+            "{damage}; entries after {index} may be lost and were not exported"
         ))),
         None => Ok(()),
     }

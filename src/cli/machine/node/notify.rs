@@ -1,15 +1,15 @@
-//! Tells systemd how the node is doing, as `sd_notify(3)` describes it.
+//! Reports the node's state to systemd using the `sd_notify(3)` protocol.
 //!
 //! | message | meaning |
 //! |---|---|
-//! | `READY=1` | the node's own data is read, and its ports are open. Other nodes may still be missing |
-//! | `EXTEND_TIMEOUT_USEC=…` | the start takes longer, or the last snapshot of a stop, and it goes on |
-//! | `WATCHDOG=1` | the node's thread goes on. Without it systemd ends the node and starts it again |
+//! | `READY=1` | the node has loaded its data and opened its ports; peers may still be unreachable |
+//! | `EXTEND_TIMEOUT_USEC=…` | startup, or the final snapshot at shutdown, is still making progress |
+//! | `WATCHDOG=1` | the node's thread is making progress; otherwise systemd restarts the node |
 //! | `STATUS=…` | one line for `systemctl status` |
-//! | `STOPPING=1` | the node was told to stop |
+//! | `STOPPING=1` | the node is shutting down |
 //!
-//! **Always:** the messages come from a thread of their own, which never waits for the node.
-//! Without the variable `NOTIFY_SOCKET` there is none.
+//! A dedicated thread sends the messages and never blocks on the node. It is started only if
+//! `NOTIFY_SOCKET` is set.
 
 use std::ffi::OsStr;
 use std::io;
@@ -28,17 +28,14 @@ use tokio::time::sleep;
 use crate::proto::client::{MemberInfo, RoleName, Status};
 use crate::server::{Overview, Phase};
 
-/// The thread that tells systemd. It ends with this.
+/// Handle to the thread that notifies systemd. Dropping it stops and joins the thread.
 pub(super) struct Notifier {
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Notifier {
-    /// Begins to tell, if systemd wants to hear it.
-    ///
-    /// # Errors
-    /// If the socket that systemd names cannot be reached.
+    /// Starts the notification thread, or returns `None` if `NOTIFY_SOCKET` is not set.
     pub(super) fn start(overview: &Arc<Overview>) -> io::Result<Option<Notifier>> {
         let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
         let teller = Teller {
@@ -59,25 +56,25 @@ impl Drop for Notifier {
     fn drop(&mut self) {
         drop(self.end.take());
         if let Some(thread) = self.thread.take() {
-            // A panic would have ended the process.
+            // The join cannot fail: a panic would have aborted the process.
             let _ = thread.join();
         }
     }
 }
 
-/// The socket of this name; `@` begins one outside of the file system.
+/// Connects to systemd's notification socket. A leading `@` denotes an abstract socket.
 fn connect(name: &OsStr) -> io::Result<UnixDatagram> {
     let socket = UnixDatagram::unbound()?;
     match name.as_bytes().strip_prefix(b"@") {
         Some(name) => socket.connect_addr(&SocketAddr::from_abstract_name(name)?)?,
         None => socket.connect(name)?,
     }
-    // A service manager that hangs must not hold the node's end up.
+    // Non-blocking, so that a hung service manager cannot delay the node's shutdown.
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
-/// The time after which systemd ends a silent process, if it watches this one.
+/// Returns systemd's watchdog timeout, if the watchdog is enabled for this process.
 fn watchdog(variable: impl Fn(&str) -> Option<String>, own_pid: u32) -> Option<Duration> {
     let is_meant = variable("WATCHDOG_PID").is_none_or(|pid| pid == own_pid.to_string());
     let time = variable("WATCHDOG_USEC")?.parse().ok().map(Duration::from_micros)?;
@@ -109,17 +106,17 @@ impl Teller {
         }
     }
 
-    /// Tells what is new; `is_over`: the node has ended.
+    /// Sends any state changes and keep-alives to systemd. `is_over` means the node has stopped.
     fn tell(&mut self, is_over: bool) {
         let activity = self.overview.activity();
         let phase = if is_over { Phase::Stopping } else { activity.phase() };
         let silence = activity.silence();
-        // A running node has a turn every few milliseconds.
+        // A running node completes an event-loop iteration every few milliseconds.
         let has_turns = |watchdog| phase != Phase::Running || silence < watchdog / 2;
         let is_stuck = phase == Phase::Stopping && silence >= STOP_PATIENCE;
         let goes_on = phase.goes_on(silence) && !is_stuck && self.watchdog.is_none_or(has_turns);
         let status = match self.overview.service() {
-            _ if is_over => "has ended".to_owned(),
+            _ if is_over => "stopped".to_owned(),
             Some(service) if phase == Phase::Running => {
                 part(&service.status(), &service.members().0)
             }
@@ -128,14 +125,14 @@ impl Teller {
         let before = self.told.clone();
         let text = self.told.news(phase, goes_on, self.watchdog.is_some(), status);
         if !text.is_empty() && self.socket.send(text.as_bytes()).is_err() {
-            // The queue of a busy systemd is full. Without `READY=1` it would end the node, so the
-            // news are told again at the next look.
+            // systemd's queue is full. Resend on the next poll, because systemd would kill the node
+            // if `READY=1` were lost.
             self.told = before;
         }
     }
 }
 
-/// What systemd knows.
+/// The state that has already been reported to systemd.
 #[derive(Clone, Default)]
 struct Told {
     is_ready: bool,
@@ -144,7 +141,7 @@ struct Told {
 }
 
 impl Told {
-    /// The message about what is new. The node `goes_on` if its thread is not stuck.
+    /// Records the current state and returns the message to send. A stuck node gets no keep-alive.
     fn news(&mut self, phase: Phase, goes_on: bool, is_watched: bool, status: String) -> String {
         let mut lines = Vec::new();
         let is_stopping = phase == Phase::Stopping;
@@ -168,22 +165,22 @@ impl Told {
     }
 }
 
-/// The part of a running node in its cluster.
+/// Describes a running node's Raft role for `systemctl status`.
 fn part(status: &Status, members: &[MemberInfo]) -> String {
     let term = status.term;
     let leader = status.leader.and_then(|id| members.iter().find(|member| member.id == id));
     match (status.role, leader) {
         (RoleName::Leader, _) => format!("leader of {}, term {term}", members.len()),
-        (_, Some(leader)) => format!("follows {}, term {term}", leader.name),
-        (_, None) => format!("has no leader, term {term}"),
+        (_, Some(leader)) => format!("follower of {}, term {term}", leader.name),
+        (_, None) => format!("no leader, term {term}"),
     }
 }
 
-/// How often the state is looked at.
+/// Maximum interval between two polls of the node's state.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A stop whose work on the disk pauses for longer hangs.
+/// A shutdown is considered stuck if its disk I/O makes no progress for this long.
 const STOP_PATIENCE: Duration = Duration::from_secs(20);
-/// A start or a stop that goes on gets so much more time at each look.
+/// The extra time requested from systemd on each poll while startup or shutdown makes progress.
 const EXTENSION: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
@@ -204,9 +201,9 @@ mod tests {
         assert_eq!(tell(Phase::Running, false, "a"), "");
         assert_eq!(tell(Phase::Stopping, true, "a"), format!("STOPPING=1\n{extend}"));
         assert_eq!(tell(Phase::Stopping, true, "a"), extend);
-        assert_eq!(tell(Phase::Stopping, false, "a"), "", "it hangs");
+        assert_eq!(tell(Phase::Stopping, false, "a"), "", "a stuck shutdown gets no extension");
         let stopped = Told::default().news(Phase::Stopping, false, true, "b".to_owned());
-        assert_eq!(stopped, "STOPPING=1\nSTATUS=b", "it never was ready");
+        assert_eq!(stopped, "STOPPING=1\nSTATUS=b", "the node never became ready");
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! How this process was started, so that others can say how to start it again.
+//! Records how this process was started, so that health findings can suggest a restart command.
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use crate::proto::report::Start;
 
-/// How this node was started; `is_supervised`: by `quicraft cluster`.
+/// Describes how this node was started. `is_supervised` means by `quicraft cluster`.
 pub(super) fn own(is_supervised: bool) -> Start {
     let dir = std::env::current_dir().unwrap_or_default().display().to_string();
     let args = std::env::args_os().map(|arg: OsString| arg.to_string_lossy().into_owned());
@@ -20,8 +20,8 @@ pub(super) fn own(is_supervised: bool) -> Start {
     }
 }
 
-/// The flags with which `quicraft cluster` finds the supervisor: its directory, unless that is the
-/// usual one.
+/// Returns the flags that `quicraft cluster` needs to find this node's supervisor: `--data`, unless
+/// it is the default.
 fn of_cluster(flags: &[String]) -> Vec<String> {
     let data = flags.iter().skip_while(|flag| *flag != "--data").nth(1);
     let data =
@@ -29,13 +29,13 @@ fn of_cluster(flags: &[String]) -> Vec<String> {
     data.map_or_else(Vec::new, |data| vec!["--data".to_owned(), data.display().to_string()])
 }
 
-/// The service of this process, by its control groups.
+/// Extracts the systemd unit name from the contents of `/proc/self/cgroup`.
 fn unit(groups: &str) -> Option<String> {
     let parts = groups.lines().flat_map(|line| line.rsplit('/'));
     parts.filter_map(|part| part.strip_suffix(".service")).map(str::to_owned).next()
 }
 
-/// The flags of each start, without the flags of the first start.
+/// Returns the flags needed for a restart, omitting those that apply only to the first start.
 fn lasting(flags: &[String]) -> Vec<String> {
     let mut kept = Vec::new();
     let mut flags = flags.iter();

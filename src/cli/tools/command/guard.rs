@@ -1,16 +1,13 @@
-//! A process that ends a command under a lock when `quicraft lock` itself cannot: after it was
-//! killed, and while it is stopped by Ctrl-Z or a debugger. Others have the lock soon.
+//! A watchdog process that kills a command running under a lock when `quicraft lock` cannot,
+//! because it has been killed, or stopped by Ctrl-Z or a debugger.
 //!
-//! **In and out:** standard input says until when the lock is certain: 8 bytes, little-endian, in
-//! milliseconds of the machine's monotonic clock. It says so again after each renewal, and
-//! [`DONE`] after the end of the command. An input that ends without it means that `quicraft lock`
-//! is gone.
+//! `quicraft lock` writes the lock's deadline to the watchdog's standard input after each renewal
+//! (8 bytes, little-endian, milliseconds on the monotonic clock), and [`DONE`] once the command has
+//! exited. End of input without [`DONE`] means that `quicraft lock` has died.
 //!
-//! **Always:** the command is killed when the lock's time is up. If `quicraft lock` is gone, the
-//! command is asked to end before that (SIGTERM). Signals for the job do not reach this process.
-//!
-//! **Left out:** what had detached itself from the command before `quicraft lock` was killed. No
-//! parent leads to it.
+//! The watchdog kills the command at the deadline, and sends SIGTERM first if `quicraft lock` has
+//! died. It runs in its own process group, so job-control signals do not reach it. It cannot find
+//! processes that daemonized before `quicraft lock` was killed.
 
 use std::io::{self, stdin};
 use std::os::unix::process::CommandExt;
@@ -26,38 +23,35 @@ use rustix::time::{ClockId, clock_gettime};
 use super::processes::{send, tree};
 use super::terminal;
 
-/// The guard of a command. It ends with this.
+/// Handle to the watchdog process of a command. Dropping it makes the watchdog exit.
 pub(super) struct Guard {
     pub(super) pid: Pid,
     pipe: ChildStdin,
 }
 
 impl Guard {
-    /// Starts the guard of a command.
-    ///
-    /// # Errors
-    /// Errors of the system.
+    /// Starts a watchdog process for the command with this PID.
     pub(super) fn start(command: Pid) -> io::Result<Guard> {
-        // The program's file may have been replaced.
+        // Use /proc/self/exe, because the binary may have been replaced on disk.
         let mut guard = Command::new("/proc/self/exe");
         guard.arg0("quicraft").arg(NAME).args([command, getpid()].map(|pid| pid.to_string()));
         guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut process = terminal::start(guard.process_group(0))?;
-        let pipe = process.stdin.take().expect("it was asked for");
+        let pipe = process.stdin.take().expect("stdin is piped");
         let guard = Guard { pid: Pid::from_child(&process), pipe };
-        // A guard that is stopped must not hold up anybody.
+        // Non-blocking, so that a stopped watchdog cannot block this process.
         ioctl_fionbio(&guard.pipe, true)?;
         Ok(guard)
     }
 
-    /// The lock is certain until then.
+    /// Sends the watchdog the time until which the lock is guaranteed to be held.
     pub(super) fn lock_lasts(&self, until: Instant) {
         let left = until.saturating_duration_since(Instant::now());
         self.say(now_ms() + left.as_millis() as u64);
     }
 
     fn say(&self, until_ms: u64) {
-        // Without its guard, the command still ends with the lock while this process runs.
+        // Ignore the error: while this process runs, it enforces the deadline itself.
         let _ = write(&self.pipe, &until_ms.to_le_bytes());
     }
 }
@@ -68,7 +62,7 @@ impl Drop for Guard {
     }
 }
 
-/// Guards a command, if the command line of this process says so.
+/// Runs the watchdog if this process was started as one. Returns `None` otherwise.
 pub(crate) fn main() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     words.next().filter(|word| word == NAME)?;
@@ -77,11 +71,11 @@ pub(crate) fn main() -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// Returns when the command has ended. `lock` is the process that has started it.
+/// Supervises `command` until it exits. `lock` is the `quicraft lock` process that started it.
 fn guard(command: Pid, lock: Pid) {
     let Some(until_ms) = listen() else { return };
-    // All that the command has started, if `lock` is there still. Otherwise its number may be that
-    // of another process.
+    // Include the descendants of `lock` only while it is still our parent. Otherwise its PID may
+    // have been reused.
     let roots = if getppid() == Some(lock) { &[lock, command][..] } else { &[command] };
     let mut left = tree(roots);
     left.retain(|&pid| pid != lock && pid != getpid());
@@ -98,14 +92,14 @@ fn guard(command: Pid, lock: Pid) {
     }
 }
 
-/// Waits until `quicraft lock` is gone, or the lock's time is up. Returns the end of that time.
-/// `None` if the command has ended before.
+/// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
+/// Returns `None` if the command exits first.
 fn listen() -> Option<u64> {
-    // `quicraft lock` says more at once.
+    // A placeholder: `quicraft lock` sends the real deadline immediately.
     let mut until_ms = now_ms() + PATIENCE_MS;
     loop {
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms())).min(DAY);
-        let left = Timespec::try_from(left).expect("a day is short enough");
+        let left = Timespec::try_from(left).expect("a day fits in a timespec");
         let mut bytes = [0; 8];
         match poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&left)) {
             Ok(1..) if read(stdin(), &mut bytes) != Ok(bytes.len()) => return Some(until_ms),
@@ -119,17 +113,17 @@ fn listen() -> Option<u64> {
     }
 }
 
-/// Milliseconds of the clock that all processes share.
+/// The monotonic clock in milliseconds, which is comparable across processes.
 fn now_ms() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     now.tv_sec as u64 * 1000 + now.tv_nsec as u64 / 1_000_000
 }
 
-/// The first word of the guard's command line. It is no command for people.
+/// The internal first argument that starts the binary as a watchdog.
 const NAME: &str = "lock-guard";
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// How long a process that was killed may take to end.
+/// How long to wait for a killed process to exit.
 const PATIENCE_MS: u64 = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// In the place of a time: the command has ended by itself.
+/// Sent instead of a deadline once the command has exited.
 const DONE: u64 = 0;

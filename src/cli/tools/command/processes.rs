@@ -1,7 +1,6 @@
-//! The processes of a command, found by their parents.
+//! Finds the descendants of a command by following parent PIDs in `/proc`.
 //!
-//! **Always:** each call looks at all processes of the machine, because a command may start others
-//! at any time.
+//! Every call scans all processes, because a command can start new ones at any time.
 
 use std::fs;
 
@@ -11,12 +10,12 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, kill_process, 
 struct Process {
     pid: Pid,
     parent: Option<Pid>,
-    /// It has ended, and its parent has not asked for its exit code yet.
+    /// Whether the process has exited but has not been reaped yet.
     has_ended: bool,
 }
 
-/// Those of `roots` that run, and all that they have started, parents before children. Without
-/// `/proc` only `roots`.
+/// Returns the live processes among `roots` and their descendants, parents before children. If
+/// `/proc` is unavailable, returns `roots`.
 pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
     let all: Vec<_> = all().filter(|process| !process.has_ended).collect();
     if all.is_empty() {
@@ -36,19 +35,18 @@ pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
     found
 }
 
-/// Sends a signal to processes. Some may have ended just now.
+/// Sends a signal to each process, ignoring those that have already exited.
 pub(super) fn send(pids: &[Pid], signal: Signal) {
     for &pid in pids {
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Waits until a child of this process has ended. Its process id stays its own until somebody asks
-/// for its exit code.
+/// Waits for `child` to exit without reaping it, so that its PID cannot be reused.
 pub(super) fn wait(child: Pid) {
     let unread = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
     while !matches!(waitid(WaitId::Pid(child), unread | WaitIdOptions::NOHANG), Ok(Some(_))) {
-        // Processes that have detached themselves from a command may be children, too.
+        // Reap other children meanwhile: as a subreaper, this process adopts orphans.
         if matches!(waitid(WaitId::All, unread), Err(Errno::CHILD)) {
             return;
         }
@@ -59,13 +57,13 @@ pub(super) fn wait(child: Pid) {
     }
 }
 
-/// Forgets all children of this process that have ended.
+/// Reaps all children of this process that have exited.
 pub(super) fn forget() {
     let ended = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     while matches!(waitid(WaitId::All, ended), Ok(Some(_))) {}
 }
 
-/// The name of a process, for a message.
+/// Returns the name of a process, sanitized for use in a message.
 pub(super) fn name(pid: Pid) -> String {
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     crate::text::part(name.trim_end())
@@ -80,7 +78,7 @@ fn all() -> impl Iterator<Item = Process> {
     })
 }
 
-/// Reads `PID (NAME) STATE PARENT …`. The name may contain anything.
+/// Parses `/proc/PID/stat`: `PID (NAME) STATE PARENT …`. The name may contain any byte.
 fn parse(pid: Pid, stat: &[u8]) -> Option<Process> {
     let name_end = stat.iter().rposition(|&byte| byte == b')')?;
     let rest = str::from_utf8(&stat[name_end + 1..]).ok()?;

@@ -1,4 +1,4 @@
-//! The terminal of this program's job.
+//! Saves and restores the controlling terminal around a child command.
 
 use std::fs::File;
 use std::io;
@@ -11,28 +11,28 @@ use rustix::io::Errno;
 use rustix::process::{getpgrp, test_kill_process_group};
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetpgrp, tcsetattr, tcsetpgrp};
 
-/// A terminal, and how it was set.
+/// The controlling terminal and its saved settings.
 pub(super) struct Terminal {
     device: File,
     modes: Termios,
 }
 
-/// Whether this program's job has the terminal now: Ctrl-C reaches all processes of the job.
+/// Whether this process group is in the terminal's foreground, so that Ctrl-C reaches all of it.
 pub(super) fn has_job() -> bool {
     open().is_some()
 }
 
-/// The terminal, if this program's job has it. Standard input may be something else.
+/// Opens the controlling terminal, if this process group is in its foreground.
 fn open() -> Option<File> {
     let device = File::options().read(true).write(true).open("/dev/tty").ok()?;
     (tcgetpgrp(&device) == Ok(getpgrp())).then_some(device)
 }
 
-/// Starts a process of this program's job, at a moment at which Ctrl-Z may stop the job.
+/// Spawns a child process in a way that is safe against a concurrent Ctrl-Z.
 ///
-/// Without the closure, the system starts it by `vfork`. Ctrl-Z can stop a process before that has
-/// executed its program. Its parent then waits for it and cannot be stopped, so the shell never
-/// takes the terminal back.
+/// The empty `pre_exec` closure prevents the use of `vfork`. With `vfork`, Ctrl-Z can stop the
+/// child before `exec`; the parent then blocks and cannot be stopped, so the shell never regains
+/// the terminal.
 pub(super) fn start(command: &mut Command) -> io::Result<Child> {
     // SAFETY: the closure does nothing.
     unsafe { command.pre_exec(|| Ok(())) };
@@ -40,18 +40,19 @@ pub(super) fn start(command: &mut Command) -> io::Result<Child> {
 }
 
 impl Terminal {
-    /// The terminal as it is set now. `None` if there is none, or if another job has it.
+    /// Saves the terminal's settings. Returns `None` if there is no terminal or another job owns
+    /// it.
     pub(super) fn of_job() -> Option<Terminal> {
         let device = open()?;
         let modes = tcgetattr(&device).ok()?;
         Some(Terminal { device, modes })
     }
 
-    /// Sets the terminal as it was, after a command that could not do so. Does nothing if another
-    /// job has the terminal now.
+    /// Restores the saved settings after a command was killed. Does nothing if another job now owns
+    /// the terminal.
     pub(super) fn take_back(&self) {
         let Ok(group) = tcgetpgrp(&self.device) else { return };
-        // A shell has a group of its own, which may be gone.
+        // The command may be a shell that made its own, now dead, group the foreground group.
         let is_free = || test_kill_process_group(group) == Err(Errno::SRCH);
         if group == getpgrp() || is_free() {
             from_background(|| {
@@ -62,7 +63,7 @@ impl Terminal {
     }
 }
 
-/// Does what would stop a process that does not have the terminal.
+/// Runs `act` with SIGTTOU blocked, so that a background process can change the terminal.
 fn from_background(act: impl FnOnce()) {
     let (mut blocked, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
     // SAFETY: `sigemptyset` initialises the first set, and `pthread_sigmask` the second one. Only

@@ -28,7 +28,7 @@ fn a_new_file_appears_whole_and_for_its_owner_only() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("new");
     let target = Target::open(&path, false).unwrap();
-    assert!(names(dir.path()).is_empty(), "until then it has no name");
+    assert!(names(dir.path()).is_empty(), "the file must not be visible before it is published");
     write(target, b"bytes").unwrap();
     assert_eq!(fs::read(&path).unwrap(), b"bytes");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
@@ -40,7 +40,7 @@ fn what_is_there_is_replaced_only_if_asked_and_only_at_the_end() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("old");
     fs::write(&path, "old").unwrap();
-    assert!(refused(&path).contains("old exists already: --overwrite replaces it"));
+    assert!(refused(&path).contains("old already exists: use --overwrite"));
     drop(Target::open(&path, true).unwrap());
     assert_eq!(fs::read(&path).unwrap(), b"old");
     write(Target::open(&path, true).unwrap(), b"new").unwrap();
@@ -68,7 +68,7 @@ fn a_link_stays_and_the_file_behind_it_is_replaced() {
     symlink("second", &link).unwrap();
     symlink("sub/real", dir.path().join("second")).unwrap();
     write(Target::open(&link, false).unwrap(), b"1").unwrap();
-    assert!(refused(&link).contains("exists already"));
+    assert!(refused(&link).contains("already exists"));
     write(Target::open(&link, true).unwrap(), b"2").unwrap();
     assert_eq!(fs::read(sub.join("real")).unwrap(), b"2");
     assert_eq!(fs::read_link(&link).unwrap(), Path::new("second"));
@@ -98,7 +98,7 @@ fn what_is_open_already_is_added_to() {
 #[test]
 fn what_cannot_be_a_file_is_refused_at_once() {
     let dir = tempfile::tempdir().unwrap();
-    assert!(refused(dir.path()).contains("is a directory: name a file in it"));
+    assert!(refused(dir.path()).contains("is a directory: specify a file name"));
     assert!(refused(&dir.path().join("new/")).contains("is a directory"));
     let missing = refused(&dir.path().join("no/such"));
     assert!(missing.contains("no/such: No such file or directory"), "{missing}");

@@ -1,4 +1,4 @@
-//! Lines and the transactions that they mean.
+//! Tests of the line-based transaction syntax.
 
 use super::*;
 
@@ -53,14 +53,14 @@ fn conditions_concern_every_property() {
 fn a_mistake_is_named_with_its_line() {
     for (text, reason) in [
         ("put a 1\nputt b 2", "line 2: unrecognized subcommand 'putt'"),
-        ("if\nput a 1", "line 2: `put` is no condition"),
+        ("if\nput a 1", "line 2: unknown condition `put`"),
         ("then\nput a 1", "line 1: `then` needs an `if`"),
         ("if exists a\nthen\nelse\nelse", "line 4: `else` needs an `if`"),
-        ("if value a 5", "line 1: `5` is no relation"),
-        ("if version a = x", "line 1: x is no number"),
-        ("if exists a b", "line 1: `b` is one word too many"),
+        ("if value a 5", "line 1: unknown operator `5`"),
+        ("if version a = x", "line 1: x is not a number"),
+        ("if exists a b", "line 1: unexpected `b` after the condition"),
         ("if exists", "line 1: the condition needs a key"),
-        ("put a 'b", "line 1: a ' is not closed"),
+        ("put a 'b", "line 1: missing closing quote (')"),
         ("put a", "line 1: the following required arguments"),
         ("scan --local", "line 1: --local"),
         ("get a --limit 3", "line 1: unexpected argument"),
