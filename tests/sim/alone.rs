@@ -1,7 +1,7 @@
-//! What a node must know to be committed when it starts without the others.
+//! Checks the commit index that a node recovers when it restarts without its peers.
 //!
-//! After a kill: everything that it had committed at its last tick, once its log had nothing left
-//! to do. After a power cut: the same at the last time at which the idle log was synced.
+//! After a kill it must be at least the commit index at the last tick whose WAL work completed.
+//! After a power failure, the same holds as of the last time the idle WAL was synced.
 
 use quicraft::disk::Disk;
 use quicraft::node::{Input, Output};
@@ -10,30 +10,30 @@ use crate::cell::Cell;
 use crate::truth::Broken;
 use crate::world::{TICK_US, World};
 
-/// Commit indexes that the next start must know.
+/// Lower bounds on the commit index that a node must recover at its next start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Known {
-    /// At the last tick.
+    /// The node's commit index at its last tick.
     ticked: u64,
     after_kill: u64,
     after_cut: u64,
-    /// The disk was full. Then the log may have no room for notes, until its next sync.
+    /// Whether the disk was full, so that commit hints may be missing until the next fsync.
     pub(crate) was_full: bool,
 }
 
 impl Known {
-    /// What a node knows that has just started.
+    /// Resets the bounds to the commit index recovered at startup.
     fn begin(&mut self, commit: u64) {
         (self.ticked, self.after_kill) = (commit, commit);
     }
 
-    /// The power fails, or a sync.
+    /// Records a power failure or failed fsync, which may lose unsynced commit hints.
     pub(crate) fn cut(&mut self) {
         self.after_kill = self.after_cut;
     }
 
-    /// The idle log was synced. If the disk `lacked_room` for that, the notes are left out until
-    /// the next sync.
+    /// Records an fsync of the idle WAL. If the disk was full, commit hints are not relied on until
+    /// the next fsync.
     pub(crate) fn synced(&mut self, lacked_room: bool) {
         self.was_full = lacked_room;
         if !lacked_room {
@@ -43,7 +43,7 @@ impl Known {
 }
 
 impl Cell {
-    /// Looks at a node after its turn, or after the work of its log.
+    /// Updates a node's commit index bounds after a turn or a WAL write.
     pub(crate) fn note_known(&mut self, has_ticked: bool) {
         let is_full = self.may_lack_room();
         let Some(running) = &self.running else { return };
@@ -56,25 +56,27 @@ impl Cell {
         }
     }
 
-    /// Whether the next write or sync may find no room.
+    /// Whether the next write or fsync may fail for lack of space.
     pub(crate) fn may_lack_room(&self) -> bool {
         let space = self.disk.space(&self.dir);
         space.is_ok_and(|space| space.free_bytes < u64::MAX) || self.disk.is_to_fail_sync()
     }
 
-    /// A node is about to start. If a sync fails meanwhile, the notes without a sync are lost.
+    /// Called before a node starts: an fsync failure during recovery may lose commit hints.
     pub(crate) fn note_start(&mut self) {
         self.known.was_full |= self.disk.is_to_fail_sync();
     }
 
-    /// Whether a node that has just started knows what it must.
+    /// Checks that a node that has just started recovered the required commit index.
     pub(crate) fn check_known(&mut self) -> Result<(), Broken> {
         let Some(running) = &self.running else { return Ok(()) };
         let commit = running.node.core().hard_state().commit_index.0;
         let known = self.known.after_kill;
         if commit < known && !self.is_damaged && !self.known.was_full {
             let n = self.id + 1;
-            return Err(format!("n{n} knew that {known} was committed, and now only {commit}"));
+            return Err(format!(
+                "n{n}: recovered commit index {commit}, expected at least {known}"
+            ));
         }
         self.known.begin(commit);
         Ok(())
@@ -82,13 +84,13 @@ impl Cell {
 }
 
 impl World {
-    /// All nodes lose their power a moment after everything was settled. Each one alone then has
-    /// every write.
+    /// Cuts the power of each node shortly after the cluster has settled, and checks that the node
+    /// recovers every write without its peers.
     pub(crate) fn check_alone(&mut self) -> Result<(), Broken> {
         let mut settled_at = self.now;
         while self.now < settled_at + 5 * TICK_US {
             self.step()?;
-            // The leader may have written the time.
+            // The leader may have appended a clock entry.
             if !self.is_settled() {
                 settled_at = self.now;
             }
@@ -107,7 +109,7 @@ impl World {
             if !cell.start(&self.options, &mut self.coverage)? {
                 continue;
             }
-            // This damage was not noticed before.
+            // The restart found latent corruption, so the node is being repaired.
             let Some(running) = &mut cell.running else { continue };
             if cell.is_damaged || cell.is_odd {
                 continue;
@@ -119,10 +121,10 @@ impl World {
             }
             let applied = running.node.applied().0;
             if applied != before {
-                return Err(format!("n{} has {applied} of {before} when it is alone", at + 1));
+                return Err(format!("n{} applied {applied} of {before} without peers", at + 1));
             }
             self.truth.check_content(at, &running.node)?;
-            self.coverage.count("check: node that is alone has everything");
+            self.coverage.count("check: isolated node recovers all writes");
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! One node with its disk and its clock, running or not.
+//! A simulated machine: its disk, its clock, and the node process that may be running on it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,52 +24,52 @@ use crate::watchers::Watches;
 
 pub(crate) const CLUSTER: [u8; 16] = *b"simulated world.";
 pub(crate) const STORE: store::Options = store::Options {
-    // Small, so that the keys are divided.
+    // Small sizes, so that the store splits into several shards.
     part_bytes: 8 << 10,
     piece_bytes: 4 << 10,
     ..store::Options::new(32 << 20, 7)
 };
 
-/// The log fills such a disk, unless snapshots allow it to be cut.
+/// A disk size that the WAL fills unless snapshots allow it to be purged.
 pub(crate) const SMALL_DISK_BYTES: u64 = 512 << 10;
 
-/// The first moment of the world, in milliseconds since 1970.
+/// The wall-clock time at which a simulation starts, in Unix milliseconds.
 pub(crate) const START_MS: u64 = 1_700_000_000_000;
 
 pub(crate) struct Cell {
     pub(crate) id: usize,
     pub(crate) disk: MemDisk,
     pub(crate) dir: PathBuf,
-    /// Counts starts and ends. Events for an earlier life are dropped.
+    /// Incremented on each process start and exit. Events for an earlier epoch are dropped.
     pub(crate) life: u64,
     pub(crate) running: Option<Running>,
-    /// Its log is damaged, and it asks the others for missing entries.
+    /// The repair in progress, if the node is fetching lost data from its peers.
     pub(crate) repair: Option<Box<Repair>>,
-    /// Its disk was damaged, so it may have to stay away for good.
+    /// Whether corruption was injected into the disk, so the node may never start again.
     pub(crate) is_damaged: bool,
-    /// A snapshot was damaged too, perhaps unnoticed.
+    /// Whether a snapshot was corrupted too, possibly without being detected yet.
     pub(crate) has_bad_snapshot: bool,
-    /// It refused to start because of damage.
+    /// Whether the node is permanently down, for example because of unrepairable corruption.
     pub(crate) is_dead: bool,
     pub(crate) paused_until: u64,
     pub(crate) sync_us: u64,
     pub(crate) wall_ms: u64,
-    /// The highest index that was ever durable here.
+    /// The highest log index that was ever durable on this host.
     pub(crate) durable: u64,
-    /// What it must know at its next start.
+    /// The commit index that the node must recover at its next start.
     pub(crate) known: Known,
-    /// How often its data directory was made anew. No connection survives that.
+    /// The generation of the data directory. Recreating the directory breaks all connections.
     pub(crate) directory: u64,
-    /// Another data directory acts for it, or it was founded with other members. It stops until an
-    /// operator lets a new member in.
+    /// Whether the member ID is bound to another data directory, or the node was bootstrapped with
+    /// different members. The node stays down until an operator replaces the member.
     pub(crate) is_unseated: bool,
-    /// It lost its data once.
+    /// Whether the node has ever lost its data directory.
     pub(crate) has_lost: bool,
-    /// It was founded with another list than the others.
+    /// Whether the node was bootstrapped with different initial members than its peers.
     pub(crate) is_odd: bool,
-    /// That list.
+    /// The differing initial members of a misconfigured node.
     pub(crate) other_founding: Option<Founding>,
-    /// The version of the program that it runs.
+    /// The feature levels of the Quicraft version that the node runs.
     pub(crate) levels: Levels,
     pub(crate) tuning: Tuning,
 }
@@ -105,22 +105,22 @@ impl Cell {
         }
     }
 
-    /// The number that its data directory gets when it is made.
+    /// The ID of the host's current data directory.
     pub(crate) fn data(&self) -> DataId {
         DataId(self.directory * 1000 + self.id as u64 + 1)
     }
 
-    /// Makes the data directory of a founder.
+    /// Initializes the data directory of an initial member.
     pub(crate) fn init(&self, options: &Options) -> Result<(), String> {
         self.init_as(options, founding(options))
     }
 
-    /// Makes it with this list of founders.
+    /// Initializes the data directory with the given initial members.
     pub(crate) fn init_as(&self, options: &Options, founding: Founding) -> Result<(), String> {
         node::init(&self.open_options(options), founding).map_err(|error| error.to_string())
     }
 
-    /// Starts the node; false if it refuses because of damage, or has no room for now.
+    /// Starts the node. Returns false if it cannot start, such as on a corrupt or full disk.
     pub(crate) fn start(
         &mut self,
         options: &Options,
@@ -131,7 +131,7 @@ impl Cell {
         self.go_on(opening, coverage)
     }
 
-    /// Continues with the result of an opening.
+    /// Continues startup with the result of opening the data directory.
     pub(crate) fn go_on(
         &mut self,
         opening: Result<Opening, node::Error>,
@@ -142,14 +142,18 @@ impl Cell {
             Ok(Opening::Ready(opened)) => *opened,
             Ok(Opening::Repair(repair)) => {
                 if !self.is_damaged {
-                    return Err(format!("n{} repairs: {:?}", self.id + 1, repair.damages()));
+                    return Err(format!(
+                        "n{}: unexpected repair: {:?}",
+                        self.id + 1,
+                        repair.damages()
+                    ));
                 }
-                coverage.count("repair: begun");
+                coverage.count("repair: started");
                 self.repair = Some(repair);
                 return Ok(true);
             }
             Err(node::Error::Log(wal::Error::NoSpace { .. })) => {
-                coverage.count("recovery: no room");
+                coverage.count("recovery: disk full");
                 self.disk.kill();
                 return Ok(false);
             }
@@ -162,18 +166,18 @@ impl Cell {
                 return Ok(false);
             }
             Err(node::Error::LevelTooHigh { .. }) if self.levels.highest == Level::FIRST => {
-                coverage.count("recovery: refused data of a newer version");
+                coverage.count("recovery: rejected data of a newer version");
                 self.disk.kill();
                 self.levels = versions::NEW;
                 return Ok(false);
             }
             Err(error) if self.is_damaged => {
-                coverage.count("recovery: refused damage");
+                coverage.count("recovery: unrepairable corruption");
                 self.is_dead = true;
                 let _ = error;
                 return Ok(false);
             }
-            Err(error) => return Err(format!("n{} does not start: {error}", self.id + 1)),
+            Err(error) => return Err(format!("n{} failed to start: {error}", self.id + 1)),
         };
         coverage.count(how_recovered(&opened.notes));
         if opened.node.newest_snapshot().is_some() {
@@ -207,8 +211,8 @@ impl Cell {
         Ok(true)
     }
 
-    /// The process ends. With `power` the disk loses unsynced writes at random. A torn sector
-    /// counts as damage: the log assumes that there are none, and refuses contradictions.
+    /// Stops the process. If `power` is set, unsynced writes are lost at random. A torn sector
+    /// counts as corruption, because the WAL assumes that sector writes are atomic.
     pub(crate) fn crash(
         &mut self,
         power: bool,
@@ -224,9 +228,9 @@ impl Cell {
         let Some(mut running) = self.running.take() else { return };
         self.life += 1;
         if power && !running.writing.is_empty() && rng.coin() {
-            coverage.count("crash: between two changes of the disk");
+            coverage.count("crash: between two disk operations");
             self.disk.cut_power_after(rng.below(6));
-            // Fails half-way, or not at all. No one hears of it any more.
+            // The write may fail partway. Its result is lost in the crash either way.
             let _ = running.writer.write_and_sync(std::mem::take(&mut running.writing));
         }
         if power || running.writer.failure().is_some() {
@@ -239,7 +243,7 @@ impl Cell {
         }
         let keep_names = rng.coin();
         if !keep_names {
-            coverage.count("disk: name not synced was lost");
+            coverage.count("disk: unsynced name lost");
         }
         let survivors = *rng.pick(&[0, 300, 1000]);
         let tears = may_tear && rng.permille(300);
@@ -266,10 +270,10 @@ impl Cell {
         }
     }
 
-    /// Other programs leave the disk to the node. A small one stays small, unless a repair needs
-    /// room for a second log.
+    /// Ends a disk-full fault. A small disk stays small, unless a repair may need space for a
+    /// second copy of the WAL.
     pub(crate) fn free_disk(&self, options: &Options) {
-        // A disk must have room for three times what the store holds.
+        // A disk needs space for 3 × the store size.
         let is_filled = options.protocol.padding > 0;
         let least = if is_filled { 3 * options.protocol.store_bytes_max } else { 0 };
         let bytes = options.has_small_disks.then_some(SMALL_DISK_BYTES + least);
@@ -332,33 +336,33 @@ fn how_recovered(notes: &[String]) -> &'static str {
     let is_torn = notes.iter().any(|note| !note.contains(".snap"));
     let is_older = notes.iter().any(|note| note.contains(".snap"));
     match (is_torn, is_older) {
-        (_, true) => "recovery: older snapshot taken",
-        (true, _) => "recovery: torn end cut",
+        (_, true) => "recovery: older snapshot used",
+        (true, _) => "recovery: torn tail discarded",
         (false, false) => "recovery: clean",
     }
 }
 
 impl Cell {
-    /// Its monotonic clock, which has nothing to do with those of other nodes and processes.
+    /// The process's monotonic clock, offset differently for each host and each restart.
     pub(crate) fn monotonic_ms(&self, now_ms: u64) -> u64 {
         now_ms + (self.id as u64 * 7919 + self.life * 104_729) % 1_000_003 * 1000
     }
 
-    /// The process, if it is still in the given life.
+    /// The running process, if it is still in the given epoch.
     pub(crate) fn alive(&mut self, life: u64) -> Option<&mut Running> {
         let is_same = self.life == life;
         self.running.as_mut().filter(|_| is_same)
     }
 }
 
-/// The ticks until the promises of before are over, if those of now are shorter.
+/// The ticks until lease promises from before a restart expire, if they exceed the new setting.
 fn ticks_left(promise: Promise, coverage: &mut Coverage) -> Option<(u64, Promise)> {
     let rest = promise.outlasts()?;
-    coverage.count("promise: longer ones of before");
+    coverage.count("promise: longer one from before restart");
     Some((rest.as_millis() as u64 / TICK_MS + 1, promise))
 }
 
-/// The founding of the cluster.
+/// The initial members of the cluster.
 pub(crate) fn founding(options: &Options) -> Founding {
     Founding::of((1..=options.nodes as u64).map(|id| (NodeId(id), format!("n{id}"))))
 }

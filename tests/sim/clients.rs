@@ -1,7 +1,8 @@
-//! Clients: each has one request under way, at the node that it takes for the leader. It repeats a
-//! write under the same number until it is answered, and gives up now and then.
+//! Simulated clients. Each has one request in flight, to the node that it believes is the leader.
+//! It retries a write with the same sequence number until it gets a response, or sometimes gives
+//! up.
 //!
-//! `minds` and `lockers` choose the requests.
+//! The `workloads` and `lockers` modules choose the requests.
 
 use quicraft::node::{self, RequestBody, Ticket};
 use quicraft::proto;
@@ -22,44 +23,44 @@ pub(crate) struct Client {
     pub(crate) mind: Mind,
     session: Option<u64>,
     next_seq: u64,
-    /// The open request: its record, or none while a session is being opened.
+    /// The request in flight. It has no history record while a session is being opened.
     asking: Option<Asking>,
-    /// The sendings of the open request. Answers to earlier ones are ignored.
+    /// The lowest request ID that is still current. Responses to earlier IDs are ignored.
     pub(crate) first_request: u64,
     pub(crate) target: usize,
-    /// The faults are over, and it has asked once more.
+    /// Whether the client has sent its final request, after fault injection stopped.
     pub(crate) has_asked_last: bool,
-    /// An index that was committed when it last heard of the cluster. It stays the same while a
-    /// request is open.
+    /// A commit index that the client has observed, sent with sessionless writes. It does not
+    /// change while a request is in flight.
     pub(crate) born: u64,
-    /// A lease that must live until this time, as the last answer promised.
+    /// A lease, and the time until which the last response guarantees that it will not expire.
     pub(crate) promise: Option<(LeaseId, u64)>,
 }
 
 struct Asking {
     record: Option<usize>,
-    /// It is a write without a session.
+    /// Whether the request is a write without a session.
     is_once: bool,
     tries: u32,
-    /// When it was sent for the first and for the last time.
+    /// The times of the first and the latest attempt.
     begun_us: u64,
     sent_us: u64,
 }
 
-/// The present.
+/// The current simulated time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
-    /// In the order of requests and answers.
+    /// A logical clock that orders requests and responses.
     pub(crate) moment: u64,
-    /// The true time.
+    /// The true time in microseconds, unaffected by any node's clock drift.
     pub(crate) us: u64,
 }
 
 /// The next step of a client.
 pub(crate) enum Next {
-    /// Pauses before its next request.
+    /// Pause, then send a new request.
     Rest,
-    /// Sends the same again after a while.
+    /// Retry the same request after a delay.
     Again,
 }
 
@@ -78,7 +79,7 @@ impl Client {
         }
     }
 
-    /// Its session, and the number of its next write.
+    /// The client's session ID, and the sequence number of its next write.
     pub(crate) fn session(&self) -> (Option<u64>, u64) {
         (self.session, self.next_seq)
     }
@@ -87,18 +88,18 @@ impl Client {
         self.asking.is_none()
     }
 
-    /// The open request.
+    /// The request in flight, if any.
     fn what<'r>(&self, records: &'r [Record]) -> Option<&'r What> {
         let record = self.asking.as_ref().and_then(|asking| asking.record)?;
         Some(&records[record].what)
     }
 
-    /// Whether it reads the state of the asked node as it is.
+    /// Whether the request in flight is a local read, which may be stale.
     pub(crate) fn is_local(&self, records: &[Record]) -> bool {
         matches!(self.what(records), Some(What::Query { is_local: true, .. }))
     }
 
-    /// Begins a request if none is open, and returns the message to send.
+    /// Starts a new request unless one is in flight, and returns the message to send.
     pub(crate) fn ask(
         &mut self,
         now: Now,
@@ -114,7 +115,7 @@ impl Client {
                 let what = match self.mind.choose(&scene, rng) {
                     Wish::Write(op) => {
                         self.next_seq += 1;
-                        // Perhaps without a session, under a number that no session has.
+                        // Some writes are sessionless, with an ID that no session can have.
                         let is_once = rng.permille(300);
                         let once = (rng.next() | 1 << 63, 0);
                         let (session, seq) =
@@ -131,7 +132,7 @@ impl Client {
             let (begun_us, sent_us) = (now.us, now.us);
             self.asking = Some(Asking { record, is_once, tries: 0, begun_us, sent_us });
         }
-        let asking = self.asking.as_mut().expect("it was just begun");
+        let asking = self.asking.as_mut().expect("a request is in flight");
         asking.tries += 1;
         asking.sent_us = now.us;
         match self.what(records) {
@@ -151,20 +152,20 @@ impl Client {
         }
     }
 
-    /// No answer came for a while: asks another node, or gives up.
+    /// Handles a request timeout: retries at a random node, or gives up.
     pub(crate) fn time_out(&mut self, nodes: usize, patient: bool, rng: &mut Rng) -> Next {
         self.target = rng.below(nodes as u64) as usize;
         let Some(asking) = &self.asking else { return Next::Rest };
         if !patient && asking.tries >= TRIES_MAX && rng.coin() {
-            // The number is never used again. The checks find out whether the write happened.
+            // The sequence number is never reused. The checker determines if the write applied.
             self.asking = None;
             return Next::Rest;
         }
         Next::Again
     }
 
-    /// Reads what it has asked for, as a door does it: with its ticket, or after its transaction.
-    /// An answer to an earlier request is of no use to it, whatever is read.
+    /// Builds the client's reply as a frontend would, by reading from the read view or, after a
+    /// transaction, from the store. The reply to an outdated request is ignored later anyway.
     pub(crate) fn read(
         &self,
         answer: node::Answer,
@@ -187,11 +188,11 @@ impl Client {
                 Answer::Value(found.map(|found| found.value.to_vec()))
             }
             (node::Answer::Ticket(_), _) => Answer::Value(None),
-            (other, _) => panic!("a client was told {other:?}"),
+            (other, _) => panic!("unexpected response to a client: {other:?}"),
         }
     }
 
-    /// Handles an answer.
+    /// Handles a reply from a node.
     pub(crate) fn hear(
         &mut self,
         now: Now,
@@ -204,11 +205,11 @@ impl Client {
         let Some(asking) = &self.asking else { return Ok(Next::Rest) };
         let told = match reply {
             Answer::Found { at, results } => {
-                coverage.count("answer: query");
+                coverage.count("response: query");
                 Told::Found { at, results }
             }
             Answer::Gone { at, oldest } => {
-                coverage.count("answer: revision compacted");
+                coverage.count("response: revision compacted");
                 Told::Gone { at, oldest }
             }
             Answer::Outcome(Outcome::SessionOpened(session), _) => {
@@ -217,8 +218,8 @@ impl Client {
                 return Ok(Next::Rest);
             }
             Answer::Outcome(Outcome::SessionUnknown, _) if asking.is_once => {
-                // The checks find out whether it happened.
-                coverage.count("answer: too old to be known");
+                // The checker determines whether the write was applied.
+                coverage.count("response: sessionless write too old");
                 self.asking = None;
                 return Ok(Next::Rest);
             }
@@ -228,7 +229,7 @@ impl Client {
             }
             Answer::Value(value) => {
                 if value.is_some() {
-                    coverage.count("answer: value");
+                    coverage.count("response: value");
                 }
                 Told::Value(value)
             }
@@ -236,7 +237,7 @@ impl Client {
                 return self.fall_back(records, coverage);
             }
             Answer::Refused(Refusal::Invalid { .. }) if self.is_invalid(records) => {
-                coverage.count("transaction: refused as invalid");
+                coverage.count("transaction: rejected as invalid");
                 Told::Invalid
             }
             Answer::Refused(refusal) => return self.refused(&refusal, nodes, rng, coverage),
@@ -244,7 +245,7 @@ impl Client {
         self.finish(now, told, records, coverage)
     }
 
-    /// The open request is answered.
+    /// Completes the request in flight and records its result in the history.
     fn finish(
         &mut self,
         now: Now,
@@ -252,18 +253,18 @@ impl Client {
         records: &mut [Record],
         coverage: &mut Coverage,
     ) -> Result<Next, String> {
-        let asking = self.asking.take().expect("it was answered");
+        let asking = self.asking.take().expect("a request is in flight");
         let Some(record) = asking.record else { return Ok(Next::Rest) };
         let record = &mut records[record];
         if let Told::Done { outcome: Outcome::LeaseGranted { ttl_s }, .. } = told {
             let (id, from_us) = match &record.what {
                 What::KeepAlive { id } => (*id, asking.sent_us),
-                // The answer may be to any of the sendings.
+                // The response may be to any attempt, so count from the first.
                 What::Write { op, .. } => match op.op() {
                     Op::GrantLease { id, .. } => (id, asking.begun_us),
-                    other => return Err(format!("{other:?} was answered by a lease")),
+                    other => return Err(format!("{other:?} got a lease as its response")),
                 },
-                other => return Err(format!("{other:?} was answered by a lease")),
+                other => return Err(format!("{other:?} got a lease as its response")),
             };
             self.promise = Some((id, from_us + ttl_s * 1_000_000));
         }
@@ -274,37 +275,37 @@ impl Client {
         Ok(Next::Rest)
     }
 
-    /// Whether the open request is a transaction that makes no sense.
+    /// Whether the request in flight is a transaction that fails validation.
     fn is_invalid(&self, records: &[Record]) -> bool {
         let Some(What::Write { op, .. }) = self.what(records) else { return false };
         op.txn().is_some_and(|txn| txn.check(TXN_OPERATIONS_MAX_DEFAULT).is_err())
     }
 
-    /// The cluster takes no writes without a session yet, so this one goes by the session. If it
-    /// was sent before, it may have happened, and would happen twice.
+    /// Handles a rejection because the feature level is too low. A sessionless write is resent in
+    /// the session, unless it was already retried and could therefore be applied twice.
     fn fall_back(
         &mut self,
         records: &mut [Record],
         coverage: &mut Coverage,
     ) -> Result<Next, String> {
         let needs_level = matches!(self.what(records), Some(What::Write { op, .. }) if op.is_new());
-        let asking = self.asking.take().ok_or("nothing was asked")?;
+        let asking = self.asking.take().ok_or("no request is in flight")?;
         if !asking.is_once && needs_level {
-            coverage.count("level: write that the cluster does not know yet");
+            coverage.count("level: write not supported yet");
             return Ok(Next::Rest);
         }
         if !asking.is_once {
-            return Err("a write of a session is refused because of the level".to_owned());
+            return Err("a session write was rejected for its feature level".to_owned());
         }
         if asking.tries > 1 {
-            coverage.count("level: write given up, since it was sent before");
+            coverage.count("level: retried write abandoned");
             return Ok(Next::Rest);
         }
-        coverage.count("level: write goes by a session instead");
+        coverage.count("level: write resent in a session");
         let record = asking.record.expect("a write has a record");
         if let What::Write { session, seq, .. } = &mut records[record].what {
-            // The number that was drawn with it.
-            let own = self.session.expect("who writes has a session");
+            // Use the sequence number that was allocated for this write.
+            let own = self.session.expect("a writing client has a session");
             (*session, *seq) = (own, self.next_seq - 1);
         }
         self.asking = Some(Asking { is_once: false, ..asking });
@@ -321,21 +322,21 @@ impl Client {
         self.target = rng.below(nodes as u64) as usize;
         match refusal {
             Refusal::NotLeader { leader } => {
-                coverage.count("answer: not the leader");
+                coverage.count("response: not the leader");
                 if let Some(leader) = leader {
                     self.target = *leader as usize - 1;
                 }
             }
-            Refusal::Busy { .. } => coverage.count("answer: busy"),
-            Refusal::Unknown => coverage.count("answer: unknown outcome"),
-            Refusal::NoSpace => coverage.count("answer: no space"),
-            other => return Err(format!("a client was refused: {other:?}")),
+            Refusal::Busy { .. } => coverage.count("response: busy"),
+            Refusal::Unknown => coverage.count("response: unknown outcome"),
+            Refusal::NoSpace => coverage.count("response: no space"),
+            other => return Err(format!("unexpected rejection: {other:?}")),
         }
         Ok(Next::Again)
     }
 }
 
-/// An answer on its way.
+/// A reply on its way from a node to a client.
 #[derive(Clone, Debug)]
 pub(crate) enum Answer {
     Outcome(Outcome, Option<Vec<Shown>>),
@@ -345,23 +346,23 @@ pub(crate) enum Answer {
     Gone { at: u64, oldest: u64 },
 }
 
-/// The name under which an outcome is counted. Some must not happen.
+/// The coverage counter for an outcome, or an error if the outcome must never occur.
 fn name_of(outcome: Outcome) -> Result<&'static str, String> {
     Ok(match outcome {
-        Outcome::Written { .. } | Outcome::Done => "answer: done",
+        Outcome::Written { .. } | Outcome::Done => "response: done",
         Outcome::Transacted { succeeded: true, .. } => "transaction: succeeded",
         Outcome::Transacted { .. } => "transaction: did not succeed",
         Outcome::KeyMissing => "transaction: a key was missing",
         Outcome::LeaseGranted { .. } => "lease: granted or kept alive",
         Outcome::LeaseUnknown => "lease: unknown",
-        Outcome::Compacted { .. } => "answer: revision compacted",
-        Outcome::UsersRefused(_) => "newcomer: refused by the log",
-        Outcome::FutureRevision { .. } => "answer: revision yet to come",
-        other => return Err(format!("a client was told {other:?}")),
+        Outcome::Compacted { .. } => "response: revision compacted",
+        Outcome::UsersRefused(_) => "joiner: rejected on apply",
+        Outcome::FutureRevision { .. } => "response: future revision",
+        other => return Err(format!("unexpected outcome: {other:?}")),
     })
 }
 
-/// The results of a transaction, if this node has its revision.
+/// The results of a transaction, if the responding node has applied its revision.
 fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<Shown>> {
     let Outcome::Transacted { revision, has_changed, .. } = outcome else { return None };
     let done = Transacted { revision: Revision(revision), has_changed };
@@ -369,7 +370,7 @@ fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<Shown
     Some(results??.iter().map(Shown::of).collect())
 }
 
-/// The results of a transaction that only reads.
+/// Runs a read-only transaction against a read view.
 fn look(txn: &Txn<'_>, ticket: &Ticket) -> Answer {
     let is_there = |step: &Step<'_>| match step {
         Step::Select(select) => ticket.at(select.revision).is_ok(),
@@ -385,12 +386,12 @@ fn look(txn: &Txn<'_>, ticket: &Ticket) -> Answer {
     }
 }
 
-/// A message of the client with this number. Each client has a name of its own.
+/// Encodes a write request from client `number`. Each client is a separate principal.
 pub(crate) fn encoded(number: usize, command: &Command<'_>) -> RequestBody {
     let mut bytes = Vec::new();
     proto::encode(command, &mut bytes);
     RequestBody::Write { owner: Principal(number as u64 + 1), command: bytes.into() }
 }
 
-/// Sendings after which a client may give up.
+/// The number of attempts after which a client may give up.
 const TRIES_MAX: u32 = 4;

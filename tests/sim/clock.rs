@@ -1,5 +1,5 @@
-//! The log's time, seen from outside: it moves at the true rate while there are writes, whatever
-//! wall clocks show.
+//! Checks the replicated clock in the Raft log: while there are writes it must advance at the true
+//! rate, whatever the nodes' wall clocks show.
 
 use std::collections::BTreeMap;
 
@@ -12,27 +12,27 @@ use crate::truth::Broken;
 
 #[derive(Default)]
 pub(crate) struct LogClock {
-    /// The true time.
+    /// The true simulated time.
     pub(crate) now_us: u64,
-    /// When each clock entry, and each end of leases, was first seen in a leader's log.
+    /// When each clock entry and lease expiry entry was first seen in a leader's log.
     proposed: BTreeMap<(u64, Term), u64>,
-    /// The time in the last committed one, and when it was proposed.
+    /// The timestamp of the last committed clock entry, and the true time of its proposal.
     last: Option<(u64, u64)>,
 }
 
-/// The record of one node between its turns.
+/// The clock checker's state for one node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SeenClock {
     last_index: u64,
-    /// Whether it led at the end of its last turn.
+    /// Whether the node was the leader at the end of its last turn.
     led: bool,
-    /// Since when this node could have proposed a clock entry and has not.
+    /// Since when the node has been able to propose a clock entry without doing so.
     waits_since_us: Option<u64>,
 }
 
 impl LogClock {
-    /// Checks the entries that a leader has added in a turn: a clock entry is due if the last one
-    /// is old.
+    /// Checks the entries that a leader appended in a turn: writes must be accompanied by a clock
+    /// entry if the previous one is too old.
     pub(crate) fn look(
         &mut self,
         at: usize,
@@ -65,7 +65,7 @@ impl LogClock {
         }
         let waits_us = seen.waits_since_us.map_or(0, |since| self.now_us - since);
         if leads && has_command && !has_clock && waits_us > EVERY_US + SLACK_US {
-            return Err(format!("n{}: writes, and no clock entry for {waits_us} us", at + 1));
+            return Err(format!("n{}: writes without a clock entry for {waits_us} us", at + 1));
         }
         let is_able = leads && core.term_at(node.applied().0) == Some(term);
         if has_clock || !is_able {
@@ -77,13 +77,13 @@ impl LogClock {
         Ok(())
     }
 
-    /// When an entry of the cluster itself was proposed.
+    /// When a leader proposed the clock or lease expiry entry with this index and term.
     pub(crate) fn proposed(&self, place: (u64, Term)) -> Result<u64, Broken> {
         let proposed = self.proposed.get(&place).copied();
-        proposed.ok_or_else(|| format!("nobody proposed the cluster's own entry at {}", place.0))
+        proposed.ok_or_else(|| format!("no leader proposed the internal entry at {}", place.0))
     }
 
-    /// A clock entry is committed.
+    /// Checks that a newly committed clock entry advances the clock, but not too fast.
     pub(crate) fn committed(
         &mut self,
         place: (u64, Term),
@@ -92,13 +92,13 @@ impl LogClock {
     ) -> Result<(), Broken> {
         let proposed = self.proposed(place)?;
         if let Some((last_ms, last_proposed)) = self.last.replace((now_ms, proposed)) {
-            coverage.count("clock: entry moved the log's time at the true rate");
+            coverage.count("clock: log clock advanced at the true rate");
             let passed_us = proposed.saturating_sub(last_proposed);
             let most_us = passed_us / 8 * 9 + SLACK_US;
             if now_ms <= last_ms || (now_ms - last_ms) * 1000 > most_us {
                 return Err(format!(
-                    "the log's time goes from {last_ms} to {now_ms} ms in {passed_us} us, by entry \
-                     {}",
+                    "the log clock moved from {last_ms} to {now_ms} ms in {passed_us} us, at \
+                     entry {}",
                     place.0
                 ));
             }
@@ -107,7 +107,7 @@ impl LogClock {
     }
 }
 
-/// The greatest distance between clock entries while there are writes.
+/// The maximum interval between clock entries while there are writes.
 const EVERY_US: u64 = 1_000_000;
-/// Clocks count whole milliseconds.
+/// The tolerance for clocks that have millisecond resolution.
 const SLACK_US: u64 = 3000;

@@ -1,5 +1,5 @@
-//! Random transactions: nested, over ranges, with comparisons that often hold, and now and then one
-//! that makes no sense.
+//! Generates random transactions: nested, over ranges, with comparisons that often succeed, and
+//! occasionally invalid.
 
 use std::ops::Range;
 
@@ -16,19 +16,19 @@ use crate::rng::Rng;
 use crate::state::Row;
 
 pub(crate) struct Composer<'s> {
-    /// In order.
+    /// The keys to choose from, sorted.
     pub(crate) keys: &'s [Vec<u8>],
     pub(crate) token: &'s [u8],
     pub(crate) seen: Option<&'s Row>,
     pub(crate) lease: Option<LeaseId>,
-    /// Whether it may make leases for its keys.
+    /// Whether puts may create leases for their keys.
     pub(crate) has_leases: bool,
     pub(crate) newest: u64,
     pub(crate) rng: &'s mut Rng,
 }
 
 impl<'s> Composer<'s> {
-    /// A transaction that writes.
+    /// Generates a read-write transaction.
     pub(crate) fn transaction(mut self) -> Encoded {
         let mut steps = Vec::new();
         self.run(&mut steps, 0..self.keys.len(), 0);
@@ -39,14 +39,14 @@ impl<'s> Composer<'s> {
         Encoded::of(&Op::Transact(Txn { steps }))
     }
 
-    /// A transaction that only reads.
+    /// Generates a read-only transaction.
     pub(crate) fn query(mut self) -> Encoded {
         let mut steps = Vec::new();
         self.run(&mut steps, 0..0, 0);
         Encoded::of(&Op::Transact(Txn { steps }))
     }
 
-    /// Adds some steps. They write only the keys of `free`, each once. Returns those that are left.
+    /// Appends steps that write only keys in `free`, each at most once. Returns those still free.
     fn run(
         &mut self,
         steps: &mut Vec<Step<'s>>,
@@ -177,7 +177,7 @@ impl<'s> Composer<'s> {
     }
 }
 
-/// A key after all keys of the clients, which are called `key0` and so on.
+/// A key that sorts after all client keys (`key0`, `key1`, ...).
 const AFTER_KEYS: &[u8] = b"kez";
-/// How deep the transactions lie within each other.
+/// The maximum nesting depth of a transaction.
 const DEPTH_MAX: u32 = 3;

@@ -1,4 +1,4 @@
-//! The end of a seed: faults stop, a majority must make progress, and all nodes are compared.
+//! The final phase of a run: faults stop, a quorum must make progress, and all nodes are compared.
 
 use quicraft::raft::Index;
 
@@ -10,8 +10,8 @@ use crate::world::World;
 use crate::{lockers, newcomers};
 
 impl World {
-    /// Heals everything and waits for progress: each client gets its answer, and all nodes have the
-    /// same state.
+    /// Heals all faults and checks liveness: every client must get a response, and all nodes must
+    /// converge on the same state.
     pub(crate) fn calm_down(&mut self) -> Result<(), Broken> {
         self.is_calm = true;
         self.network.calm();
@@ -39,8 +39,8 @@ impl World {
         Ok(())
     }
 
-    /// Goes on until everything is settled, and all leases of at most so many seconds have ended.
-    /// False if that takes too long.
+    /// Runs until the cluster has settled and all leases with a TTL of at most `ttl_s` have
+    /// expired. Returns false if that takes longer than `limit_us`.
     fn settle(&mut self, limit_us: u64, ttl_s: u64) -> Result<bool, Broken> {
         let mut next_replacement = self.now;
         let deadline = self.now + limit_us;
@@ -58,19 +58,19 @@ impl World {
         Ok(true)
     }
 
-    /// No client keeps a lease alive any more. So all must end when their time has passed, the
-    /// short ones before an idle cluster has anything else to write.
+    /// Checks that all leases expire once clients stop sending keep-alives. Short leases must
+    /// expire before an idle cluster has any other reason to write.
     fn outlive_leases(&mut self) -> Result<(), Broken> {
         if !self.truth.model.state.has_lease_within(u64::MAX) {
             return Ok(());
         }
         self.coverage.count("lease: outlived its client");
         for (slept_us, ttl_s) in [(4_000_000, 3), (110_000_000, u64::MAX)] {
-            // A leader that was elected meanwhile gives them their time once more.
+            // A new leader resets all lease TTLs, so allow for a few elections.
             let mut tries = 0..LEADERS_MAX;
             loop {
                 if tries.next().is_none() {
-                    return Err(format!("leases do not end: {}", self.picture()));
+                    return Err(format!("leases do not expire: {}", self.picture()));
                 }
                 self.slept_us += slept_us;
                 if self.settle(LATE_US, ttl_s)? {
@@ -81,7 +81,7 @@ impl World {
         Ok(())
     }
 
-    /// Tells removed nodes of their removal, so that they stop.
+    /// Permanently stops the nodes that were removed from the cluster.
     fn dismiss_removed(&mut self) {
         for node in 0..self.cells.len() {
             if !self.cells[node].is_dead && self.is_removed(node) {
@@ -92,7 +92,7 @@ impl World {
         }
     }
 
-    /// Some nodes that the others do not need stay away.
+    /// Permanently stops a random set of nodes that the quorum does not need.
     fn stay_away(&mut self) {
         if self.options.changes_members || !self.truth.is_founded() {
             return;
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// Whether all clients have their answers, and all nodes have every entry.
+    /// Whether all clients have their responses, and all nodes have applied every entry.
     pub(crate) fn is_settled(&self) -> bool {
         let committed = self.truth.committed();
         let answered = |client: &crate::clients::Client| client.is_idle() && client.has_asked_last;
@@ -129,7 +129,7 @@ impl World {
     fn picture(&self) -> String {
         let cell = |cell: &crate::cell::Cell| match &cell.running {
             None => format!(
-                "n{}: down, dead {} unseated {}",
+                "n{}: down, dead {} superseded {}",
                 cell.id + 1,
                 cell.is_dead,
                 cell.is_unseated
@@ -150,10 +150,10 @@ impl World {
         };
         let cells: Vec<_> = self.cells.iter().map(cell).collect();
         let busy = self.clients.iter().filter(|client| !client.is_idle()).count();
-        format!("{}; committed {}, {busy} clients wait", cells.join("; "), self.truth.committed())
+        format!("{}; committed {}, {busy} clients busy", cells.join("; "), self.truth.committed())
     }
 
-    /// Checks all answers of clients against the committed log.
+    /// Checks all responses that clients received against the committed log.
     pub(crate) fn check_history(&self) -> Result<(), Broken> {
         history::check(&self.records, &self.keys, &self.truth.model)?;
         let lockers = self.clients.iter().filter_map(|client| match &client.mind {
@@ -167,7 +167,7 @@ impl World {
         }))
     }
 
-    /// Kills every node and opens it again: the disk must hold what memory held.
+    /// Crashes and restarts every node, and checks that it recovers the same log, term and vote.
     pub(crate) fn check_reopened(&mut self) -> Result<(), Broken> {
         for at in 0..self.cells.len() {
             let cell = &mut self.cells[at];
@@ -181,14 +181,14 @@ impl World {
             if !cell.start(&self.options, &mut self.coverage)? {
                 continue;
             }
-            // This damage was not noticed before.
+            // The restart found latent corruption, so the node is being repaired.
             let Some(running) = &cell.running else { continue };
             let after = picture(&running.node);
             let same_log = before.1 == after.1 && after.2;
             let same_vote =
                 before.0.term == after.0.term && before.0.voted_for == after.0.voted_for;
             if !same_log || !same_vote {
-                return Err(format!("n{}: {before:?} became {after:?} on the disk", at + 1));
+                return Err(format!("n{}: {before:?} was recovered as {after:?}", at + 1));
             }
             self.coverage.count("check: log reopened");
         }
@@ -196,11 +196,11 @@ impl World {
     }
 }
 
-/// How often an operator checks for members that have lost their data.
+/// How often the simulated operator checks for members that have lost their data.
 const REPLACE_US: u64 = 200_000;
-/// The end of a lease is proposed and committed within this time.
+/// The time within which a lease expiry must be proposed and committed.
 const LATE_US: u64 = 2_000_000;
-/// Changes of the leader while leases end.
+/// The number of leader changes tolerated while waiting for leases to expire.
 const LEADERS_MAX: usize = 3;
-/// Everything must be settled this long after the last fault.
+/// The time after the last fault within which the cluster must settle.
 const LIVENESS_US: u64 = 60_000_000;

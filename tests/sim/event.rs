@@ -1,4 +1,4 @@
-//! The events of the simulated world, in the order of time.
+//! The events in the simulator's time-ordered queue.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use quicraft::raft::Body;
 use crate::clients::Answer;
 use crate::transfer::Shipment;
 
-/// An event and its time. Of two events at the same time, the one that was planned first comes
-/// first.
+/// An event and its due time. Events with the same time run in the order in which they were
+/// scheduled.
 pub(crate) struct Due {
     pub(crate) at: u64,
     pub(crate) number: u64,
@@ -29,7 +29,7 @@ pub(crate) enum Event {
     },
     Deliver {
         to: usize,
-        /// The receiver's data directory when the message left.
+        /// The generation of the receiver's data directory when the message was sent.
         directory: u64,
         hello: Arc<PeerHello>,
         bytes: Bytes,
@@ -62,20 +62,20 @@ pub(crate) enum Event {
         client: usize,
         request: u64,
     },
-    /// A write that a node hands on to the leader.
+    /// A forwarded write arrives at the leader.
     Forwarded {
         from: usize,
         to: usize,
         number: u64,
         body: RequestBody,
     },
-    /// What the leader says to it.
+    /// The leader's response to a forwarded write arrives.
     ForwardAnswered {
         node: usize,
         number: u64,
         answer: node::Answer,
     },
-    /// A watcher looks after its place.
+    /// A watch client connects to a node if necessary, or occasionally moves to another.
     Watch {
         number: usize,
     },
@@ -83,12 +83,12 @@ pub(crate) enum Event {
     Start {
         node: usize,
     },
-    /// A node in repair asks again, or has finished.
+    /// A node under repair sends its next request, or completes the repair.
     Repair {
         node: usize,
         life: u64,
     },
-    /// A full disk has room again.
+    /// A disk-full fault ends.
     Free {
         node: usize,
     },
@@ -114,7 +114,7 @@ impl Ord for Due {
     }
 }
 
-/// The name under which a message is counted.
+/// The coverage counter for a Raft message.
 pub(crate) fn message_name(body: &Body) -> &'static str {
     match body {
         Body::RequestVote { .. } => "message: RequestVote",

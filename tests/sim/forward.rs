@@ -1,6 +1,6 @@
-//! Writes that a node hands on to the leader. The stream between the two loses nothing until it
-//! breaks; when another node leads, the clients of all that is open are told `Unknown`, as the
-//! server's road does it.
+//! Forwarding of writes to the leader. The stream between two nodes is reliable until it breaks.
+//! When the leader changes, all outstanding writes get the response `Unknown`, as in the real
+//! server's forwarder.
 
 use quicraft::node::{Answer, Forward, Forwarded, RequestBody};
 use quicraft::proto::command::Principal;
@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::world::World;
 
 impl World {
-    /// Some clients let any node do it.
+    /// Randomly allows a request to be forwarded to the leader by whichever node receives it.
     pub(crate) fn anywhere(&mut self, client: usize, body: RequestBody) -> RequestBody {
         match body {
             RequestBody::Write { owner, command } if self.rng.permille(400) => {
@@ -24,16 +24,16 @@ impl World {
         }
     }
 
-    /// A node hands on what it took in.
+    /// Sends a node's forwarded requests to the leader.
     pub(crate) fn forward(&mut self, from: usize, forwards: Vec<Forward>) {
         for Forward { to, asker, client, what } in forwards {
-            self.coverage.count("forward: write handed on");
+            self.coverage.count("forward: write forwarded");
             self.next_request += 1;
             let (number, to_node) = (self.next_request, to.0 as usize - 1);
             if let Some(running) = &mut self.cells[from].running {
                 running.forwarded.insert(number, (to, asker));
             }
-            // The leader goes by who the client is, not by what the node in between makes of it.
+            // The leader derives the owner from the client's identity, not the forwarding node's.
             let owner = Principal(client.parse::<u64>().expect("a client's number") + 1);
             let body = match what {
                 Forwarded::Write(command) => RequestBody::Write { owner, command },
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// What another node hands on arrives.
+    /// Delivers a forwarded request to its target node.
     pub(crate) fn take_forwarded(
         &mut self,
         (from, to): (usize, usize),
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// A leader answers what another node has handed on.
+    /// Sends the leader's response back to the forwarding node.
     pub(crate) fn answer_forwarded(&mut self, at: usize, stream: u64, number: u64, answer: Answer) {
         let node = (stream - FORWARDED) as usize;
         if let Some(at) = self.arrival(at, node) {
@@ -67,20 +67,20 @@ impl World {
         }
     }
 
-    /// The answer is here, for whoever asked, if nobody has given it up.
+    /// Relays the leader's response to the client, unless the request was abandoned.
     pub(crate) fn hand_back(&mut self, node: usize, number: u64, answer: Answer) {
         let Some(running) = &mut self.cells[node].running else { return };
         if let Some((_, asker)) = running.forwarded.remove(&number) {
-            self.coverage.count("forward: answer handed back");
+            self.coverage.count("forward: response relayed");
             asker.answer(answer);
-            // The leader's turn has checked it, by the members of that moment.
+            // Already checked in the leader's turn, against the membership at that time.
             for (to, answer) in running.answers() {
                 self.answer(node, to, answer);
             }
         }
     }
 
-    /// When something arrives on a stream; never after a cut, which ends it.
+    /// The arrival time of a message on a forwarding stream. `None` if it is lost.
     fn arrival(&mut self, from: usize, to: usize) -> Option<u64> {
         let link = (from, to);
         let times = self.network.arrivals(link, self.now, &mut self.rng, &mut self.coverage);
@@ -89,12 +89,12 @@ impl World {
 }
 
 impl Running {
-    /// Nobody knows what becomes of writes on their way to a node that does not lead any more.
+    /// Abandons the writes forwarded to a former leader, whose outcome is now unknown.
     pub(crate) fn give_up_forwarded(&mut self) {
         let leader: Option<NodeId> = self.node.leader();
         self.forwarded.retain(|_, (to, _)| Some(*to) == leader);
     }
 }
 
-/// Where answers go to what a node has handed on: this number and the node's.
+/// The base stream ID for forwarded requests. The forwarding node's index is added to it.
 pub(crate) const FORWARDED: u64 = 1 << 40;

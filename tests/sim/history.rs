@@ -1,10 +1,10 @@
-//! The requests and answers of clients, and whether one order of all operations explains them.
+//! Records the clients' requests and responses, and checks that one serial order explains them.
 //!
-//! Two checks that do not trust each other. The first knows of the cluster only which unknown
-//! writes happened, and what transactions and leases did to a key. Each key's history must be
-//! linearizable. The second replays the committed log: the history of all keys together must be
-//! strictly serializable. So each answer must be the model's at one revision, with all its rows and
-//! numbers, and the revisions must fit real time.
+//! There are two independent checks. The first verifies that each key's history is linearizable,
+//! and takes from the cluster only which unacknowledged writes were applied and how transactions
+//! and leases changed the key. The second replays the committed log and verifies strict
+//! serializability across all keys: each response must exactly match the model at some revision,
+//! and those revisions must be consistent with real time.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
@@ -36,7 +36,7 @@ impl Encoded {
         proto::decode(&self.0, "operation").expect("it was encoded here")
     }
 
-    /// Whether a cluster of the first level refuses it.
+    /// Whether the operation requires a feature level above the first.
     pub(crate) fn is_new(&self) -> bool {
         match self.op() {
             Op::RevokeUnused { .. } | Op::Users(_) => true,
@@ -62,7 +62,7 @@ impl fmt::Debug for Encoded {
 
 #[derive(Clone, Debug)]
 pub(crate) enum What {
-    /// Without a session if `seq` is 0: `session` is then a number of its own.
+    /// A write. If `seq` is 0 it is sessionless, and `session` is its unique ID.
     Write {
         session: u64,
         seq: u64,
@@ -71,7 +71,7 @@ pub(crate) enum What {
     Get {
         key: Vec<u8>,
     },
-    /// A transaction that only reads; `is_local`: the state of any node, which may be old.
+    /// A read-only transaction. If `is_local`, any node may serve it from possibly stale state.
     Query {
         txn: Encoded,
         is_local: bool,
@@ -83,7 +83,7 @@ pub(crate) enum What {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Told {
-    /// The outcome of a write. The results of a transaction, if the answering node had them.
+    /// The outcome of a write, with the transaction's results if the responding node had them.
     Done {
         outcome: Outcome,
         results: Option<Vec<Shown>>,
@@ -93,30 +93,30 @@ pub(crate) enum Told {
         at: u64,
         results: Vec<Shown>,
     },
-    /// The node was at revision `at`, and its history began with `oldest`.
+    /// The requested revision is outside the node's readable range, `oldest..=at`.
     Gone {
         at: u64,
         oldest: u64,
     },
-    /// The transaction makes no sense.
+    /// The transaction was rejected as invalid.
     Invalid,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
     pub(crate) begin: u64,
-    /// The answer and its time.
+    /// The logical time and content of the response, if one arrived.
     pub(crate) end: Option<(u64, Told)>,
     pub(crate) what: What,
 }
 
-/// States that the search for one key may visit for each operation.
+/// The states that the linearizability search for one key may visit, per operation.
 const BUDGET: usize = 5000;
 
-/// Checks a whole history.
+/// Runs both checks on a complete history.
 pub(crate) fn check(records: &[Record], keys: &[Vec<u8>], model: &Model) -> Result<(), Broken> {
     replay(records, model)?;
-    // The entries of writes that have one key and need no more than that to be understood.
+    // The log indexes of single-key writes, which the search models directly.
     let plain: HashSet<u64> = records
         .iter()
         .filter_map(|record| match &record.what {
@@ -141,7 +141,7 @@ pub(crate) fn check(records: &[Record], keys: &[Vec<u8>], model: &Model) -> Resu
     Ok(())
 }
 
-/// The operation of a record for the search; none for an unknown write that never happened.
+/// Converts a record into an operation on key `at`. `None` if irrelevant or never applied.
 fn operation(record: &Record, at: &[u8], model: &Model) -> Option<Operation> {
     match (&record.what, &record.end) {
         (What::Write { session, seq, op }, end) => {
@@ -151,8 +151,8 @@ fn operation(record: &Record, at: &[u8], model: &Model) -> Option<Operation> {
                 Op::Delete { key } if key == at => Action::Delete,
                 _ => return None,
             };
-            // It had happened when it was committed, whenever its client heard of it. Without this
-            // limit the search takes long.
+            // A write takes effect no later than its commit, whenever the response arrives. This
+            // bound keeps the search fast.
             let written = model.written(*session, *seq);
             let committed = written.map(|written| written.moment);
             let end = match (end, committed) {
@@ -171,8 +171,8 @@ fn operation(record: &Record, at: &[u8], model: &Model) -> Option<Operation> {
     }
 }
 
-/// All other changes of a key, by transactions and the ends of leases. Each happened when it was
-/// committed.
+/// The remaining changes to a key, made by transactions and lease expiries. Each takes effect at
+/// its commit.
 fn others(key: &[u8], model: &Model, plain: &HashSet<u64>) -> Vec<Operation> {
     let operation = |(revision, row): &Version| {
         let committed = model.state.made_by(*revision);
@@ -187,12 +187,12 @@ fn others(key: &[u8], model: &Model, plain: &HashSet<u64>) -> Vec<Operation> {
     model.state.versions(key).iter().filter_map(operation).collect()
 }
 
-/// Checks every answer against the committed log.
+/// Checks every response against the committed log.
 fn replay(records: &[Record], model: &Model) -> Result<(), Broken> {
     let mut ended = BinaryHeap::new();
     let mut order: Vec<_> = records.iter().collect();
     order.sort_by_key(|record| record.begin);
-    // Operations that ended before another one began come before it.
+    // An operation must be ordered after all operations that completed before it started.
     let mut earliest = 0;
     for record in order {
         while let Some(&Reverse((end, point))) = ended.peek()
@@ -209,7 +209,7 @@ fn replay(records: &[Record], model: &Model) -> Result<(), Broken> {
     Ok(())
 }
 
-/// The revision at which an operation happened; none if it could have been any.
+/// The revision at which an operation took effect. `None` if it does not constrain the order.
 fn point(
     what: &What,
     told: &Told,
@@ -219,34 +219,34 @@ fn point(
     match (what, told) {
         (What::Write { session, seq, .. }, Told::Invalid) => match model.written(*session, *seq) {
             None => Ok(None),
-            Some(_) => Err("a write was refused and happened"),
+            Some(_) => Err("a rejected write was applied"),
         },
         (What::Write { session, seq, .. }, Told::Done { outcome, results }) => {
             let written = model.written(*session, *seq).filter(|it| it.outcome == *outcome);
-            let written = written.ok_or("a write was confirmed that did not happen like this")?;
+            let written = written.ok_or("an acknowledged write differs from the log")?;
             if results.as_ref().is_some_and(|results| *results != written.results) {
-                return Err("a transaction has other results");
+                return Err("a transaction returned wrong results");
             }
-            // No one can have read its revision before it began.
+            // No client can have observed a write's revision before the write started.
             let is_new = model.state.made_by(written.revision).index == written.index;
             let least = if is_new { earliest + 1 } else { earliest };
             let is_late = written.revision >= least;
-            is_late.then_some(Some(written.revision)).ok_or("a write happened before it began")
+            is_late.then_some(Some(written.revision)).ok_or("a write predates its request")
         }
         (What::Get { key }, Told::Value(value)) => {
             let later = model.state.versions(key).iter().map(|(revision, _)| *revision);
             let mut candidates = [earliest].into_iter().chain(later.filter(|at| *at >= earliest));
             let held = |at: u64| model.state.row_at(key, at).map(|row| &row.value);
             let point = candidates.find(|at| held(*at) == value.as_ref());
-            point.map(Some).ok_or("a get is explained by no revision")
+            point.map(Some).ok_or("a get matches no revision")
         }
         (What::Query { txn, is_local }, Told::Found { at, results }) => {
             let txn = txn.txn().expect("a query is a transaction");
             if *results != model.state.query(&txn.steps, *at) {
-                return Err("a read is not the state at its revision");
+                return Err("a read does not match the state at its revision");
             }
             let is_old = *at < earliest && !is_local;
-            (!is_old).then_some(Some(*at)).ok_or("a read shows an old state")
+            (!is_old).then_some(Some(*at)).ok_or("a linearizable read was stale")
         }
         (What::Query { txn, .. }, Told::Gone { at, oldest }) => {
             let txn = txn.txn().expect("a query is a transaction");
@@ -258,9 +258,9 @@ fn point(
             };
             let is_known = *oldest <= model.state.oldest_at(u64::MAX);
             let is_right = is_known && txn.steps.iter().any(is_gone);
-            is_right.then_some(None).ok_or("a revision that is there was not found")
+            is_right.then_some(None).ok_or("a readable revision was not found")
         }
         (What::KeepAlive { .. }, Told::Done { .. }) => Ok(None),
-        _ => Err("an answer to another question"),
+        _ => Err("the response does not match the request"),
     }
 }

@@ -1,6 +1,6 @@
-//! Clients with certificates of their own that attack the sessions of others: they guess ids, use
-//! up numbers, move floors, close sessions, and open them without end. The model knows the owner of
-//! each session, so no attack may succeed.
+//! Simulated malicious clients with their own certificates. They guess other clients' session IDs,
+//! use up their sequence numbers, advance their deduplication floors, close their sessions, and
+//! open sessions in bulk. The model knows each session's owner, so none of this may succeed.
 
 use quicraft::node::RequestBody;
 use quicraft::proto::command::{Command, Op, SessionId};
@@ -9,7 +9,7 @@ use crate::clients::encoded;
 use crate::world::World;
 
 impl World {
-    /// Perhaps attacks the session of the client `victim` while that sends a request.
+    /// Randomly sends hostile requests against the session of `victim` while it sends a request.
     pub(crate) fn be_hostile(&mut self, victim: usize) {
         if self.is_calm || !self.rng.permille(self.options.hostile) {
             return;
@@ -27,7 +27,7 @@ impl World {
     }
 
     fn hostile_requests(&mut self, victim: usize) -> Vec<RequestBody> {
-        // Beside the principals of the clients.
+        // Use a principal that no regular client has.
         let number = self.clients.len() + self.rng.below(2) as usize;
         let (known, next_seq) = self.clients[victim].session();
         let guessed = 1 + self.rng.below(self.truth.committed() + 10);
@@ -40,7 +40,7 @@ impl World {
                 (0..count * 8).map(|_| encoded(number, &Command::OpenSession)).collect()
             }
             _ => {
-                // A key of its own, because a guessed session may be the attacker's.
+                // Use a separate key, because a guessed session may be the hostile client's own.
                 let op = Op::Append { key: b"stolen", value: b"x" };
                 let first = next_seq.saturating_sub(self.rng.below(3));
                 let seqs = first..first + count;
@@ -53,5 +53,5 @@ impl World {
     }
 }
 
-/// The stream for answers to such clients.
+/// The stream ID for responses to hostile clients.
 pub(crate) const HOSTILE: u64 = u64::MAX - 16;

@@ -1,7 +1,7 @@
-//! The time of leases, seen from outside: none ends before the time that a client was promised.
+//! Checks that no lease expires before the time that was guaranteed to its client.
 //!
-//! A client counts from the sending of its last sign of life that was answered, as the client
-//! library does. The end of a lease counts from the moment at which a leader proposed it.
+//! As in the client library, the TTL counts from when the last acknowledged keep-alive was sent. A
+//! lease counts as expired from the moment a leader proposed its expiry.
 
 use std::collections::BTreeMap;
 
@@ -11,21 +11,21 @@ use crate::truth::Broken;
 
 #[derive(Default)]
 pub(crate) struct Lifetimes {
-    /// The time that clients were promised.
+    /// The latest time until which each lease was guaranteed to a client.
     promised_us: BTreeMap<LeaseId, u64>,
-    /// When the end of each lease was proposed.
+    /// When the expiry of each lease was proposed.
     ended_us: BTreeMap<LeaseId, u64>,
 }
 
 impl Lifetimes {
-    /// A client has heard that its lease lives until then.
+    /// Records that a client was guaranteed that its lease lasts until `until_us`.
     pub(crate) fn promise(&mut self, id: LeaseId, until_us: u64) -> Result<(), Broken> {
         let promised_us = self.promised_us.entry(id).or_default();
         *promised_us = until_us.max(*promised_us);
         self.check(id)
     }
 
-    /// The end of a lease is committed.
+    /// Records that the expiry of a lease was committed.
     pub(crate) fn end(&mut self, id: LeaseId, proposed_us: u64) -> Result<(), Broken> {
         self.ended_us.insert(id, proposed_us);
         self.check(id)
@@ -34,12 +34,12 @@ impl Lifetimes {
     fn check(&self, id: LeaseId) -> Result<(), Broken> {
         match (self.promised_us.get(&id), self.ended_us.get(&id)) {
             (Some(promised), Some(ended)) if ended + SLACK_US < *promised => {
-                Err(format!("lease {id} ended at {ended} us, and was promised until {promised}"))
+                Err(format!("lease {id} expired at {ended} us, but was valid until {promised}"))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// Clocks count whole milliseconds.
+/// The tolerance for clocks that have millisecond resolution.
 const SLACK_US: u64 = 1000;

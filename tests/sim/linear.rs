@@ -1,10 +1,10 @@
-//! Decides whether a history of one key is linearizable, by the search of Wing and Gong with Lowe's
-//! memory of visited states. It takes any operation before whose begin no other one ended, checks
-//! its answer against the value so far, and goes on with the rest.
+//! A linearizability checker for a single key: the search of Wing and Gong, with Lowe's
+//! memoization. It picks an operation that no remaining one precedes in real time, checks its
+//! result against the current value, and continues with the rest.
 
 use std::collections::HashSet;
 
-/// An operation on the key, with its answer.
+/// An operation on the key. A `Get` includes the value that it returned.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Put(Vec<u8>),
@@ -13,17 +13,17 @@ pub(crate) enum Action {
     Get(Option<Vec<u8>>),
 }
 
-/// One operation; times are any numbers that order events.
+/// An operation with its start and end times, which may be any numbers that order events.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     pub(crate) begin: u64,
-    /// `u64::MAX` if it is unknown: the operation may happen at any later time.
+    /// The completion time. `u64::MAX` if unknown, so it may take effect at any later time.
     pub(crate) end: u64,
     pub(crate) action: Action,
-    /// Whether it may never happen.
+    /// Whether the operation may never have taken effect.
     pub(crate) optional: bool,
-    /// Operations with a place happened in the order of their places. Unanswered operations have
-    /// one, because trying all their orders would take too long.
+    /// The log index, if known. Operations that have one are linearized in that order. It is set
+    /// for operations without a response, because trying all their orders would take too long.
     pub(crate) place: Option<u64>,
 }
 
@@ -31,16 +31,16 @@ pub(crate) struct Operation {
 pub(crate) enum Verdict {
     Linearizable,
     Not,
-    /// More states than the budget. There is no verdict, which counts as a failure.
+    /// The search exceeded its state budget without a verdict, which counts as a failure.
     OverBudget,
 }
 
-/// The state of a search: the operations so far, and the value that they left.
+/// A search state: the set of operations linearized so far, and the resulting value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct State {
-    /// In the order of their begins, all operations before this one are done,
+    /// All operations before this index, in start order, are linearized, except for `skipped`.
     frontier: usize,
-    /// except for these. There are no more of them than clients.
+    /// The operations before `frontier` that are not linearized yet, at most one per client.
     skipped: Vec<usize>,
     value: Value,
 }
@@ -50,19 +50,19 @@ struct State {
 enum Value {
     None,
     Some(Vec<u8>),
-    /// A value that no get saw, not even as a beginning. Such values need not be distinguished.
+    /// A value that no get returned, even as a prefix. All such values are equivalent.
     Unseen,
 }
 
 impl State {
-    /// Whether all remaining operations may never happen.
+    /// Whether all remaining operations are optional.
     fn is_end(&self, operations: &[Operation]) -> bool {
         let rest = self.skipped.iter().copied().chain(self.frontier..operations.len());
         rest.into_iter().all(|i| operations[i].optional)
     }
 
-    /// The possible next operations. One that began after another had ended cannot come before
-    /// that.
+    /// The operations that may be linearized next: those that started before any remaining
+    /// operation ended.
     fn next(&self, operations: &[Operation], before: &[Option<usize>]) -> Vec<usize> {
         let mut next = self.skipped.clone();
         let mut first_end = next.iter().map(|&i| operations[i].end).min().unwrap_or(u64::MAX);
@@ -78,7 +78,7 @@ impl State {
         next
     }
 
-    /// The state after one more operation, if its answer fits.
+    /// The state after linearizing operation `i`. `None` if its result contradicts the value.
     fn after(&self, i: usize, operation: &Operation, gets: &[&[u8]]) -> Option<State> {
         let value = operation.action.after(&self.value, gets)?;
         let mut skipped = self.skipped.clone();
@@ -88,7 +88,7 @@ impl State {
     }
 }
 
-/// Whether some order of `operations` explains all answers. Visits at most so many states for each
+/// Whether some order of `operations` explains all results. Visits at most `states_each` states per
 /// operation.
 pub(crate) fn check(operations: &[Operation], states_each: usize) -> Verdict {
     let mut operations = operations.to_vec();
@@ -105,7 +105,7 @@ pub(crate) fn check(operations: &[Operation], states_each: usize) -> Verdict {
         if seen.len() >= budget {
             return Verdict::OverBudget;
         }
-        // The stack returns the last one first. The operation that ends first is the best guess.
+        // The operation that ends first is the best guess, so push it onto the stack last.
         next.sort_by_key(|&i| std::cmp::Reverse(operations[i].end));
         let states = next.into_iter().filter_map(|i| state.after(i, &operations[i], &gets));
         for state in states {
@@ -117,7 +117,7 @@ pub(crate) fn check(operations: &[Operation], states_each: usize) -> Verdict {
     Verdict::Not
 }
 
-/// The operation that must be done before each one, by their places.
+/// For each operation, its predecessor by log index, if it has one.
 fn before(operations: &[Operation]) -> Vec<Option<usize>> {
     let mut placed: Vec<_> =
         (0..operations.len()).filter(|&i| operations[i].place.is_some()).collect();
@@ -129,7 +129,7 @@ fn before(operations: &[Operation]) -> Vec<Option<usize>> {
     before
 }
 
-/// All values that gets returned, in order.
+/// The distinct values that gets returned, sorted.
 fn gets(operations: &[Operation]) -> Vec<&[u8]> {
     let mut gets: Vec<_> = operations
         .iter()
@@ -144,7 +144,7 @@ fn gets(operations: &[Operation]) -> Vec<&[u8]> {
 }
 
 impl Action {
-    /// The key's value after this operation; `None` if its answer is impossible.
+    /// The key's value after this operation. `None` if the operation's result is impossible.
     fn after(&self, before: &Value, gets: &[&[u8]]) -> Option<Value> {
         let value = match (self, before) {
             (Action::Put(value), _) => value.clone(),
@@ -163,7 +163,7 @@ impl Action {
         Some(if is_seen { Value::Some(value) } else { Value::Unseen })
     }
 
-    /// The same in the simplest way.
+    /// A naive version of `after`, for the brute-force reference checker.
     fn plainly_after(&self, before: Option<&[u8]>) -> Option<Option<Vec<u8>>> {
         match self {
             Action::Put(value) => Some(Some(value.clone())),
@@ -174,8 +174,8 @@ impl Action {
     }
 }
 
-/// Compares the search with trying every order, on small random histories. About half of them are
-/// wrong.
+/// Compares the checker with a brute-force search on small random histories, about half of which
+/// are not linearizable.
 pub(crate) fn self_test(histories: u64) -> Result<(), String> {
     let mut rng = crate::rng::Rng::new(4711);
     let (mut right, mut wrong) = (0, 0);
@@ -205,7 +205,7 @@ pub(crate) fn self_test(histories: u64) -> Result<(), String> {
         let agrees = got == if expected { Verdict::Linearizable } else { Verdict::Not };
         if !agrees {
             return Err(format!(
-                "the checker says {got:?}, every order says {expected}: {operations:#?}"
+                "the checker says {got:?}, brute force says {expected}: {operations:#?}"
             ));
         }
         if expected { right += 1 } else { wrong += 1 }
@@ -216,7 +216,7 @@ pub(crate) fn self_test(histories: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Every order of every choice of optional operations.
+/// Tries every order of the operations, with every subset of the optional ones.
 fn brute(operations: &[Operation], order: &mut Vec<usize>, value: Option<&[u8]>) -> bool {
     let open: Vec<_> = (0..operations.len()).filter(|i| !order.contains(i)).collect();
     if open.iter().all(|&i| operations[i].optional) {

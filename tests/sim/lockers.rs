@@ -1,8 +1,8 @@
-//! Clients that take a lock, by the recipe of the client library: a key with a lease for everyone
-//! who waits, and the one that was created first has its turn.
+//! Clients that use the client library's lock recipe: each waiter creates a key with a lease, and
+//! the key with the lowest create revision holds the lock.
 //!
-//! A holder writes the fencing revision to [`GUARDED`] under the condition that the lock is its
-//! own. Some go on with that although their lease must be over, as a process does that was stopped.
+//! A holder writes its fencing revision to [`GUARDED`], on condition that it still holds the lock.
+//! Some holders keep writing after their lease must have expired, as a paused process would.
 
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::lease::LeaseId;
@@ -25,27 +25,27 @@ pub(crate) struct Locker {
     deed: Deed,
     lease: LeaseId,
     key: Vec<u8>,
-    /// The revision that created the key.
+    /// The fencing revision: the create revision of the client's queue key.
     fence: u64,
-    /// The lease lives until then.
+    /// The time until which the client's lease is guaranteed.
     safe_until_us: u64,
-    /// It never keeps this lock alive, and does not look at the clock.
+    /// Whether the client, once it holds the lock, sends no keep-alives and ignores lease expiry.
     is_careless: bool,
     holdings: Vec<Holding>,
 }
 
-/// Its place in the queue.
+/// A client's progress toward holding the lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Place {
     #[default]
     None,
-    /// It has a lease.
+    /// The client has a lease but has not joined the queue yet.
     Leased,
     Waiting,
     Holding,
 }
 
-/// The request that is under way.
+/// The kind of request that a lock client has in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Deed {
     #[default]
@@ -57,7 +57,7 @@ enum Deed {
     Release,
 }
 
-/// A time in which a client relied on its lock.
+/// An interval during which a client relied on holding the lock.
 #[derive(Clone, Copy, Debug)]
 struct Holding {
     fence: u64,
@@ -68,7 +68,7 @@ struct Holding {
 impl Locker {
     pub(crate) fn choose(&mut self, scene: &Scene<'_>, rng: &mut Rng) -> Wish {
         let is_over = scene.now_us >= self.safe_until_us;
-        // A careless holder goes on until it is refused.
+        // A careless holder keeps writing until a write is rejected.
         if is_over && !(self.place == Place::Holding && self.is_careless) {
             self.place = Place::None;
         }
@@ -89,7 +89,7 @@ impl Locker {
                 Wish::write(&Op::GrantLease { id: self.lease, ttl_s: rng.between(2, 3) })
             }
             Deed::Queue => {
-                // If the answer does not come, it begins anew, with another key.
+                // If no response arrives, start over with a new key.
                 self.place = Place::None;
                 let (value, lease) = (NewValue::Set(b""), NewLease::Attach(self.lease));
                 let put = Step::Put { key: &self.key, value, lease, previous: false };
@@ -119,7 +119,7 @@ impl Locker {
         }
     }
 
-    /// The next step happens only if the lock, or the place in the queue, is its own.
+    /// A guard that runs the next step only if this client's queue key still exists.
     fn if_mine(&self) -> Step<'_> {
         let mine = Compare {
             keys: KeyRange::key(&self.key),
@@ -137,11 +137,11 @@ impl Locker {
         let now_us = heard.now_us;
         match (self.deed, heard.told) {
             (Deed::Grant, Told::Done { outcome: Outcome::LeaseGranted { .. }, .. }) => {
-                self.safe_until_us = heard.until_us.expect("a granted lease has a time");
+                self.safe_until_us = heard.until_us.expect("a granted lease has a deadline");
                 self.place = Place::Leased;
             }
             (Deed::Keep, Told::Done { outcome: Outcome::LeaseGranted { .. }, .. }) => {
-                self.safe_until_us = heard.until_us.expect("a lease has a time");
+                self.safe_until_us = heard.until_us.expect("a lease has a deadline");
                 if self.place == Place::Holding {
                     let holding = self.holdings.last_mut().expect("it holds the lock");
                     holding.until_us = self.safe_until_us;
@@ -161,7 +161,7 @@ impl Locker {
             }
             (Deed::Look, Told::Found { results, .. }) => match &results[..] {
                 [Shown::If(true), Shown::Rows { rows, .. }] if rows.is_empty() => {
-                    coverage.count("lock: taken after others");
+                    coverage.count("lock: acquired after waiting");
                     self.hold(now_us, coverage);
                 }
                 [Shown::If(true), _] => coverage.count("lock: waited for"),
@@ -172,41 +172,41 @@ impl Locker {
                     coverage.count("lock: guarded write done");
                     return Ok(());
                 }
-                coverage.count("lock: guarded write refused to a former holder");
+                coverage.count("lock: former holder's write rejected");
                 return self.lose(now_us);
             }
             (Deed::Release, _) => coverage.count("lock: released"),
             (_, Told::Done { outcome: Outcome::LeaseUnknown, .. }) => return self.lose(now_us),
-            (deed, told) => return Err(format!("{deed:?} of a lock was answered by {told:?}")),
+            (deed, told) => return Err(format!("lock request {deed:?} got response {told:?}")),
         }
         Ok(())
     }
 
-    /// Its turn has come.
+    /// Records that the client acquired the lock, unless its lease may have expired already.
     fn hold(&mut self, now_us: u64, coverage: &mut Coverage) {
         if now_us >= self.safe_until_us {
             self.place = Place::None;
             return;
         }
-        coverage.count("lock: taken");
+        coverage.count("lock: acquired");
         self.place = Place::Holding;
         let (fence, until_us) = (self.fence, self.safe_until_us);
         self.holdings.push(Holding { fence, from_us: now_us, until_us });
     }
 
-    /// Its key or its lease is gone.
+    /// Handles the loss of the client's key or lease, which must not happen before the deadline.
     fn lose(&mut self, now_us: u64) -> Result<(), Broken> {
         self.place = Place::None;
         if now_us + SLACK_US < self.safe_until_us {
             let (lease, until_us) = (self.lease, self.safe_until_us);
-            return Err(format!("lease {lease} should live until {until_us}, and is gone"));
+            return Err(format!("lease {lease} expired before its deadline {until_us}"));
         }
         Ok(())
     }
 }
 
-/// Checks that no two clients relied on the lock at the same time, that each had a greater fencing
-/// revision than all before it, and that no guarded write came after one of a later holder.
+/// Checks that no two clients held the lock at the same time, that fencing revisions increase from
+/// holder to holder, and that no guarded write followed a write by a later holder.
 pub(crate) fn check<'l>(
     lockers: impl Iterator<Item = &'l Locker>,
     model: &Model,
@@ -216,7 +216,7 @@ pub(crate) fn check<'l>(
     for pair in holdings.windows(2) {
         let (one, next) = (pair[0], pair[1]);
         if next.from_us + SLACK_US < one.until_us || next.fence <= one.fence {
-            return Err(format!("two clients had the lock: {one:?}, {next:?}"));
+            return Err(format!("two clients held the lock: {one:?}, {next:?}"));
         }
     }
     let written = model.state.versions(GUARDED).iter().filter_map(|(_, row)| row.as_ref());
@@ -227,14 +227,14 @@ pub(crate) fn check<'l>(
     }
 }
 
-/// All keys of the queue.
+/// Selects all keys in the lock queue.
 fn all() -> Select<'static> {
     Select::all(KeyRange::between(LOCK.as_bytes(), Some(b"lock0")))
 }
 
-/// The beginning of the keys of all who wait.
+/// The key prefix of the lock queue.
 const LOCK: &str = "lock/";
 /// The key that only the holder of the lock may write.
 pub(crate) const GUARDED: &[u8] = b"guarded";
-/// Clocks count whole milliseconds.
+/// The tolerance for clocks that have millisecond resolution.
 const SLACK_US: u64 = 1000;

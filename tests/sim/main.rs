@@ -1,10 +1,11 @@
-//! The whole node under a deterministic simulator. Its turns, log, recovery, store, snapshots,
-//! sessions and wire format are the real ones. Disk, network and clock are simulated, and fail in
-//! every way that a seed can choose.
+//! Deterministic simulation of a cluster. The event loop, WAL, recovery, store, snapshots, sessions
+//! and wire format are the production code. Disks, network and clocks are simulated, with faults
+//! chosen by a seed.
 //!
 //! `cargo test --release --test sim -- --seeds N --events M [--first S] [--threads T] [--floor
-//! EVENTS-A-SECOND]` runs many seeds. `--seed S` runs one and prints all its events, `--wan`
-//! measures the cost of distance. `docs/testing.md` says what is simulated and what is not.
+//! EVENTS-PER-SECOND]` runs many seeds. `--seed
+//! S` runs one and prints all its events, and `--wan` measures multi-region latency. `docs/testing.md`
+//! describes what is and is not simulated.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

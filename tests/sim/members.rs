@@ -1,4 +1,4 @@
-//! Nodes that join and nodes that go.
+//! Membership changes: adding, replacing and removing nodes.
 
 use quicraft::node::{self, RequestBody};
 use quicraft::proto::client::Manage;
@@ -10,14 +10,14 @@ use crate::options::JOINERS_MAX;
 use crate::world::World;
 
 impl World {
-    /// Asks the leader to add a node.
+    /// Requests that the leader add a node.
     pub(crate) fn ask_for_another(&mut self) {
         let number = self.cells.len() + 1;
         if number > self.options.nodes + JOINERS_MAX || !self.options.changes_members {
             return;
         }
         self.manage(
-            "member: addition asked for",
+            "member: addition requested",
             Manage::Add {
                 name: format!("n{number}"),
                 peer_address: format!("n{number}:1"),
@@ -29,7 +29,7 @@ impl World {
         );
     }
 
-    /// Asks the leader for a new member in the place of one that has lost its data.
+    /// Requests that the leader replace a member that has lost its data.
     pub(crate) fn ask_to_replace(&mut self, id: NodeId) {
         if self.cells.len() + 1 > self.options.nodes + JOINERS_MAX {
             return;
@@ -43,31 +43,31 @@ impl World {
             stays: false,
             rejoins: true,
         };
-        self.manage("member: replacement asked for", add);
+        self.manage("member: replacement requested", add);
     }
 
-    /// The data directory of the next new cell.
+    /// The data directory ID of the next host to be added.
     fn next_data(&self) -> u64 {
         1000 + self.cells.len() as u64 + 1
     }
 
-    /// Asks the leader to remove a node, perhaps itself.
+    /// Requests that the leader remove a node, possibly the leader itself.
     pub(crate) fn ask_to_remove(&mut self, node: usize) {
         if self.options.changes_members {
-            self.manage("member: removal asked for", Manage::Remove { id: node as u64 + 1 });
+            self.manage("member: removal requested", Manage::Remove { id: node as u64 + 1 });
         }
     }
 
     fn manage(&mut self, name: &'static str, manage: Manage) {
         let Some(leader) = self.leader() else { return };
         self.coverage.count(name);
-        let running = self.cells[leader].running.as_mut().expect("it leads");
-        // No client waits for the answer. The result shows in the log.
+        let running = self.cells[leader].running.as_mut().expect("the leader is running");
+        // No client waits for the response: the result shows up in the Raft log.
         running.ask(u64::MAX, 0, RequestBody::Manage { manage, client: None });
         self.wake(leader, 10);
     }
 
-    /// Starts the nodes that were added.
+    /// Creates and starts hosts for newly added members.
     pub(crate) fn take_in_joiners(&mut self) {
         let last_id = self.truth.membership().map_or(0, |membership| membership.last_id);
         while (self.cells.len() as u64) < last_id {
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Whether a node is no longer a member, or never became one.
+    /// Whether a node was removed from the cluster, as a voter or while still joining.
     pub(crate) fn is_removed(&self, node: usize) -> bool {
         let membership = self.truth.membership();
         membership.is_some_and(|membership| membership.is_removed(NodeId(node as u64 + 1)))
@@ -89,8 +89,8 @@ impl World {
 }
 
 impl Cell {
-    /// Makes the data directory of a node that joins.
+    /// Initializes the data directory of a joining node.
     fn init_learner(&self, options: &crate::options::Options) {
-        node::init_learner(&self.open_options(options)).expect("the disk is new and good");
+        node::init_learner(&self.open_options(options)).expect("the disk is new and healthy");
     }
 }

@@ -1,4 +1,4 @@
-//! What clients ask for. Most ask for anything at random; `lockers` has those that take locks.
+//! Client workloads. Most clients send random requests; `lockers` has the lock workload.
 
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::lease::LeaseId;
@@ -16,18 +16,18 @@ use crate::rng::Rng;
 use crate::state::Row;
 use crate::steps::Shown;
 
-/// What a client sees when it chooses.
+/// The inputs from which a workload chooses its next request.
 pub(crate) struct Scene<'s> {
     pub(crate) keys: &'s [Vec<u8>],
-    /// A value that nobody else writes.
+    /// A unique value that no other request writes.
     pub(crate) token: &'s [u8],
     pub(crate) now_us: u64,
 }
 
-/// What a client wants.
+/// The next request that a workload wants to send.
 pub(crate) enum Wish {
     Write(Encoded),
-    /// Anything that needs no number.
+    /// A request that needs no sequence number.
     Other(What),
 }
 
@@ -36,19 +36,19 @@ impl Wish {
         Wish::Write(Encoded::of(op))
     }
 
-    /// A read of the newest state.
+    /// A linearizable read-only transaction.
     pub(crate) fn query(steps: Vec<Step<'_>>) -> Wish {
         let txn = Encoded::of(&Op::Transact(Txn { steps }));
         Wish::Other(What::Query { txn, is_local: false })
     }
 }
 
-/// An answer.
+/// A completed request and its result, as passed to a workload.
 pub(crate) struct Heard<'h> {
     pub(crate) what: &'h What,
     pub(crate) told: &'h Told,
     pub(crate) now_us: u64,
-    /// The lease of the request lives until then, as the answer says.
+    /// For a lease request, the time until which the response guarantees the lease.
     pub(crate) until_us: Option<u64>,
 }
 
@@ -86,7 +86,7 @@ impl Mind {
     }
 }
 
-/// All clients of a world.
+/// Creates all clients of a simulation.
 pub(crate) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
     let mind = |number: usize| {
         let (has_leases, padding) = (options.has_leases, options.protocol.padding);
@@ -103,18 +103,18 @@ pub(crate) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
         .collect()
 }
 
-/// Reads and writes at random.
+/// A workload of random reads and writes.
 #[derive(Default)]
 pub(crate) struct Plain {
-    /// The last row that it saw. It compares with it, as clients do that change what they have
-    /// read.
+    /// The last row that the client read. Its transactions compare against this row, as in a
+    /// read-modify-write cycle.
     seen: Option<Row>,
     lease: Option<LeaseId>,
-    /// The newest revision that it has heard of.
+    /// The highest revision that the client has observed.
     newest: u64,
-    /// Whether it has to do with leases at all.
+    /// Whether the client uses leases.
     has_leases: bool,
-    /// Bytes behind the token in the values that it puts.
+    /// The number of padding bytes appended to the values that the client puts.
     padding: usize,
 }
 
@@ -146,7 +146,7 @@ impl Plain {
     }
 
     fn tend_lease(&mut self, rng: &mut Rng) -> Wish {
-        // Some leases are left alone after a sign of life, so that nothing hides an early end.
+        // Abandon some leases after a keep-alive, so that no later request hides an early expiry.
         match self.lease.filter(|_| rng.permille(800)) {
             Some(id) if rng.permille(900) => Wish::Other(What::KeepAlive { id }),
             Some(id) => {
@@ -157,7 +157,7 @@ impl Plain {
                 })
             }
             None => {
-                // The time of long ones is written down.
+                // The long TTL exercises lease checkpointing.
                 let ttl_s = *rng.pick(&[1, 2, 3, 100]);
                 Wish::write(&Op::GrantLease { id: LeaseId(rng.next() | 1), ttl_s })
             }

@@ -1,5 +1,5 @@
-//! The store according to its documentation: the keys and leases in `state`, and here the sessions.
-//! They decide which writes are applied, and remember each write's outcome.
+//! The reference model of the store. `state` models keys and leases; this file models the sessions,
+//! which deduplicate writes and remember their outcomes.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ use crate::steps::Shown;
 /// A write that was applied.
 pub(crate) struct Written {
     pub(crate) index: u64,
-    /// The newest revision after it.
+    /// The store's revision after the write.
     pub(crate) revision: u64,
-    /// When it was committed.
+    /// The logical time at which the write was committed.
     pub(crate) moment: u64,
     pub(crate) outcome: Outcome,
-    /// Of a transaction.
+    /// The step results, if the write is a transaction.
     pub(crate) results: Vec<Shown>,
 }
 
@@ -28,11 +28,11 @@ pub(crate) struct Model {
     sessions: BTreeMap<u64, BTreeMap<u64, Written>>,
     floors: BTreeMap<u64, u64>,
     owners: BTreeMap<u64, Principal>,
-    /// The log's time.
+    /// The time of the replicated log clock.
     time_ms: u64,
-    /// Writes without a session whose outcomes are remembered: by number, the index and the time.
+    /// The log index and time of each sessionless write that is still remembered, by write ID.
     once: BTreeMap<u64, (u64, u64)>,
-    /// The highest index of one that is forgotten.
+    /// The highest log index of a sessionless write that has been forgotten.
     horizon: u64,
 }
 
@@ -60,11 +60,11 @@ impl Model {
             }
             Command::WriteOnce { id, born, op } => {
                 if self.once.contains_key(id) {
-                    coverage.count("once: write sent again was applied once");
+                    coverage.count("once: retried write applied once");
                     return;
                 }
                 if *born < self.horizon {
-                    coverage.count("once: write from before the horizon was refused");
+                    coverage.count("once: write before the horizon rejected");
                     return;
                 }
                 let is_new = !self.sessions.contains_key(id);
@@ -73,10 +73,10 @@ impl Model {
                 self.write(by, (*id, 0), op, coverage);
             }
             Command::CloseSession(session) if is_foreign(session) => {
-                coverage.count("session: another's was not closed");
+                coverage.count("session: non-owner's close ignored");
             }
             Command::Write { session, .. } if is_foreign(session) => {
-                coverage.count("session: another's number was not used");
+                coverage.count("session: non-owner's write ignored");
             }
             Command::OpenSession => {
                 self.owners.insert(index, owner);
@@ -90,7 +90,7 @@ impl Model {
                 let floor = self.floors.entry(session.0).or_insert(1);
                 *floor = (*floor).max(*answered_below);
                 if applied.contains_key(seq) {
-                    coverage.count("session: write sent again was applied once");
+                    coverage.count("session: retried write applied once");
                     return;
                 }
                 if *seq < *floor {
@@ -111,7 +111,7 @@ impl Model {
         let own_leases = self.state.own_leases();
         let (outcome, results) = self.state.apply(by, op);
         if self.state.own_leases() < own_leases {
-            coverage.count("lease: ended with its last key");
+            coverage.count("lease: revoked with its last key");
         }
         let (revision, Committed { index, moment }) = (self.state.newest(), by);
         let written = Written { index, revision, moment, outcome, results };
@@ -131,7 +131,7 @@ impl Model {
         self.once.retain(|_, (index, _)| *index > self.horizon);
     }
 
-    /// A write, if it was applied.
+    /// Looks up a write by session and sequence number. `None` if it was never applied.
     pub(crate) fn written(&self, session: u64, seq: u64) -> Option<&Written> {
         self.sessions.get(&session)?.get(&seq)
     }

@@ -1,8 +1,8 @@
-//! The faults and their times.
+//! Fault injection.
 //!
-//! Damage that no recovery can repair is done to fewer than half of the nodes, and only to records
-//! that later ones attest. A damaged last write before a crash cannot be told from a torn one
-//! (`docs/promises.md`).
+//! Corruption that a node cannot recover from locally is injected into fewer than half of the
+//! nodes, and only into records that later ones attest to be durable, because a corrupt last write
+//! before a crash is indistinguishable from a torn one (`docs/promises.md`).
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use crate::cell::START_MS;
 use crate::truth::Broken;
 use crate::world::World;
 
-/// One bit each in `Options::deeds`.
+/// The kinds of injected faults. Each has one bit in `Options::faults`.
 #[derive(Clone, Copy, Debug)]
 enum Deed {
     CrashOne,
@@ -68,11 +68,11 @@ const DEEDS: [Deed; 24] = [
 ];
 
 const DAY_MS: u64 = 24 * 3_600_000;
-/// The clients do not expect their sessions to end.
+/// The limit on total suspend time, because clients do not handle session expiry (one hour).
 const SLEPT_US_MAX: u64 = 50 * 60 * 1_000_000;
 
 impl World {
-    /// Does one deed that the seed allows.
+    /// Injects a random fault, if the seed enables it.
     pub(crate) fn act(&mut self) -> Result<(), Broken> {
         let deed = self.rng.below(DEEDS.len() as u64) as usize;
         // Healing is always allowed, or no run would make progress.
@@ -126,8 +126,9 @@ impl World {
             Deed::Rot | Deed::Misdirect => self.damage(DEEDS[deed], anyone),
             Deed::Transfer => {
                 if let Some(leader) = self.leader() {
-                    self.coverage.count("transfer: asked for");
-                    let running = self.cells[leader].running.as_mut().expect("it leads");
+                    self.coverage.count("transfer: requested");
+                    let running =
+                        self.cells[leader].running.as_mut().expect("the leader is running");
                     running.input.transfer = true;
                 }
             }
@@ -144,15 +145,15 @@ impl World {
 
     fn change_clocks(&mut self, deed: Deed, target: usize) {
         if matches!(deed, Deed::SleepAll) {
-            // Writes without a session are forgotten after a minute of the log's time, sessions
-            // after an hour.
+            // Suspend long enough for sessionless writes to be forgotten (one minute of log time),
+            // but not for sessions to expire (one hour).
             if self.slept_us < SLEPT_US_MAX {
-                self.coverage.count("clock: all machines slept");
+                self.coverage.count("clock: all machines suspended");
                 self.slept_us += self.rng.between(50_000_000, 90_000_000);
             }
             return;
         }
-        // Sessions end after an hour of the log's time, which the clients do not expect.
+        // A wall-clock jump must not expire sessions, which clients would not handle.
         let days = self.rng.between(0, 14);
         self.coverage.count(if days < 7 { "clock: days back" } else { "clock: days ahead" });
         self.cells[target].wall_ms = START_MS - 7 * DAY_MS + days * DAY_MS;
@@ -174,16 +175,16 @@ impl World {
                 self.network.split(&side);
             }
             Deed::CutLeaderOff => {
-                self.coverage.count("network: leader cut off");
+                self.coverage.count("network: leader partitioned");
                 let leader = self.leader().unwrap_or(target);
-                // Perhaps with one companion.
+                // Sometimes one other node is partitioned together with the leader.
                 let companion = self.rng.below(nodes as u64) as usize;
                 let has_company = self.rng.coin();
                 let side = (0..nodes).map(|n| n == leader || has_company && n == companion);
                 self.network.split(&side.collect::<Vec<_>>());
             }
             Deed::CutOneWay => {
-                self.coverage.count("network: cut in one direction");
+                self.coverage.count("network: one-way partition");
                 for _ in 0..self.rng.between(1, 3) {
                     let other = self.rng.below(nodes as u64) as usize;
                     let (from, to) =
@@ -204,32 +205,32 @@ impl World {
         }
     }
 
-    /// Whether the others do not need this node any more.
+    /// Whether the cluster can tolerate corruption on this node.
     pub(crate) fn may_damage(&self, node: usize) -> bool {
         if self.options.changes_members {
             return false;
         }
-        // Until the cluster is founded it needs every founder.
+        // Until bootstrap completes, the cluster needs every initial member.
         let lost = self.cells.iter().filter(|cell| cell.is_damaged || cell.has_lost).count();
         let is_spare = self.cells[node].is_damaged || lost < (self.options.nodes - 1) / 2;
         self.truth.is_founded() && is_spare
     }
 
-    /// Changes bytes on a disk without the node's knowledge.
+    /// Silently corrupts a file on a node's disk.
     fn damage(&mut self, deed: Deed, node: usize) {
         if !self.may_damage(node) {
             return;
         }
         let cell = &self.cells[node];
         let files = cell.disk.files();
-        // Not the newest log file: its end may be in flight.
+        // Spare the newest WAL segment, whose tail may not be known to be durable.
         let mut logs: Vec<_> =
             files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal")).collect();
         logs.pop();
         let of = |kind: &'static str| {
             files.iter().filter(move |path| path.extension().is_some_and(|e| e == kind))
         };
-        // Shared files are many, and count as one. Some may be empty by earlier damage.
+        // The many shared files count as one choice. Skip those emptied by earlier corruption.
         let has_bytes = |path: &&PathBuf| cell.disk.dump(path).is_some_and(|it| !it.is_empty());
         let shared: Vec<_> = of("values").filter(has_bytes).collect();
         let shared = (!shared.is_empty()).then(|| *self.rng.pick(&shared));
@@ -239,7 +240,7 @@ impl World {
         }
         let path = (*self.rng.pick(&choices)).clone();
         let is_snapshot = path.extension().is_some_and(|e| e != "wal");
-        // Others are lost with it. Otherwise a twin or the older snapshot would always do.
+        // Wipe other shared files too, or a second copy or the older snapshot would always suffice.
         for other in of("values").filter(|it| shared == Some(&path) && **it != path) {
             if self.rng.permille(600) {
                 cell.disk.tamper(other, Vec::clear);
@@ -259,7 +260,7 @@ impl World {
                 bytes.copy_within(from * 512..from * 512 + 512, to * 512);
             }
         });
-        self.coverage.count(if is_rot { "disk: byte rotted" } else { "disk: write went astray" });
+        self.coverage.count(if is_rot { "disk: bit rot" } else { "disk: misdirected write" });
         self.cells[node].is_damaged = true;
         self.cells[node].has_bad_snapshot |= is_snapshot;
     }

@@ -1,4 +1,4 @@
-//! Which messages arrive, when, and how often.
+//! The simulated network, which delays, drops, duplicates and partitions messages.
 
 use crate::coverage::Coverage;
 use crate::options::Net;
@@ -6,9 +6,9 @@ use crate::rng::Rng;
 
 pub(crate) struct Network {
     net: Net,
-    /// `cut[from][to]`
+    /// Whether a link is down, indexed as `cut[from][to]`.
     cut: Vec<Vec<bool>>,
-    /// Nothing arrives on this link before this time.
+    /// For each link, the time until which it holds back all messages.
     clogged_until: Vec<Vec<u64>>,
 }
 
@@ -18,7 +18,7 @@ impl Network {
         Network { net, cut, clogged_until }
     }
 
-    /// The arrival times of a message's copies: none, one or several.
+    /// The arrival times of a message: none if it is lost, several if it is duplicated.
     pub(crate) fn arrivals(
         &self,
         (from, to): (usize, usize),
@@ -27,7 +27,7 @@ impl Network {
         coverage: &mut Coverage,
     ) -> Vec<u64> {
         if self.cut[from][to] {
-            coverage.count("network: stopped at a cut");
+            coverage.count("network: dropped by a partition");
             return Vec::new();
         }
         if rng.permille(self.net.loss) {
@@ -41,7 +41,7 @@ impl Network {
         };
         let mut arrivals = vec![earliest + delay];
         if rng.permille(self.net.double) {
-            coverage.count("network: doubled");
+            coverage.count("network: duplicated");
             arrivals.push(earliest + rng.spread(self.net.delay_us * 3));
         }
         if rng.permille(self.net.replay) {
@@ -60,18 +60,18 @@ impl Network {
         self.clogged_until.iter_mut().flatten().for_each(|until| *until = 0);
     }
 
-    /// Ends loss, doubles and replays.
+    /// Heals the network and stops all message loss, duplication and replay.
     pub(crate) fn calm(&mut self) {
         self.heal();
         (self.net.loss, self.net.double, self.net.replay) = (0, 0, 0);
         self.net.delay_us = self.net.delay_us.min(2000);
     }
 
-    /// Messages pass inside the groups only.
+    /// Partitions the nodes into two groups, according to `side`.
     pub(crate) fn split(&mut self, side: &[bool]) {
         for (from, row) in self.cut.iter_mut().enumerate() {
             for (to, cut) in row.iter_mut().enumerate() {
-                // Nodes that have not joined yet are in no group.
+                // Nodes that have not joined yet are not partitioned from either group.
                 *cut = side.get(from) != side.get(to) && from.max(to) < side.len();
             }
         }

@@ -1,8 +1,8 @@
-//! Machines that come with a token. Several show the same one, choose the same name, end in the
-//! middle and begin again.
+//! Machines that enroll with a join token. They may race for the same token or name, or crash
+//! midway and retry.
 //!
-//! What follows, the place of a new member and its data, has events of its own (`members`,
-//! `seats`).
+//! The steps after enrollment, becoming a member and binding a data directory, are simulated in
+//! `members` and `bindings`.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ use crate::minds::{Heard, Scene, Wish};
 use crate::rng::Rng;
 use crate::truth::Broken;
 
-/// A machine without a name.
+/// A workload that issues and redeems join tokens.
 #[derive(Default)]
 pub(crate) struct Machine {
-    /// Its key, which outlasts its end.
+    /// The machine's key, which survives its restarts.
     key: [u8; 32],
-    /// What it was let in as: the tokens that it used, each with the machine of then.
+    /// The successful enrollments: each join token, and the identity that redeemed it.
     let_in: Vec<([u8; 32], Newcomer)>,
 }
 
@@ -29,10 +29,10 @@ impl Machine {
     pub(crate) fn choose(&mut self, scene: &Scene<'_>, rng: &mut Rng) -> Wish {
         let now_ms = scene.now_us / 1000;
         let mut digest = [0; 32];
-        // All machines of one moment have the same token.
+        // All machines use the same token within one time window.
         digest[..8].copy_from_slice(&(scene.now_us / TOKEN_US).to_le_bytes());
         if self.key == [0; 32] || rng.permille(100) {
-            // Another machine comes instead.
+            // Switch to a new key, as if a different machine were enrolling.
             self.key = [rng.below(255) as u8 + 1; 32];
         }
         let op = match rng.below(4) {
@@ -62,30 +62,30 @@ impl Machine {
         if let Op::Users(UsersOp::Admit { digest, newcomer, .. }) = op.op() {
             match outcome {
                 Outcome::Done => {
-                    coverage.count("newcomer: let in");
+                    coverage.count("joiner: admitted");
                     self.let_in.push((digest, *newcomer));
                 }
-                _ => coverage.count("newcomer: refused"),
+                _ => coverage.count("joiner: rejected"),
             }
         }
     }
 }
 
-/// A token lets one machine in, and no two machines have one name.
+/// Checks that each join token admitted only one machine, and that no name was assigned twice.
 pub(crate) fn check<'m>(machines: impl Iterator<Item = &'m Machine>) -> Result<(), Broken> {
     let (mut by_token, mut by_name) = (BTreeMap::new(), BTreeMap::new());
     for (token, newcomer) in machines.flat_map(|machine| &machine.let_in) {
         if *by_token.entry(token).or_insert(newcomer) != newcomer {
-            return Err(format!("the token {token:?} let two in, one of them {newcomer:?}"));
+            return Err(format!("token {token:?} was redeemed twice, once by {newcomer:?}"));
         }
         if *by_name.entry(&newcomer.name).or_insert(token) != token {
-            return Err(format!("two newcomers have one name: {newcomer:?}"));
+            return Err(format!("two joiners have the same name: {newcomer:?}"));
         }
     }
     Ok(())
 }
 
-/// How long a token is the newest.
+/// The time window during which all machines use the same join token.
 const TOKEN_US: u64 = 300_000;
-/// Names among which machines choose.
+/// The number of names that joining machines choose from.
 const NAMES: u64 = 20;

@@ -1,50 +1,50 @@
-//! All choices that a seed makes in advance; printed when the seed fails.
+//! The simulation parameters derived from a seed, which are printed when the seed fails.
 
 use quicraft::wal::LogIo;
 
 use crate::cell::SMALL_DISK_BYTES;
 use crate::rng::Rng;
 
-/// Times are in microseconds, chances in a thousand.
+/// The parameters of one run. Times are in microseconds, and probabilities are per mille.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) clients: usize,
-    /// Clients that take a lock.
+    /// The number of clients that run the lock workload.
     pub(crate) lockers: usize,
-    /// Machines that come with a token.
+    /// The number of machines that enroll with join tokens.
     pub(crate) newcomers: usize,
-    /// Whether the other clients have leases.
+    /// Whether the clients with the random workload use leases.
     pub(crate) has_leases: bool,
     pub(crate) watches: usize,
-    /// Disks that the log can fill, also when nobody else uses them.
+    /// Whether disks are so small that the WAL alone can fill them.
     pub(crate) has_small_disks: bool,
-    /// Each overwrite needs room.
+    /// Whether disks are copy-on-write, so that every overwrite needs free space.
     pub(crate) copies_on_write: bool,
     pub(crate) keys: u64,
-    /// The pause between an answer and the next request of a client.
+    /// A client's think time between a response and its next request.
     pub(crate) think_us: u64,
     pub(crate) net: Net,
     pub(crate) disk: Disk,
     pub(crate) protocol: Protocol,
-    /// What the operators of the nodes have set, those that join later included.
+    /// The settings of each node, including nodes that join later.
     pub(crate) tuning: Vec<Tuning>,
-    /// Operators change that when a node is restarted.
+    /// Whether a node's settings may change when it restarts.
     pub(crate) retunes: bool,
-    /// Rate of each node's clock, 1000 is right.
+    /// The rate of each node's clock, where 1000 is real time.
     pub(crate) clock_permille: Vec<u64>,
-    /// The pause between two deeds of the nemesis.
+    /// The mean interval between two injected faults.
     pub(crate) nemesis_us: u64,
-    /// How likely the nemesis aims at the leader.
+    /// The probability that a fault targets the leader.
     pub(crate) at_leader: u32,
-    /// The allowed deeds of the nemesis, by the order of `nemesis::Deed`.
+    /// A bit mask of the enabled faults, in the order of `nemesis::Fault`.
     pub(crate) deeds: u32,
-    /// How often a client's session is attacked while that client sends a request.
+    /// The probability of hostile requests against a client's session each time it sends a request.
     pub(crate) hostile: u32,
-    /// Nodes join and are removed. Disks then get only damage that recovery can repair.
+    /// Whether nodes join and leave. If so, only locally recoverable disk faults are injected.
     pub(crate) changes_members: bool,
-    /// Some nodes run an older version of the program, and are rolled up and back.
+    /// Whether some nodes run an older version, and are upgraded and rolled back.
     pub(crate) is_rolling: bool,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Net {
     pub(crate) loss: u32,
     pub(crate) double: u32,
     pub(crate) replay: u32,
-    /// The time of a message from each node to each; random if empty.
+    /// The one-way latency between each pair of nodes. If empty, latencies are random.
     pub(crate) distances: Vec<Vec<u64>>,
 }
 
@@ -73,11 +73,11 @@ pub(crate) struct Protocol {
     pub(crate) window_bytes_max: u64,
     pub(crate) uncommitted_bytes_max: u64,
     pub(crate) snapshot_log_bytes: u64,
-    /// The readable revisions.
+    /// The number of revisions retained in the history.
     pub(crate) history_revisions: u64,
-    /// The limit of the store.
+    /// The store size limit.
     pub(crate) store_bytes_max: u64,
-    /// Padding of some values, so that the store reaches its limit.
+    /// Padding added to some values, so that the store reaches its size limit.
     pub(crate) padding: usize,
 }
 
@@ -85,12 +85,12 @@ pub(crate) struct Protocol {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tuning {
     pub(crate) election_ticks: u32,
-    /// The node reads by its lease. Clocks then differ by less than it allows for.
+    /// Whether the node uses lease reads. If so, clock drift stays within what leases tolerate.
     pub(crate) has_leases: bool,
 }
 
 impl Tuning {
-    /// Of another operator than the one who has set `self`.
+    /// A random variation of these settings, as a different operator might choose.
     pub(crate) fn redrawn(self, rng: &mut Rng) -> Tuning {
         let election_ticks = self.election_ticks * *rng.pick(&[1, 1, 2, 6]);
         Tuning { election_ticks, has_leases: self.has_leases && rng.permille(750) }
@@ -101,7 +101,7 @@ impl Options {
     pub(crate) fn draw(seed: u64) -> Options {
         let mut options = Options::any(seed);
         if options.has_small_disks {
-            // As the configuration does for a disk of this size.
+            // Cap the snapshot interval, as the real configuration does for a disk of this size.
             let interval = &mut options.protocol.snapshot_log_bytes;
             *interval = (*interval).min(SMALL_DISK_BYTES / 32);
         }
@@ -166,7 +166,7 @@ impl Options {
             at_leader: if rng.coin() { 800 } else { 0 },
             deeds: rng.next() as u32 | rng.next() as u32,
             changes_members: rng.permille(300),
-            // Their sessions would fill a small store for an hour.
+            // Hostile clients' sessions would fill a small store for an hour.
             hostile: if !is_tight && rng.coin() { rng.between(20, 400) as u32 } else { 0 },
             is_rolling: rng.permille(200),
             lockers: if rng.permille(300) { rng.between(2, 3) as usize } else { 0 },
@@ -179,5 +179,5 @@ impl Options {
     }
 }
 
-/// The greatest number of nodes beyond the first ones.
+/// The maximum number of nodes that join after bootstrap.
 pub(crate) const JOINERS_MAX: usize = 4;

@@ -1,4 +1,4 @@
-//! Nodes whose logs or snapshots are damaged ask the others, over the same network.
+//! Repair of corrupt WALs and snapshots from peers, over the simulated network.
 
 use quicraft::node::{Outcome, Wanted};
 use quicraft::proto::peer::{FetchedKeys, Want, WantKeys};
@@ -9,7 +9,7 @@ use crate::truth::Broken;
 use crate::world::World;
 
 impl World {
-    /// One step of a repair: a question and its answer, or the end.
+    /// Runs one step of a repair: one request and its response, or the repair's completion.
     pub(crate) fn repair(&mut self, at: usize, life: u64) -> Result<(), Broken> {
         let is_alive = self.cells[at].life == life;
         let Some(repair) = self.cells[at].repair.as_mut().filter(|_| is_alive) else {
@@ -26,13 +26,13 @@ impl World {
                 self.schedule(wait, Event::Repair { node: at, life });
             }
             Outcome::Mendable => {
-                let repair = self.cells[at].repair.take().expect("it was just there");
+                let repair = self.cells[at].repair.take().expect("a repair is in progress");
                 let is_of_snapshot = repair.is_of_snapshot();
                 let opening = repair.mend();
                 if opening.is_ok() {
                     self.coverage.count(match is_of_snapshot {
-                        true => "repair: snapshot mended",
-                        false => "repair: log mended",
+                        true => "repair: snapshot repaired",
+                        false => "repair: WAL repaired",
                     });
                     self.cells[at].is_damaged = self.cells[at].has_bad_snapshot;
                 }
@@ -40,8 +40,8 @@ impl World {
                 self.started(at, has_started);
             }
             Outcome::Lost(_) => {
-                // A new member would take its place.
-                self.coverage.count("repair: nobody can say what was lost");
+                // The node stays down. In production an operator would replace the member.
+                self.coverage.count("repair: impossible");
                 self.cells[at].is_dead = true;
                 self.cells[at].repair = None;
                 self.cells[at].disk.kill();
@@ -64,19 +64,19 @@ impl World {
         };
         self.coverage.count(match answer {
             Some(_) => "repair: entries fetched",
-            None => "repair: another node lacks them too",
+            None => "repair: peer lacks the entries too",
         });
-        self.cells[at].repair.as_mut().expect("it has asked").answered(to, want, answer);
+        self.cells[at].repair.as_mut().expect("in repair").answered(to, want, answer);
     }
 
-    /// The answer may break off at any message.
+    /// Streams keys from a peer to a node under repair. The stream may break at any message.
     fn fetch_keys(&mut self, at: usize, to: NodeId, want: &WantKeys) {
         let Some(other) = &self.cells[to.0 as usize - 1].running else { return };
         let reader = other.node.ticket().reader;
-        let repair = self.cells[at].repair.as_mut().expect("it has asked");
+        let repair = self.cells[at].repair.as_mut().expect("a repair is in progress");
         reader.export(want, |keys| {
             let is_taken = repair.answered_keys(to, keys);
-            assert!(is_taken || *keys == FetchedKeys::Lack, "n{} refuses the keys of {to}", at + 1);
+            assert!(is_taken || *keys == FetchedKeys::Lack, "n{} rejects the keys of {to}", at + 1);
             !self.rng.permille(100)
         });
     }

@@ -1,4 +1,4 @@
-//! The one source of chance (xorshift64* over splitmix64). Its numbers depend on the seed alone.
+//! The simulator's only source of randomness: xorshift64*, seeded through splitmix64.
 
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
@@ -18,17 +18,17 @@ impl Rng {
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
-    /// From 0 to `bound` - 1.
+    /// A random number in `0..bound`.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// From `low` to `high`, both included.
+    /// A random number in `low..=high`.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True so many times in a thousand.
+    /// True with a probability of `chance` per mille.
     pub(crate) fn permille(&mut self, chance: u32) -> bool {
         self.below(1000) < u64::from(chance)
     }
@@ -41,7 +41,7 @@ impl Rng {
         &choices[self.below(choices.len() as u64) as usize]
     }
 
-    /// Around `mean`: mostly less, now and then four times as much.
+    /// A random duration around `mean`: usually somewhat less, occasionally four times as long.
     pub(crate) fn spread(&mut self, mean: u64) -> u64 {
         let base = self.below(mean.max(1)) + mean / 4;
         if self.permille(100) { base * 4 } else { base }

@@ -1,4 +1,4 @@
-//! Many seeds on some threads, one seed from its first event to its last check.
+//! The command line, and the driver that runs seeds in parallel and checks each one.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -18,11 +18,11 @@ pub(crate) struct Arguments {
     seeds: u64,
     events: u64,
     threads: u64,
-    /// The least number of events a second and thread.
+    /// The minimum acceptable speed, in events per second per thread.
     floor: u64,
     /// Run one seed, and print all its events.
     single: bool,
-    /// Measure only the cost of distance.
+    /// Run only the multi-region latency check.
     wan: bool,
 }
 
@@ -54,9 +54,9 @@ impl Arguments {
                     (arguments.seeds, arguments.single) = (1, true);
                 }
                 "--wan" => arguments.wan = true,
-                // Arguments that `cargo test` passes on to every test.
+                // Ignore the arguments that `cargo test` passes to every test binary.
                 "--nocapture" | "--quiet" | "-q" | "--show-output" => {}
-                other => return Err(format!("{other} is not known: see tests/sim/main.rs")),
+                other => return Err(format!("unknown argument {other}: see tests/sim/main.rs")),
             }
         }
         Ok(arguments)
@@ -124,13 +124,13 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
     coverage.print();
     let speed = events as f64 / seconds / arguments.threads as f64;
     println!(
-        "{} seeds, {events} events, {} simulated seconds in {seconds:.1} s: {speed:.0} events a \
-         second and thread",
+        "{} seeds, {events} events, {} simulated seconds in {seconds:.1} s: {speed:.0} events per \
+         second per thread",
         arguments.seeds,
         simulated_us / 1_000_000
     );
     if speed < arguments.floor as f64 {
-        eprintln!("too slow: {} events a second and thread are asked for", arguments.floor);
+        eprintln!("too slow: expected at least {} events per second per thread", arguments.floor);
         return ExitCode::FAILURE;
     }
     let missing = coverage.missing();
@@ -142,17 +142,17 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
 }
 
 fn report(seed: u64, arguments: &Arguments, broken: &str) {
-    eprintln!("seed {seed} is broken: {broken}");
+    eprintln!("seed {seed} failed: {broken}");
     eprintln!("{:#?}", Options::draw(seed));
     let events = arguments.events;
     eprintln!("replay: cargo test --release --test sim -- --seed {seed} --events {events}");
 }
 
-/// Runs a seed, some of them twice: the trace must be the same.
+/// Runs a seed. If `twice`, runs it again and checks that the trace is identical.
 fn run_checked(seed: u64, arguments: &Arguments, twice: bool) -> Result<Outcome, Broken> {
     let outcome = run_caught(seed, arguments)?;
     if twice && run_caught(seed, arguments)?.trace != outcome.trace {
-        return Err("the same seed took another course".to_owned());
+        return Err("nondeterminism: the same seed produced a different trace".to_owned());
     }
     Ok(outcome)
 }
@@ -170,7 +170,7 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Broken> {
     let options = Options::draw(seed);
     if arguments.single {
         println!("{options:#?}");
-        // The log lines for people. A second seed in this process would fail to set this again.
+        // Print the nodes' logs. The subscriber is global, so it can be set only once per process.
         let _ = tracing_subscriber::fmt().with_writer(std::io::stderr).without_time().try_init();
     }
     let mut world = World::new(options)?;
@@ -192,7 +192,7 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Broken> {
     })
 }
 
-/// With fewer seeds something may be missed by chance.
+/// The number of seeds needed to enforce coverage. Fewer may miss a counter by chance.
 const SEEDS_FOR_COVERAGE: u64 = 2000;
-/// Enough to notice plain bugs. `.ci/run` runs more.
+/// The default number of seeds, enough to catch obvious bugs. `.ci/run` runs more.
 const SEEDS: u64 = if cfg!(debug_assertions) { 40 } else { 300 };

@@ -19,32 +19,32 @@ pub(crate) struct Running {
     pub(crate) node: Node,
     pub(crate) writer: Writer,
     pub(crate) input: Input,
-    /// The places for answers, by the stream of the request. They end with the process.
+    /// The response mailboxes, by stream ID. They are lost when the process exits.
     pub(crate) mailboxes: BTreeMap<u64, Arc<Mailbox>>,
-    /// Writes on their way to the leader, by number: to whom, and who asked.
+    /// The writes forwarded to the leader, by request ID: the target node and the responder.
     pub(crate) forwarded: BTreeMap<u64, (NodeId, Asker)>,
     pub(crate) turn_is_due: bool,
-    /// The records that the writer has, and those that wait for it.
+    /// The WAL records being written, and those queued behind them.
     pub(crate) writing: Vec<(Ordinal, Record)>,
     pub(crate) work: Vec<(Ordinal, Record)>,
     pub(crate) compaction: Option<CompactionJob>,
     pub(crate) checkpoint: Option<CheckpointJob>,
-    /// The directory of its snapshots, which knows the files in use.
+    /// The node's snapshot directory, which tracks the files in use.
     pub(crate) snapshots: snapshot::Dir,
-    /// Memory for the next compaction.
+    /// Memory that the next compaction can reuse.
     pub(crate) spare: Option<Unread>,
-    /// A snapshot that is being received, or was until its transfer was interrupted.
+    /// The snapshot being received, or the partial result of an interrupted transfer.
     pub(crate) transfer: Option<Transfer>,
-    /// The number of its shipment.
+    /// The ID of the snapshot transfer that is currently sending to this node.
     pub(crate) sender: Option<u64>,
     pub(crate) seen: Seen,
-    /// The rules for connections, and the version of the members that they are made of.
+    /// The cached admission rules for peer connections, and the membership version they reflect.
     pub(crate) admission: Option<(MembersVersion, Admission)>,
-    /// Ticks since a leader was heard, or the others were asked for the members.
+    /// Ticks since the node last knew a leader or queried its peers for the membership.
     pub(crate) lonely_ticks: u32,
     pub(crate) places: Places,
     pub(crate) watches: Watches,
-    /// Promises of before that are longer than those of now, and the ticks until they are over.
+    /// The ticks until longer lease promises from before the restart expire, and their state.
     pub(crate) outlasts: Option<(u64, Promise)>,
 }
 
@@ -56,8 +56,8 @@ impl Running {
         self.seen.uncommitted_max = self.uncommitted_max(uncommitted_max);
     }
 
-    /// The bytes that may be uncommitted after the next turn. A leader takes all writes of a turn,
-    /// or none if there are more than the limit already.
+    /// The limit on uncommitted bytes after the next turn. A leader accepts all writes of a turn,
+    /// or none if it is already over the limit.
     fn uncommitted_max(&self, limit: u64) -> u64 {
         let asked = self.input.requests.iter().map(|request| match &request.body {
             RequestBody::Write { command, .. } | RequestBody::WriteAnywhere { command, .. } => {
@@ -68,8 +68,8 @@ impl Running {
         self.node.core().uncommitted_bytes().max(limit + asked.sum::<u64>() + OTHERS_BYTES)
     }
 
-    /// One tick, in which the sync thread may look after the log if it has no work. Returns whether
-    /// it did.
+    /// Advances one tick. If `may_idle` and the WAL has no work, also runs the writer's idle
+    /// maintenance. Returns whether it did.
     pub(crate) fn tick(&mut self, looks_after_log: bool) -> Result<bool, node::Error> {
         self.input.ticks += 1;
         self.lonely_ticks += 1;
@@ -85,5 +85,5 @@ impl Running {
     }
 }
 
-/// Owners, headers, and the commands that a leader gives itself in a turn.
+/// An allowance for entry owners, headers and the commands that a leader itself proposes in a turn.
 const OTHERS_BYTES: u64 = 10_000;

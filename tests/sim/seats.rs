@@ -1,5 +1,5 @@
-//! Places among the nodes: directories that are lost and made anew, nodes that are founded with
-//! another list, and strangers. Nodes that were away hear of new members.
+//! Faults in member identity: wiped data directories, nodes bootstrapped with different members,
+//! and messages from unknown peers. Also lets lagging nodes learn the current membership.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use crate::truth::Broken;
 use crate::wire::place;
 use crate::world::{TICK_US, World};
 
-/// What a node knows of the members whose places may be given away.
+/// The state for checking that a leader replaces only unresponsive members.
 #[derive(Default)]
 pub(crate) struct Places {
-    /// When each node answered this one last, as its leader of the present term.
+    /// When this node, as leader, last received a response from each peer.
     pub(crate) answered_us: BTreeMap<NodeId, u64>,
-    /// The last id that was given when they were checked.
+    /// The highest member ID assigned as of the last check.
     last_id: Option<u64>,
 }
 
 impl World {
-    /// Whether this node may lose its data. A majority of the founders' disks must stay sound, and
-    /// a majority of the present voters' too.
+    /// Whether this node may lose its data. A majority of the initial members, and of the current
+    /// voters, must keep intact disks.
     fn may_lose(&self, node: usize) -> bool {
         let founders = self.options.nodes;
         let is_lost =
@@ -34,14 +34,14 @@ impl World {
         node < founders && lost <= (founders - 1) / 2 && !self.options.changes_members
     }
 
-    /// A node loses its data directory, and an operator makes it anew as if the cluster were new.
+    /// Wipes a node's data directory and reinitializes it as if the cluster were new.
     pub(crate) fn wipe(&mut self, node: usize) -> Result<(), Broken> {
         if !self.may_lose(node) || self.cells[node].is_dead {
             return Ok(());
         }
         self.coverage.count(match self.truth.is_founded() {
-            true => "seat: directory made anew",
-            false => "seat: directory made anew before the cluster was founded",
+            true => "binding: directory wiped",
+            false => "binding: directory wiped before bootstrap",
         });
         self.begin_anew(node);
         self.cells[node].init(&self.options)?;
@@ -49,12 +49,12 @@ impl World {
         Ok(())
     }
 
-    /// The same, with another list of founders.
+    /// Wipes a node's data directory and reinitializes it with different initial members.
     pub(crate) fn found_otherwise(&mut self, node: usize) -> Result<(), Broken> {
         if !self.may_lose(node) || self.cells[node].is_dead || !self.truth.is_founded() {
             return Ok(());
         }
-        self.coverage.count("seat: founded with another list");
+        self.coverage.count("binding: different initial members");
         self.begin_anew(node);
         let own = node as u64 + 1;
         let other = 1 + self.rng.below(self.options.nodes as u64);
@@ -62,7 +62,7 @@ impl World {
         let founding = Founding::of(ids.map(|id| (NodeId(id), format!("n{id}"))));
         let cell = &mut self.cells[node];
         if founding.members.len() == self.options.nodes {
-            // By chance it is the right list.
+            // The random list happens to be the correct one.
             cell.init(&self.options)?;
         } else {
             cell.init_as(&self.options, founding.clone())?;
@@ -82,18 +82,18 @@ impl World {
         (cell.is_damaged, cell.has_bad_snapshot) = (false, false);
     }
 
-    /// A node that was founded with another list makes no progress, because no other one votes with
-    /// it.
+    /// Checks that a node bootstrapped with different members makes no progress, since no peer may
+    /// vote for it.
     pub(crate) fn check_odd(&self, at: usize) -> Result<(), Broken> {
         let Some(running) = &self.cells[at].running else { return Ok(()) };
         let core = running.node.core();
         match (core.leader(), core.last_index()) {
             (None, Index(1)) => Ok(()),
-            other => Err(format!("n{}: founded otherwise, and has come to {other:?}", at + 1)),
+            other => Err(format!("n{}: misconfigured, but advanced to {other:?}", at + 1)),
         }
     }
 
-    /// A node whose log says that another directory acts for it ends.
+    /// Stops a node whose log says that its member ID is bound to another data directory.
     pub(crate) fn stop_unseated(&mut self, at: usize) {
         let running = self.cells[at].running.as_ref();
         if running.is_some_and(|running| running.node.core().is_unseated()) {
@@ -101,22 +101,22 @@ impl World {
         }
     }
 
-    /// Somebody starts a copy of a node's configuration and certificates, again and again, and asks
-    /// for its place. It is the same node in all of a seed, so that the leader can hear its answer.
+    /// Simulates a clone with a node's configuration and certificates that requests to replace the
+    /// node. A seed always clones the same node, so that the leader has time to hear from it.
     pub(crate) fn copy_node(&mut self) {
         let node = self.options.seed as usize % self.options.nodes;
         if !self.options.changes_members || self.is_removed(node) {
             return;
         }
         self.coverage.count(match self.cells[node].running {
-            Some(_) => "seat: a copy asks for the place of a node that runs",
-            None => "seat: a copy asks for the place of a node that is down",
+            Some(_) => "binding: clone of a running node",
+            None => "binding: clone of a stopped node",
         });
         self.ask_to_replace(NodeId(node as u64 + 1));
     }
 
-    /// A leader that gives a member's place to another data directory has had no answer of that
-    /// member for a while.
+    /// Checks that a leader replaces a member's data directory only after that member has been
+    /// unresponsive for a while.
     pub(crate) fn check_places(&mut self, at: usize) -> Result<(), Broken> {
         let election_ticks = self.cells[at].tuning.election_ticks;
         let Some(running) = &mut self.cells[at].running else { return Ok(()) };
@@ -126,15 +126,15 @@ impl World {
             return Ok(());
         };
         let tick_us = TICK_US * 1000 / self.options.clock_permille[at];
-        // Half of the least time that the core waits: an answer may have been on its way.
+        // Half of the minimum that Raft waits, because a response may have been in flight.
         let silence_us = u64::from(election_ticks) * 5 * tick_us;
         for (id, learner) in &core.membership().learners {
             let Some(owner) = learner.replaces.filter(|_| id.0 > before) else { continue };
             let answered = running.places.answered_us.get(&owner).copied();
-            self.coverage.count("seat: given to another directory");
+            self.coverage.count("binding: moved to another directory");
             if owner == core.id() || answered.is_some_and(|at| at + silence_us > self.now) {
                 return Err(format!(
-                    "n{}: {id} gets the place of {owner}, which answered at {answered:?}, at {}",
+                    "n{}: {id} replaces {owner}, which responded at {answered:?}, at {}",
                     at + 1,
                     self.now
                 ));
@@ -143,7 +143,7 @@ impl World {
         Ok(())
     }
 
-    /// A node that hears no leader asks the others for the members.
+    /// Makes a node that has had no leader for a while query its peers for the membership.
     pub(crate) fn look_around(&mut self, node: usize) {
         let patience = self.cells[node].tuning.election_ticks * 2;
         let Some(running) = &mut self.cells[node].running else { return };
@@ -165,7 +165,7 @@ impl World {
             })
             .collect();
         for members in told {
-            self.coverage.count("seat: members asked for");
+            self.coverage.count("binding: membership queried");
             if members.membership.data.get(&id).is_some_and(|acting| *acting != data) {
                 return self.unseat(node);
             }
@@ -175,13 +175,13 @@ impl World {
         }
     }
 
-    /// A stranger sends a message to every node.
+    /// Delivers a forged message from an unknown peer to every node.
     pub(crate) fn forge_everywhere(&mut self) -> Result<(), Broken> {
         (0..self.cells.len()).try_for_each(|node| self.forge(node))
     }
 
-    /// A message of a sender without a seat reaches a node, past all checks of connections. It must
-    /// have no effect.
+    /// Delivers a Raft message from a non-member directly to a node, bypassing connection
+    /// admission, and checks that it has no effect.
     fn forge(&mut self, node: usize) -> Result<(), Broken> {
         let Some((id, data, term)) = self.draw_stranger(node) else { return Ok(()) };
         let body = self.draw_body();
@@ -191,7 +191,7 @@ impl World {
         let to = running.node.core().id();
         let message = Message { from: id, data, to, term, body };
         let mut output = Output::default();
-        // The node's own work comes first.
+        // Drain the node's pending work first, so that any output is due to the forged message.
         let idle = || Input { now_ms: wall_ms, clock_ms: now_ms, ..Input::default() };
         running.node.step_in(&mut idle(), &mut output);
         running.work.append(&mut output.log_work);
@@ -211,7 +211,7 @@ impl World {
             && forged.contradictions.is_empty()
             && forged.send_snapshots.is_empty();
         if before != after || !is_silent {
-            return Err(format!("n{}: {message:?} turned {before:?} into {after:?}", node + 1));
+            return Err(format!("n{}: {message:?} changed {before:?} to {after:?}", node + 1));
         }
         for (message, batches) in output.messages {
             self.send(&message, &batches);
@@ -220,7 +220,8 @@ impl World {
         Ok(())
     }
 
-    /// An id and a data directory without a seat at this node, and a term that would tempt it.
+    /// A random node ID and data directory that this node must ignore, with a current or higher
+    /// term.
     fn draw_stranger(&mut self, node: usize) -> Option<(NodeId, DataId, Term)> {
         let cells = self.cells.len() as u64;
         let id = NodeId(match self.rng.below(4) {
@@ -231,7 +232,7 @@ impl World {
         });
         let data = DataId(match self.rng.coin() {
             true => self.rng.next(),
-            // Perhaps the directory of a member, under another id.
+            // This may be a member's data directory ID under another node ID.
             false => 1001 + self.rng.below(cells),
         });
         let jump = *self.rng.pick(&[0, 1, 1, 3]);
@@ -242,9 +243,9 @@ impl World {
             return None;
         }
         match standing {
-            Standing::Unknown => self.coverage.count("stranger: unknown"),
-            Standing::Removed => self.coverage.count("stranger: removed"),
-            Standing::OtherData => self.coverage.count("stranger: a member's clone"),
+            Standing::Unknown => self.coverage.count("forged: unknown peer"),
+            Standing::Removed => self.coverage.count("forged: removed member"),
+            Standing::OtherData => self.coverage.count("forged: clone of a member"),
             Standing::Voter | Standing::Learner | Standing::Leaving | Standing::Founder => {
                 return None;
             }
@@ -278,8 +279,7 @@ impl World {
         }
     }
 
-    /// After the faults, members that have lost their data are replaced: an operator lets new ones
-    /// in.
+    /// Replaces a member that has lost its data, as an operator would once the faults have stopped.
     pub(crate) fn replace_lost(&mut self) {
         let Some(membership) = self.truth.membership().cloned() else { return };
         let stopped = |&id: &NodeId| {

@@ -1,7 +1,7 @@
-//! The keys and leases as `docs/model.md` describes them, written again without shared code.
+//! A reference model of keys and leases, written from `docs/model.md` without shared code.
 //!
-//! It keeps every version of every key, so each answer can be compared with each revision. `steps`
-//! has the transactions.
+//! It keeps every version of every key, so that a response can be compared with any revision.
+//! Transactions are in `steps`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -28,12 +28,12 @@ pub(crate) struct Row {
 }
 
 impl Row {
-    /// A row that a node has shown.
+    /// Converts a row returned by a node.
     pub(crate) fn of(row: &store::Row<'_>) -> Row {
         Row::with(row.key, &row.versioned())
     }
 
-    /// The same for a key and its value.
+    /// Converts a key and its versioned value returned by a node.
     pub(crate) fn with(key: &[u8], found: &store::Versioned<'_>) -> Row {
         Row {
             key: key.to_vec(),
@@ -46,17 +46,17 @@ impl Row {
     }
 }
 
-/// A revision, and the key from then on; `None` if it was removed.
+/// A revision, and the key's state as of that revision (`None` if it was deleted).
 pub(crate) type Version = (u64, Option<Row>);
 
-/// A revision that some entry made.
+/// A revision: the entry that created it, and the keys that it changed.
 struct Made {
     by: Committed,
     /// The changed keys, in the order of the changes.
     keys: Vec<Vec<u8>>,
 }
 
-/// Where and when an entry was committed.
+/// The log index and logical time at which an entry was committed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Committed {
     pub(crate) index: u64,
@@ -66,17 +66,17 @@ pub(crate) struct Committed {
 #[derive(Default)]
 pub(crate) struct State {
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
-    /// All revisions from the second on.
+    /// All revisions, starting with revision 2.
     made: Vec<Made>,
-    /// The time of each lease in seconds.
+    /// The TTL of each lease, in seconds.
     leases: BTreeMap<LeaseId, u64>,
-    /// Those that end with their last key.
+    /// The leases that are revoked when their last key is deleted.
     own_leases: BTreeSet<LeaseId>,
-    /// Where the oldest readable revision rose, and to which one.
+    /// The log index and new oldest readable revision of each history compaction.
     compacted: Vec<(u64, u64)>,
-    /// The end of each join token, and the machine that has used it.
+    /// The expiry time of each join token, and the machine that redeemed it, if any.
     tokens: BTreeMap<[u8; 32], (u64, Option<Newcomer>)>,
-    /// The changes of the revision that is being made.
+    /// The keys changed by the revision in progress.
     changes: Vec<Vec<u8>>,
 }
 
@@ -128,7 +128,7 @@ impl State {
         (outcome, Vec::new())
     }
 
-    /// A join token is made, or a machine shows one.
+    /// Applies the creation or redemption of a join token.
     fn enrol(&mut self, op: &UsersOp) -> Outcome {
         let refusal = match op {
             UsersOp::Invite { digest, invitation } => {
@@ -157,12 +157,12 @@ impl State {
                     _ => UsersRefusal::InvitationUnknown,
                 }
             }
-            other => panic!("no client of the simulation does this: {other:?}"),
+            other => panic!("no simulated client sends this: {other:?}"),
         };
         Outcome::UsersRefused(refusal)
     }
 
-    /// A transaction of one step, whose outcome has a shorter form.
+    /// Applies a single-step transaction, whose outcome is reported as `Written`.
     fn one(&mut self, by: Committed, key: &[u8], step: &Step<'_>) -> Outcome {
         let existed = self.now(key).is_some();
         match self.transact(by, std::slice::from_ref(step)).0 {
@@ -171,7 +171,7 @@ impl State {
         }
     }
 
-    /// Ends a lease and removes its keys. False if there is none.
+    /// Revokes a lease and deletes its keys. Returns false if the lease does not exist.
     pub(crate) fn end_lease(&mut self, by: Committed, id: LeaseId) -> bool {
         if self.leases.remove(&id).is_none() {
             return false;
@@ -190,18 +190,18 @@ impl State {
         }
     }
 
-    /// A put makes a lease for its key, unless an earlier step has made it.
+    /// Grants the lease that a put creates for its key, unless an earlier step already did.
     pub(crate) fn grant_own(&mut self, id: LeaseId, ttl_s: u64) {
         self.leases.entry(id).or_insert(ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX));
         self.own_leases.insert(id);
     }
 
-    /// The number of leases that end with their last key.
+    /// The number of leases that are revoked when their last key is deleted.
     pub(crate) fn own_leases(&self) -> usize {
         self.own_leases.len()
     }
 
-    /// Changes a key in the revision that is being made.
+    /// Changes a key in the revision in progress.
     pub(crate) fn change(&mut self, key: &[u8], row: Option<Row>) {
         let revision = self.newest() + 1;
         let versions = self.keys.entry(key.to_vec()).or_default();
@@ -211,7 +211,7 @@ impl State {
         self.changes.push(key.to_vec());
     }
 
-    /// An entry is applied. It has made a revision if it has changed something.
+    /// Completes an entry. Returns whether it changed any key, and so created a revision.
     pub(crate) fn finish(&mut self, by: Committed) -> bool {
         let keys = std::mem::take(&mut self.changes);
         let has_changed = !keys.is_empty();
@@ -243,13 +243,13 @@ impl State {
         risen.checked_sub(1).map_or(1, |place| self.compacted[place].1)
     }
 
-    /// The entry that made a revision; index 0 for the first, which no entry made.
+    /// The entry that created a revision. Index 0 for revision 1, which no entry created.
     pub(crate) fn made_by(&self, revision: u64) -> Committed {
         let place = revision.checked_sub(2);
         place.map_or(Committed::default(), |place| self.made[place as usize].by)
     }
 
-    /// The lease's time in seconds.
+    /// The TTL of a lease in seconds, if the lease exists.
     pub(crate) fn lease(&self, id: LeaseId) -> Option<u64> {
         self.leases.get(&id).copied()
     }
@@ -260,7 +260,7 @@ impl State {
         self.keys.keys().filter(has_it).cloned().collect()
     }
 
-    /// A key with all changes so far, those of an unfinished revision included.
+    /// The current state of a key, including changes of the revision in progress.
     pub(crate) fn now(&self, key: &[u8]) -> Option<&Row> {
         self.row_at(key, u64::MAX)
     }
@@ -283,8 +283,8 @@ impl State {
         self.keys.get(key).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// All changes of some keys in some revisions, in order: the revision, and the key after it and
-    /// before it. Before the oldest revision nothing can be read.
+    /// The changes to `range` in `revisions`, in order, as (revision, new row, previous row). The
+    /// previous row is omitted if it predates the `oldest` readable revision.
     pub(crate) fn changes(
         &self,
         range: &KeyRange<'_>,
@@ -304,7 +304,7 @@ impl State {
         changes
     }
 
-    /// Whether there is a lease of at most so many seconds.
+    /// Whether any lease has a TTL of at most `ttl_s`.
     pub(crate) fn has_lease_within(&self, ttl_s: u64) -> bool {
         self.leases.values().any(|own| *own <= ttl_s)
     }

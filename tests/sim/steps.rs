@@ -1,4 +1,4 @@
-//! Transactions as `docs/model.md` and `proto::txn` describe them, one step after the other.
+//! A reference model of transactions, as `docs/model.md` and `proto::txn` describe them.
 
 use std::cmp::Ordering;
 
@@ -10,7 +10,7 @@ use quicraft::store::{self, StepResult};
 
 use crate::state::{Committed, Row, State};
 
-/// The result of a step.
+/// The result of one transaction step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Shown {
     If(bool),
@@ -20,7 +20,7 @@ pub(crate) enum Shown {
 }
 
 impl Shown {
-    /// A result that a node has shown.
+    /// Converts a step result returned by a node.
     pub(crate) fn of(result: &StepResult<'_>) -> Shown {
         let rows = |rows: &[store::Row<'_>]| rows.iter().map(Row::of).collect();
         match result {
@@ -35,7 +35,7 @@ impl Shown {
 }
 
 impl State {
-    /// Applies a transaction: all comparisons see the state before it, each step those before it.
+    /// Applies a transaction. Comparisons see the initial state; steps see earlier steps' effects.
     pub(crate) fn transact(&mut self, by: Committed, steps: &[Step<'_>]) -> (Outcome, Vec<Shown>) {
         let mut way = Vec::new();
         self.find_way(steps, self.newest(), &mut way);
@@ -54,7 +54,7 @@ impl State {
         (Outcome::Transacted { revision: self.newest(), succeeded, has_changed }, results)
     }
 
-    /// The results of a transaction that only reads, at a revision.
+    /// The results of a read-only transaction at revision `at`.
     pub(crate) fn query(&self, steps: &[Step<'_>], at: u64) -> Vec<Shown> {
         let mut way = Vec::new();
         self.find_way(steps, at, &mut way);
@@ -65,7 +65,7 @@ impl State {
         way.iter().map(result).collect()
     }
 
-    /// Compares, and finds the steps that happen, each with the verdict if it compares.
+    /// Evaluates the comparisons and collects the steps to execute, each `If` with its result.
     fn find_way<'t, 'a>(
         &self,
         steps: &'t [Step<'a>],
@@ -91,7 +91,7 @@ impl State {
         let fits = |row: Option<&Row>| {
             let number = |of: fn(&Row) -> u64| row.map_or(0, of);
             let order = match compare.operand {
-                // A missing key has no value, and no relation holds.
+                // Every value comparison fails for a missing key.
                 Operand::Value(value) => row.map(|row| row.value[..].cmp(value)),
                 Operand::Version(version) => Some(number(|row| row.version).cmp(&version)),
                 Operand::CreateRevision(revision) => {
@@ -110,7 +110,7 @@ impl State {
         (is_missing && fits(None)) || (!is_missing && rows.iter().all(|row| fits(Some(row))))
     }
 
-    /// Why a step cannot be done.
+    /// The error outcome if a step cannot be executed.
     fn refusal(&self, step: &Step<'_>) -> Option<Outcome> {
         match *step {
             Step::Put { key, value, lease, .. } => {

@@ -1,4 +1,4 @@
-//! The sync thread of a node: one batch of records after the other.
+//! Simulates a node's sync thread, which writes one batch of WAL records at a time.
 
 use quicraft::wal;
 
@@ -7,7 +7,7 @@ use crate::truth::Broken;
 use crate::world::World;
 
 impl World {
-    /// Gives waiting records to the writer, if it is idle.
+    /// Starts writing the queued WAL records, unless a write is already in progress.
     pub(crate) fn write(&mut self, node: usize) {
         let cell = &mut self.cells[node];
         let (sync_us, life) = (cell.sync_us, cell.life);
@@ -21,13 +21,13 @@ impl World {
         }
     }
 
-    /// The same after a turn.
+    /// Starts the WAL write after a turn, and updates the node's commit index bounds.
     pub(crate) fn write_turn(&mut self, node: usize, has_ticked: bool) {
         self.write(node);
         self.cells[node].note_known(has_ticked);
     }
 
-    /// The work of the sync thread is done.
+    /// Completes the WAL write in progress, and crashes the node if the write fails.
     pub(crate) fn synced(&mut self, node: usize, life: u64) -> Result<(), Broken> {
         let Some(running) = self.cells[node].alive(life) else { return Ok(()) };
         let work = std::mem::take(&mut running.writing);
@@ -43,7 +43,7 @@ impl World {
                 self.coverage.count(if is_full {
                     "disk: full in mid-write"
                 } else {
-                    "disk: sync failed"
+                    "disk: fsync failed"
                 });
                 let power = self.rng.coin();
                 self.crash(node, power);

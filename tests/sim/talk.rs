@@ -1,4 +1,4 @@
-//! Messages between clients and nodes.
+//! Delivery of requests and responses between clients and nodes.
 
 use quicraft::node::{self, Request, RequestBody};
 
@@ -20,7 +20,7 @@ impl World {
         self.be_hostile(number);
         let client = &mut self.clients[number];
         if request > 0 && request == client.first_request && !client.is_idle() {
-            // The last sending was not answered.
+            // The previous attempt timed out.
             let next = client.time_out(self.cells.len(), self.is_calm, &mut self.rng);
             if matches!(next, Next::Rest) {
                 let request = self.new_request(number);
@@ -53,12 +53,12 @@ impl World {
         self.schedule(patience, Event::Ask { client: number, request });
     }
 
-    /// A node answers with what it has, without asking the others.
+    /// Serves a read from a node's local state, without contacting its peers.
     fn read_locally(&mut self, at: usize, to: (u64, u64)) {
-        // A founder with another list than the others may be a cluster of its own.
+        // A node bootstrapped with different members may have formed a separate cluster.
         let cell = &self.cells[at];
         if let Some(running) = cell.running.as_ref().filter(|_| !cell.is_odd) {
-            self.coverage.count("answer: read at any node");
+            self.coverage.count("response: local read");
             let ticket = running.node.ticket();
             self.answer(at, to, node::Answer::Ticket(ticket));
         }
@@ -70,7 +70,7 @@ impl World {
         self.next_request
     }
 
-    /// A node answers a request of this stream.
+    /// Routes a node's response to the sender of the request, identified by its stream ID.
     pub(crate) fn answer(
         &mut self,
         at: usize,
@@ -84,7 +84,7 @@ impl World {
             _ => {}
         }
         if self.rng.permille(self.options.net.loss / 3) && !self.is_calm {
-            self.coverage.count("answer: lost on its way");
+            self.coverage.count("response: lost in flight");
             return;
         }
         let client = stream as usize;
@@ -122,7 +122,7 @@ impl World {
             Next::Again => self.rng.spread(20_000),
         };
         let request = self.new_request(number);
-        // A number of its own, so that it does not look like a timeout.
+        // Use a fresh request ID, so that the next event is not mistaken for a timeout.
         self.clients[number].first_request = request + 1;
         self.next_request += 1;
         self.schedule(wait, Event::Ask { client: number, request: request + 1 });
@@ -131,13 +131,13 @@ impl World {
 }
 
 impl Running {
-    /// Hands a request to the node's next turn.
+    /// Queues a request for the node's next turn.
     pub(crate) fn ask(&mut self, stream: u64, request: u64, body: RequestBody) {
         let asker = self.mailboxes.entry(stream).or_default().asker(request);
         self.input.requests.push(Request { asker, body });
     }
 
-    /// The answers of a turn, each with the stream and the number of its request.
+    /// Takes the responses of a turn, each with its stream ID and request ID.
     pub(crate) fn answers(&mut self) -> Vec<((u64, u64), node::Answer)> {
         self.give_up_forwarded();
         let mut answers = Vec::new();

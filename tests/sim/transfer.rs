@@ -1,4 +1,4 @@
-//! Checkpoints, and snapshots on their way from node to node.
+//! Simulates compactions, checkpoints and snapshot transfers between nodes.
 
 use quicraft::node::{self, Output, Sent, Transfer};
 use quicraft::proto::peer::{SnapshotHeader, StateHash};
@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::world::World;
 
 impl World {
-    /// The checkpoint thread gets its work.
+    /// Schedules the compaction or checkpoint that a turn requested.
     pub(crate) fn begin_checkpoint(&mut self, (node, life): (usize, u64), output: &mut Output) {
         let Some(running) = self.cells[node].alive(life) else { return };
         if let Some(job) = output.compaction.take() {
@@ -25,7 +25,7 @@ impl World {
         }
     }
 
-    /// A part of a node's store is compacted.
+    /// Completes the compaction of one shard of a node's store.
     pub(crate) fn compacted(&mut self, node: usize, life: u64) {
         let Some(running) = self.cells[node].alive(life) else { return };
         let Some(mut job) = running.compaction.take() else { return };
@@ -35,7 +35,7 @@ impl World {
         self.wake(node, 5);
     }
 
-    /// The file of a checkpoint is written.
+    /// Completes a checkpoint by writing its snapshot file.
     pub(crate) fn checkpointed(&mut self, node: usize, life: u64) {
         let cell = &mut self.cells[node];
         let dir = cell.snapshots();
@@ -53,15 +53,15 @@ impl World {
                 Some(Store::load(&dir, &path, STORE).ok()?.0.parts())
             });
             if parts.is_some_and(|parts| parts > 1) {
-                self.coverage.count("snapshot: of several parts");
+                self.coverage.count("snapshot: several shards");
             }
         }
-        let running = self.cells[node].alive(life).expect("it ran a moment ago");
+        let running = self.cells[node].alive(life).expect("the node is still running");
         running.input.checkpoints.push(written);
         self.wake(node, 5);
     }
 
-    /// A node's state hash reaches the others at their next turn, if they run.
+    /// Delivers a node's state hash to the running, reachable peers for their next turn.
     pub(crate) fn tell_state_hash(&mut self, from: usize, hash: StateHash) {
         if self.cells[from].is_odd {
             return;
@@ -75,12 +75,12 @@ impl World {
         }
     }
 
-    /// A leader sends its newest snapshot.
+    /// Starts sending a leader's newest snapshot to a follower.
     pub(crate) fn send_snapshot(&mut self, from: usize, to: usize, life: u64) {
         let cell = &self.cells[from];
         let Some(node) = cell.running.as_ref().map(|running| &running.node) else { return };
         let id = NodeId(to as u64 + 1);
-        // The sender means the directory that it knows, and no other one accepts the snapshot.
+        // Only the data directory that the sender has on record may accept the snapshot.
         let meant = node.core().roster().membership_of(id).and_then(|it| it.data.get(&id).copied());
         let is_refused = meant != Some(self.cells[to].data());
         let dir = cell.snapshots();
@@ -105,7 +105,7 @@ impl World {
         }
     }
 
-    /// The next piece of a snapshot reaches its receiver, or is lost.
+    /// Delivers the next chunk of a snapshot, or fails the transfer.
     pub(crate) fn ship(&mut self, shipment: Box<Shipment>) {
         let Shipment { from, to, life, .. } = *shipment;
         let is_broken = self.cells[from].alive(life).is_none()
@@ -135,11 +135,11 @@ impl World {
         }
     }
 
-    /// The sender gets the result of its snapshot.
+    /// Schedules the report of a snapshot transfer's result to its sender.
     fn report(&mut self, wait: u64, (node, life): (usize, u64), to: usize, sent: Sent) {
         self.coverage.count(match sent {
             Sent::Arrived(_) => "snapshot: installed",
-            Sent::Damaged => "snapshot: arrived damaged",
+            Sent::Damaged => "snapshot: arrived corrupt",
             Sent::Lost => "snapshot: failed to arrive",
         });
         self.schedule(wait, Event::SnapshotReported { node, to, sent, life });
@@ -147,7 +147,7 @@ impl World {
 }
 
 impl Cell {
-    /// Receives the next piece. Returns the result once the transfer is over.
+    /// Receives the next snapshot chunk. Returns the result once the transfer is over.
     fn take_piece(
         &mut self,
         shipment: &Shipment,
@@ -158,14 +158,14 @@ impl Cell {
         let running = self.running.as_mut()?;
         let begun = running.transfer.take();
         let begun = match running.sender.replace(shipment.number) {
-            Some(_) => Ok(begun.expect("the sender's transfer is under way")),
+            Some(_) => Ok(begun.expect("a transfer is in progress")),
             None => {
                 let (index, bytes) = (shipment.file.index(), shipment.file.bytes());
                 let (term, digest) = (shipment.term, shipment.file.digest());
                 let begun =
                     Transfer::begin(SnapshotHeader { term, index, bytes, digest }, begun, &dir);
                 if begun.as_ref().is_ok_and(|begun| begun.offset() > 0) {
-                    coverage.count("snapshot: went on where it broke off");
+                    coverage.count("snapshot: transfer resumed");
                 }
                 begun
             }
@@ -173,16 +173,16 @@ impl Cell {
         let Ok(mut transfer) = begun else { return Some(Sent::Lost) };
         if !transfer.is_whole() {
             if transfer.needless().is_some_and(|bytes| !bytes.is_empty()) {
-                coverage.count("snapshot: files were there already");
+                coverage.count("snapshot: existing files skipped");
             }
-            // The sender may learn late what it can leave out.
+            // The sender may learn late which ranges it can skip.
             let at = if shipment.skips { transfer.wanted() } else { transfer.offset() };
             let piece = shipment.file.read(at, shipment.piece_bytes);
             let mut piece = match piece {
                 Ok(piece) => piece,
                 Err(error) => return Some(unreadable(&error)),
             };
-            // The sender's disk returned other bytes than it holds.
+            // Simulate a corrupt read on the sender's disk.
             piece[0] ^= u8::from(is_changed);
             if transfer.add(at, &piece).is_err() {
                 return Some(Sent::Lost);
@@ -205,17 +205,17 @@ impl Cell {
     }
 }
 
-/// The end of a transfer whose sender cannot read its own snapshot. A damaged one is made anew.
+/// The result of a transfer whose sender cannot read the snapshot. A corrupt snapshot is retaken.
 fn unreadable(error: &store::Error) -> Sent {
     if matches!(error, store::Error::Corrupt { .. }) { Sent::Damaged } else { Sent::Lost }
 }
 
-/// A snapshot on its way from one node to another.
+/// A snapshot transfer in progress between two nodes.
 pub(crate) struct Shipment {
     number: u64,
     from: usize,
     to: usize,
-    /// The sender's.
+    /// The sender's process epoch.
     life: u64,
     term: Term,
     data: DataId,

@@ -1,6 +1,6 @@
-//! The decisions of the whole cluster, seen from outside. Every node must agree with them at each
-//! step. Each committed entry is kept as it was first seen, and a separate model computes its
-//! effect.
+//! The oracle: a global record of what the cluster has decided, against which every node is checked
+//! after each turn. It records each committed entry when first seen, and applies it to an
+//! independent model.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -18,42 +18,42 @@ use crate::model::Model;
 use crate::state::{Committed, Row};
 use crate::versions::LogLevel;
 
-/// The broken rule, in words.
+/// A description of a violated invariant.
 pub(crate) type Broken = String;
 
 #[derive(Default)]
 pub(crate) struct Truth {
-    /// Term of each committed entry, by index from 1.
+    /// The term of each committed entry, starting at index 1.
     terms: Vec<Term>,
-    /// The term of the first node that was seen to have committed each entry. The entry was
-    /// committed in that term or before.
+    /// For each entry, the term of the first node seen to commit it. The entry was committed in
+    /// that term or earlier.
     committed_in: Vec<Term>,
     leaders: BTreeMap<Term, usize>,
-    /// The members from each committed change on.
+    /// Each committed membership, by log index.
     memberships: BTreeMap<u64, Membership>,
-    /// Hash of the store's state at each index at which some node was seen.
+    /// The store's state hash at each applied index at which any node was observed.
     states: HashMap<u64, u64>,
     pub(crate) model: Model,
     pub(crate) clock: LogClock,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) level: LogLevel,
-    /// The present, in the order of requests and answers.
+    /// A logical clock that orders requests and responses.
     pub(crate) moment: u64,
 }
 
-/// The simulator's record of a node between its turns. It begins anew with each start.
+/// What the oracle last observed of a node. It is reset when the node restarts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Seen {
     commit: u64,
     applied: u64,
     role: Option<(Term, RoleKind)>,
-    /// The most that may be uncommitted after this turn.
+    /// The limit on the node's uncommitted bytes after the current turn.
     pub(crate) uncommitted_max: u64,
     pub(crate) clock: SeenClock,
 }
 
 impl Truth {
-    /// The present, for clients.
+    /// The current logical and simulated time.
     pub(crate) fn now(&self) -> Now {
         Now { moment: self.moment, us: self.clock.now_us }
     }
@@ -63,25 +63,25 @@ impl Truth {
         self.terms.len() as u64
     }
 
-    /// The members now.
+    /// The latest committed membership.
     pub(crate) fn membership(&self) -> Option<&Membership> {
         self.memberships.last_key_value().map(|(_, membership)| membership)
     }
 
-    /// Whether the log has the founders' directories.
+    /// Whether bootstrap is complete: the log records the initial members' data directories.
     pub(crate) fn is_founded(&self) -> bool {
         self.membership().is_some_and(|membership| !membership.is_founding())
     }
 
-    /// Whether these are a quorum for an entry: of the members at its place in the log, or of those
-    /// in a later membership that was decided before the entry was committed.
+    /// Whether `holders` are a quorum for the entry at `index`, either in the membership at that
+    /// index or in a later one that took effect before the entry was committed.
     pub(crate) fn has_quorum(&self, index: u64, holders: &BTreeSet<NodeId>) -> bool {
         let before = self.memberships.range(..=index).next_back();
         let after = self.memberships.range(index + 1..);
         before.into_iter().chain(after).any(|(_, membership)| membership.has_quorum(holders))
     }
 
-    /// Looks at a node after its turn.
+    /// Checks a node's state against the oracle after a turn.
     pub(crate) fn check(
         &mut self,
         at: usize,
@@ -93,7 +93,7 @@ impl Truth {
         let hard = core.hard_state();
         let commit = hard.commit_index.0;
         if commit < seen.commit {
-            return Err(format!("n{}: commit went back from {} to {commit}", at + 1, seen.commit));
+            return Err(format!("n{}: commit index fell from {} to {commit}", at + 1, seen.commit));
         }
         for index in seen.commit + 1..=commit {
             self.check_entry(at, node, index, coverage)?;
@@ -102,7 +102,7 @@ impl Truth {
         let members = &core.membership_at(hard.commit_index).membership;
         let known = self.memberships.range(..=commit).next_back();
         if known.is_some_and(|(_, known)| known != members) {
-            return Err(format!("n{}: goes by {members:?} at {commit}, not {known:?}", at + 1));
+            return Err(format!("n{}: membership {members:?} at {commit}, not {known:?}", at + 1));
         }
         let (applied, hash) = node.applied();
         if applied.0 < seen.applied || applied.0 > commit {
@@ -115,22 +115,22 @@ impl Truth {
                 (node.reader().latest(), self.model.state.revision_at(applied.0));
             if revision.0 != expected {
                 let n = at + 1;
-                return Err(format!("n{n}: revision {revision} at {applied} and not {expected}"));
+                return Err(format!("n{n}: revision {revision} at {applied}, not {expected}"));
             }
             let (oldest, expected) =
                 (node.reader().oldest(), self.model.state.oldest_at(applied.0));
             if oldest.0 != expected {
                 let n = at + 1;
-                return Err(format!("n{n}: reads from {oldest} on at {applied}, not {expected}"));
+                return Err(format!("n{n}: oldest revision {oldest} at {applied}, not {expected}"));
             }
             let (level, expected) = (node.level(), self.level.at(applied.0));
             if level != expected {
                 let n = at + 1;
-                return Err(format!("n{n}: level {level} at {applied} and not {expected}"));
+                return Err(format!("n{n}: feature level {level} at {applied}, not {expected}"));
             }
             match self.states.insert(applied.0, hash) {
                 Some(other) if other != hash => {
-                    return Err(format!("n{}: another state at index {applied}", at + 1));
+                    return Err(format!("n{}: state diverged at index {applied}", at + 1));
                 }
                 Some(_) => coverage.count("check: state compared with another node's"),
                 None => {}
@@ -146,7 +146,7 @@ impl Truth {
         Ok(())
     }
 
-    /// Election safety and leader completeness (Raft 5.4.3).
+    /// Checks election safety and leader completeness (Raft 5.4.3).
     fn check_leader(
         &mut self,
         at: usize,
@@ -158,20 +158,20 @@ impl Truth {
         coverage.count("role: leader");
         let other = *self.leaders.entry(term).or_insert(at);
         if other != at {
-            return Err(format!("n{} and n{} both lead in term {term}", at + 1, other + 1));
+            return Err(format!("n{} and n{} are both leaders in term {term}", at + 1, other + 1));
         }
-        // A leader may be elected late, while another one leads in a later term already. It need
-        // not have the entries that the other one has committed.
+        // A node may win an old election after a later term already has a leader. It need not have
+        // the entries committed in that later term.
         let before = self.committed_in.iter().rposition(|committed_in| *committed_in < term);
         let last = Index(before.map_or(0, |place| place as u64 + 1));
-        coverage.count("check: leader holds all that is committed");
+        coverage.count("check: leader has all committed entries");
         if core.last_index() < last {
             let has = core.last_index();
-            return Err(format!("n{} leads and has entries up to {has} of {last}", at + 1));
+            return Err(format!("n{} is leader with last index {has}, below {last}", at + 1));
         }
         match core.term_at(last) {
             Some(term) if last.0 > 0 && term != self.terms[last.0 as usize - 1] => {
-                Err(format!("n{} leads with another entry at {last}", at + 1))
+                Err(format!("n{} is leader with a conflicting entry at {last}", at + 1))
             }
             _ => Ok(()),
         }
@@ -189,28 +189,28 @@ impl Truth {
             coverage.count("check: entry compared with another node's");
             if known != term {
                 let n = at + 1;
-                return Err(format!("n{n} committed term {term} at {index}, another {known}"));
+                return Err(format!("n{n} committed term {term} at {index}, but a peer {known}"));
             }
             return Ok(());
         }
         if index != self.committed() + 1 {
-            return Err(format!("n{} commits {index}, known are {}", at + 1, self.committed()));
+            return Err(format!("n{} commits {index}, last known is {}", at + 1, self.committed()));
         }
         let entry = match node.entry(Index(index)) {
             Ok(entry) => entry,
-            // Another node will show it, or this one's damage stops it.
+            // Unreadable entries on a corrupt node are handled before this check.
             Err(error) => return Err(format!("n{}: cannot read entry {index}: {error}", at + 1)),
         };
         self.terms.push(term);
         self.committed_in.push(node.core().hard_state().term);
         if entry.kind == EntryKind::Membership {
             let membership = proto::decode(&entry.body, "membership")
-                .map_err(|error| format!("entry {index} holds a {error}"))?;
+                .map_err(|error| format!("entry {index}: {error}"))?;
             self.memberships.insert(index, membership);
         }
         if entry.kind == EntryKind::Command {
-            let (owner, command) = decode_entry(&entry.body)
-                .map_err(|error| format!("entry {index} holds a {error}"))?;
+            let (owner, command) =
+                decode_entry(&entry.body).map_err(|error| format!("entry {index}: {error}"))?;
             if let Command::Clock { now_ms } = command {
                 self.clock.committed((index, term), now_ms, coverage)?;
             }
@@ -230,18 +230,18 @@ impl Truth {
     ) -> Result<(), Broken> {
         match command {
             Command::ExpireLeases { ids } => {
-                coverage.count("lease: its time was up");
+                coverage.count("lease: expired");
                 let proposed_us = self.clock.proposed(place)?;
                 ids.iter().try_for_each(|&id| self.lifetimes.end(id, proposed_us))?;
             }
-            Command::AgeLeases { .. } => coverage.count("lease: its time was written down"),
-            Command::RenewLease { .. } => coverage.count("lease: kept alive by the log"),
+            Command::AgeLeases { .. } => coverage.count("lease: checkpointed"),
+            Command::RenewLease { .. } => coverage.count("lease: renewed through the log"),
             _ => {}
         }
         Ok(())
     }
 
-    /// Whether a node's whole content equals the model's.
+    /// Checks that all keys in a node's store match the model.
     pub(crate) fn check_content(&self, at: usize, node: &Node) -> Result<(), Broken> {
         let reader = node.reader();
         let revision = reader.latest();

@@ -1,5 +1,5 @@
-//! Two versions of the program in one cluster: the same code with two tables of feature levels. The
-//! older one does not know writes without a session.
+//! Rolling upgrades. Two versions are simulated by the same code with different feature level
+//! tables; the older version does not support sessionless writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::truth::Broken;
 use crate::world::World;
 
 const OLD: Levels = Levels { highest: Level(1), needed };
-/// What every operator starts in the end.
+/// The feature levels of the newer version.
 pub(crate) const NEW: Levels = Levels { highest: Levels::OWN.highest, needed };
 
 fn needed(command: &Command<'_>) -> Level {
@@ -23,7 +23,7 @@ fn needed(command: &Command<'_>) -> Level {
     }
 }
 
-/// What a new node runs: in a seed with two versions some begin with the newer one.
+/// The version that a new node starts with. In a rolling upgrade, some start on the newer one.
 pub(crate) fn first(id: usize, seed: u64, is_rolling: bool) -> Levels {
     match is_rolling {
         true if seed >> (id % 8) & 3 == 0 => NEW,
@@ -32,12 +32,12 @@ pub(crate) fn first(id: usize, seed: u64, is_rolling: bool) -> Levels {
     }
 }
 
-/// The level of the cluster, as its log says.
+/// The cluster's feature level, according to the committed log.
 pub(crate) struct LogLevel {
     newest: Levels,
-    /// Where it rose, and to what.
+    /// The log index and new level of each feature level increase.
     raised: Vec<(u64, Level)>,
-    /// The nodes that have run the newer version at some time.
+    /// The nodes that have ever run the newer version.
     renewed: BTreeSet<NodeId>,
 }
 
@@ -48,7 +48,7 @@ impl Default for LogLevel {
 }
 
 impl LogLevel {
-    /// After the entry at `index`.
+    /// The feature level after the entry at `index`.
     pub(crate) fn at(&self, index: u64) -> Level {
         let before = self.raised.iter().rev().find(|(raised_at, _)| *raised_at <= index);
         before.map_or(Level::FIRST, |(_, level)| *level)
@@ -58,8 +58,8 @@ impl LogLevel {
         self.at(u64::MAX)
     }
 
-    /// A command is committed: the level allows it, and only what all members support becomes the
-    /// level.
+    /// Checks a committed command: the feature level must allow it, and may be raised only to a
+    /// level that all members support.
     pub(crate) fn committed(
         &mut self,
         (index, command): (u64, &Command<'_>),
@@ -71,7 +71,7 @@ impl LogLevel {
             let needed = (self.newest.needed)(command);
             let is_allowed = needed <= level;
             return is_allowed.then_some(()).ok_or_else(|| {
-                format!("entry {index} needs level {needed}, and the cluster has {level}")
+                format!("entry {index} needs feature level {needed}, but the cluster has {level}")
             });
         };
         let members = memberships.range(..=index).next_back().map(|(_, it)| it.members());
@@ -89,14 +89,14 @@ impl LogLevel {
 }
 
 impl World {
-    /// Lets the checks know that there are two versions.
+    /// Configures the oracle for a run with two versions.
     pub(crate) fn begin_versions(&mut self) {
         if self.options.is_rolling {
             self.truth.level.newest = NEW;
         }
     }
 
-    /// A node has started.
+    /// Records the version that a node has started with.
     pub(crate) fn note_version(&mut self, node: usize) {
         if self.is_new(node) {
             self.truth.level.renewed.insert(NodeId(node as u64 + 1));
@@ -107,8 +107,8 @@ impl World {
         self.cells[node].levels.highest == NEW.highest
     }
 
-    /// An operator rolls the cluster up, node by node, or takes a node back to the older version.
-    /// If the level has risen, that node does not get far.
+    /// Upgrades the next old node, or rolls a node back. A node that is rolled back after the
+    /// feature level was raised must stop.
     pub(crate) fn change_version(&mut self, anyone: usize) {
         if !self.options.is_rolling {
             return;
@@ -117,7 +117,7 @@ impl World {
         let old = (0..nodes).map(|step| (anyone + step) % nodes).find(|&node| !self.is_new(node));
         match old {
             Some(node) if self.rng.permille(800) => {
-                self.coverage.count("version: a node rolled up");
+                self.coverage.count("version: a node upgraded");
                 self.restart_as(node, NEW);
             }
             _ if self.is_new(anyone) => {
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// The faults are over, and perhaps the operator ends what was begun.
+    /// Usually completes the rolling upgrade once the faults have stopped.
     pub(crate) fn finish_versions(&mut self) {
         if !self.options.is_rolling || self.rng.permille(300) {
             return;
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// A node of the older version has stopped because of the level, and its operator knows why.
+    /// Upgrades an old node that stopped because it does not support the feature level.
     pub(crate) fn renew(&mut self, node: usize) {
         if !self.is_new(node) {
             self.coverage.count("version: an old node stopped at the level");
@@ -157,11 +157,11 @@ impl World {
         self.restart_later(node);
     }
 
-    /// Whether the level is what it must be by now: members that all run the newer version raise
-    /// it.
+    /// Whether the feature level is up to date: it must be raised once all members run the newer
+    /// version.
     pub(crate) fn has_due_level(&self) -> bool {
         let members = self.truth.membership().map(Membership::members).unwrap_or_default();
-        // Who has lost its data is no member any more, whatever version it runs.
+        // A node that lost its data no longer acts as a member, whatever version it runs.
         let takes_part = |cell: &Cell| cell.running.is_some() && !cell.is_odd && !cell.has_lost;
         let supports = |id: &NodeId| {
             let node = id.0 as usize - 1;

@@ -1,11 +1,10 @@
-//! The cost of distance: a calm cluster in one region and in three, timed by the simulated clock.
+//! Measures the simulated latency of a fault-free cluster in one region and across three regions.
 //!
-//! Disks take a tenth of a millisecond, and the client stands beside the leader. So the result is
-//! the protocol's round trips, and each must match the theory: one to the nearest follower for a
-//! write and for a read, none for a read by lease.
+//! An fsync takes 0.1 ms and the client is next to the leader, so the latency reflects the
+//! protocol's round trips. It must match the theory: one round trip to the nearest follower for a
+//! write or a quorum read, and none for a lease read.
 //!
-//! `cargo test --release --test sim -- --wan` shows the table, and every run of the simulator
-//! checks it.
+//! `cargo test --release --test sim -- --wan` prints the table, and every simulator run checks it.
 
 use quicraft::node::{Answer, RequestBody};
 use quicraft::proto;
@@ -15,10 +14,10 @@ use crate::options::{Disk, Net, Options, Protocol, Tuning};
 use crate::truth::Broken;
 use crate::world::{TICK_US, World};
 
-/// The places of the nodes.
+/// A geographic placement of three nodes, with suitable Raft timeouts.
 struct Layout {
     name: &'static str,
-    /// Microseconds one way, from each to each.
+    /// The one-way latency between each pair of nodes, in microseconds.
     distances: [[u64; 3]; 3],
     heartbeat_ticks: u32,
     election_ticks: u32,
@@ -40,30 +39,29 @@ const LAYOUTS: [Layout; 2] = [
 ];
 const SEEDS: u64 = 12;
 const ASKED: u64 = 40;
-/// Puts that are sent at the same time, and their bytes.
+/// The number of puts in a burst, and their total size.
 const POURED: u64 = 2048;
 const POURED_BYTES: u64 = 8 << 20;
-/// Bytes in flight to one follower.
+/// The limit on bytes in flight to one follower.
 const WINDOW_BYTES: u64 = 1 << 20;
-/// Additional time for turns, syncs and hand-overs.
+/// The allowance for turns, fsyncs and thread handoffs.
 const SLACK_US: u64 = 3000;
-/// Answers to this stream are for [`probe`].
+/// The stream ID for responses to [`probe`].
 pub(crate) const PROBE: u64 = u64::MAX - 1;
 
-/// One measured kind of work: latencies in microseconds, each with the least and the most that
-/// theory allows.
+/// One kind of operation and its measured latencies in microseconds, each with its theoretical
+/// minimum and maximum.
 struct Row {
     work: &'static str,
     seen: Vec<(u64, u64, u64)>,
 }
 
-/// Measures everything. Returns the table, or the work that took less or more time than possible.
+/// Runs all measurements. Returns the table, or an error if any latency is out of bounds.
 pub(crate) fn check() -> Result<String, Broken> {
     let mut table = format!("{:14} {:26} {:>9} {:>9} {:>9}\n", "", "ms", "p50", "p99", "at most");
     for layout in &LAYOUTS {
-        let mut rows =
-            ["put", "get", "get by lease", "a put after a kill", "8 MiB by a window of 1"]
-                .map(|work| Row { work, seen: Vec::new() });
+        let mut rows = ["put", "get", "lease get", "put after leader kill", "8 MiB, 1 MiB window"]
+            .map(|work| Row { work, seen: Vec::new() });
         for seed in 0..SEEDS {
             measure(layout, seed, &mut rows)?;
         }
@@ -77,7 +75,7 @@ pub(crate) fn check() -> Result<String, Broken> {
                 row.seen.iter().find(|(us, least, most)| us < least || us > most)
             {
                 return Err(format!(
-                    "{name}: {work} took {us} us, and can take {least} to {most}\n{table}"
+                    "{name}: {work} took {us} us, expected {least} to {most}\n{table}"
                 ));
             }
         }
@@ -108,8 +106,8 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Broken
             rows[row].seen.push((us, trip, trip + SLACK_US));
         }
         let us = pour(&mut world, leader, session)?;
-        // One window is sent at once, and each further one after an answer. The entries are longer
-        // than the values.
+        // The first window is sent immediately, and each later one after a round trip. Entries are
+        // larger than their values, which may add a window.
         let windows = POURED_BYTES / WINDOW_BYTES;
         rows[4].seen.push((us, (windows - 1) * trip, (windows + 1) * (trip + SLACK_US)));
         world.crash(leader, false);
@@ -119,21 +117,21 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Broken
             let (_, answer) = probe(&mut world, leader, put(session, ASKED + POURED + 1))?;
             match outcome(&answer) {
                 Some(Outcome::Written { .. }) => break,
-                Some(other) => return Err(format!("the next leader says {other:?}")),
+                Some(other) => return Err(format!("the new leader returned {other:?}")),
                 None => {}
             }
         }
         let timeout = u64::from(layout.election_ticks) * TICK_US;
         let trips = 8 * layout.distances.as_flattened().iter().max().copied().unwrap_or(0);
-        // A node that hears no leader waits up to twice the timeout. Two nodes that begin at the
-        // same time wait once more.
+        // An election timeout lasts up to twice the configured value, and a split vote adds a
+        // second one.
         let (least, most) = (timeout / 2, 4 * timeout + trips + SLACK_US);
         rows[3].seen.push((world.now - killed, least, most));
     }
     Ok(())
 }
 
-/// No faults, and no delay but the distance.
+/// Options without faults, and with no network delay other than the layout's latencies.
 fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
     let drawn = Options::draw(seed + 1);
     let distances = layout.distances.iter().map(|row| row.to_vec()).collect();
@@ -163,14 +161,14 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
         clock_permille: vec![1000; 3],
         deeds: 0,
         changes_members: false,
-        // Older versions promise nothing to leaders.
+        // Older versions do not support leader leases.
         is_rolling: false,
         hostile: 0,
         ..drawn
     }
 }
 
-/// Runs until a node leads, and knows that it does.
+/// Runs the simulation until a node becomes the leader.
 fn next_leader(world: &mut World) -> Result<usize, Broken> {
     let begun = world.now;
     loop {
@@ -179,17 +177,17 @@ fn next_leader(world: &mut World) -> Result<usize, Broken> {
             return Ok(leader);
         }
         if world.now > begun + PATIENCE_US {
-            return Err("nobody leads".to_owned());
+            return Err("no leader was elected".to_owned());
         }
     }
 }
 
-/// Asks one node, and returns how long the answer took.
+/// Sends one request to a node, and returns the latency and the response.
 fn probe(world: &mut World, node: usize, body: RequestBody) -> Result<(u64, Answer), Broken> {
     let begun = world.now;
     world.next_request += 1;
     let request = world.next_request;
-    let running = world.cells[node].running.as_mut().ok_or("the leader does not run")?;
+    let running = world.cells[node].running.as_mut().ok_or("the leader is not running")?;
     running.ask(PROBE, request, body);
     world.probed = None;
     world.wake(node, 0);
@@ -199,13 +197,13 @@ fn probe(world: &mut World, node: usize, body: RequestBody) -> Result<(u64, Answ
             return Ok((at - begun, answer));
         }
     }
-    Err("a calm cluster does not answer".to_owned())
+    Err("a healthy cluster did not respond".to_owned())
 }
 
-/// Sends many puts at once. Returns how long it took until the last was committed.
+/// Sends a burst of puts, and returns the time until the last one is committed.
 fn pour(world: &mut World, node: usize, session: SessionId) -> Result<u64, Broken> {
     let begun = world.now;
-    let running = world.cells[node].running.as_mut().ok_or("the leader does not run")?;
+    let running = world.cells[node].running.as_mut().ok_or("the leader is not running")?;
     let target = running.node.status().last_log_index + POURED;
     let value = vec![7; (POURED_BYTES / POURED) as usize];
     for seq in ASKED + 1..=ASKED + POURED {
@@ -216,12 +214,12 @@ fn pour(world: &mut World, node: usize, session: SessionId) -> Result<u64, Broke
     world.wake(node, 0);
     while world.now < begun + PATIENCE_US {
         world.step()?;
-        let running = world.cells[node].running.as_ref().ok_or("the leader does not run")?;
+        let running = world.cells[node].running.as_ref().ok_or("the leader is not running")?;
         if running.node.core().hard_state().commit_index.0 >= target {
             return Ok(world.now - begun);
         }
     }
-    Err("a calm cluster does not commit".to_owned())
+    Err("a healthy cluster did not commit".to_owned())
 }
 
 fn write(command: &Command<'_>) -> RequestBody {

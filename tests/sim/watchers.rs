@@ -1,8 +1,8 @@
-//! Watchers: each follows a range of keys at one node, through that node's real hub. It goes on at
-//! another node when its node ends, when the connection breaks, or just so.
+//! Watch clients. Each watches a key range through a node's real hub, and resumes on another node
+//! when its node stops, when its connection breaks, or at random.
 //!
-//! Everything that it is told must be exactly what the model's revisions changed, in order. In the
-//! end no watcher may have missed anything.
+//! A watch must receive exactly the model's changes, in order, and must have missed none by the end
+//! of the run.
 
 use std::sync::Arc;
 
@@ -21,27 +21,27 @@ use crate::world::World;
 
 pub(crate) struct Watch {
     from: Vec<u8>,
-    /// Only one key, or all from there on.
+    /// Whether only the key `from` is watched, rather than all keys starting at it.
     is_one: bool,
-    /// The first revision of which it has not heard.
+    /// The first revision that the client has not received yet.
     next: u64,
     seat: Option<Seat>,
 }
 
-/// Its place at a node.
+/// A watch client's connection to one node.
 struct Seat {
     node: usize,
     life: u64,
     watcher: Watcher,
-    /// It was rung for, or has more to read.
+    /// Whether the watcher was notified or has more changes to read.
     has_news: bool,
 }
 
-/// A node's end of all watches.
+/// The server-side watch state of a node.
 pub(crate) struct Watches {
     hub: Arc<Hub>,
     bell: Arc<Bell>,
-    /// That of the last turn. A door may still read with it when the hub knows more.
+    /// The previous turn's read view, which a frontend may still use after the hub has advanced.
     earlier: Option<Ticket>,
 }
 
@@ -65,7 +65,7 @@ impl Watch {
         }
     }
 
-    /// Takes the next news, and compares them with the model.
+    /// Reads the next batch of changes and compares it with the model.
     fn read(
         &mut self,
         ticket: &Ticket,
@@ -73,17 +73,17 @@ impl Watch {
         may_break: bool,
         coverage: &mut Coverage,
     ) -> Result<(), Broken> {
-        let seat = self.seat.as_mut().expect("it has a seat");
+        let seat = self.seat.as_mut().expect("the watch is connected");
         let oldest = ticket.reader.oldest();
         let news = match seat.watcher.read(&ticket.reader, ticket.at) {
             Ok(news) => news,
             Err(Compacted { oldest }) if oldest.0 > self.next => {
-                // Its client reads the state of that revision, and goes on from there.
-                coverage.count("watch: away for longer than the history reaches");
+                // A real client would reread the state at that revision and resume from there.
+                coverage.count("watch: revision compacted");
                 (self.next, self.seat) = (oldest.0, None);
                 return Ok(());
             }
-            Err(compacted) => return Err(format!("{} is there: {compacted:?}", self.next)),
+            Err(compacted) => return Err(format!("{} is readable: {compacted:?}", self.next)),
         };
         seat.has_news = news.more;
         let told = news.changes.iter().map(|change| {
@@ -97,16 +97,16 @@ impl Watch {
         if told != expected || is_divided {
             let next = self.next;
             return Err(format!(
-                "a watch from {next} to {until} was told {told:?}, not {expected:?}"
+                "a watch from {next} to {until} received {told:?}, not {expected:?}"
             ));
         }
         if may_break {
-            coverage.count("watch: news lost with the connection");
+            coverage.count("watch: changes lost with the connection");
             self.seat = None;
             return Ok(());
         }
         if !told.is_empty() {
-            coverage.count("watch: news");
+            coverage.count("watch: changes received");
         }
         self.next = self.next.max(until + 1);
         Ok(())
@@ -114,7 +114,7 @@ impl Watch {
 }
 
 impl World {
-    /// A node's turn is over: its hub hears of it, and the watchers there read.
+    /// Advances a node's hub after a turn, and lets the node's watchers read.
     pub(crate) fn tell_watches(&mut self, at: usize) -> Result<(), Broken> {
         let cell = &mut self.cells[at];
         let life = cell.life;
@@ -130,7 +130,7 @@ impl World {
             let is_here = |seat: &&mut Seat| (seat.node, seat.life) == (at, life);
             let Some(seat) = watch.seat.as_mut().filter(is_here) else { continue };
             seat.has_news |= rung.contains(&number);
-            // Some are slow.
+            // Skip some reads, to simulate slow clients.
             if seat.has_news && self.rng.permille(700) {
                 let may_break = !self.is_calm && self.rng.permille(50);
                 let state = &self.truth.model.state;
@@ -140,7 +140,7 @@ impl World {
         Ok(())
     }
 
-    /// Finds a place for a watcher that has none, and now and then another one.
+    /// Connects a disconnected watch to a random node, or occasionally moves a connected one.
     pub(crate) fn seat_watch(&mut self, number: usize) {
         let wait = self.rng.between(10_000, 200_000);
         self.schedule(wait, Event::Watch { number });
@@ -153,7 +153,7 @@ impl World {
         let Some(running) = cell.running.as_ref().filter(|_| !cell.is_odd) else { return };
         let watch = &mut self.watches[number];
         if watch.seat.as_ref().is_some_and(|seat| seat.node != node) {
-            self.coverage.count("watch: went on at another node");
+            self.coverage.count("watch: resumed on another node");
         }
         let watched = Watched {
             keys: watch.keys(),
@@ -174,7 +174,7 @@ impl World {
         })
     }
 
-    /// Whether no watcher has anything more to hear.
+    /// Whether all watches are caught up.
     pub(crate) fn watches_are_up_to_date(&self) -> bool {
         let newest = self.truth.model.state.newest();
         self.watches.iter().all(|watch| {
@@ -183,13 +183,13 @@ impl World {
         })
     }
 
-    /// In the end every watcher must have heard of everything.
+    /// Checks at the end of a run that no watch has missed a change.
     pub(crate) fn check_watches(&self) -> Result<(), Broken> {
         let state = &self.truth.model.state;
         for watch in &self.watches {
             let missed = state.changes(&watch.keys(), watch.next..=state.newest(), u64::MAX);
             if !missed.is_empty() {
-                return Err(format!("a watch has not heard of {missed:?}"));
+                return Err(format!("a watch missed {missed:?}"));
             }
         }
         Ok(())

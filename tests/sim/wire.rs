@@ -1,4 +1,4 @@
-//! Messages between nodes, through the real encoding and the real judgement of connections.
+//! Delivers messages between nodes, using the real encoding and connection admission checks.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ impl World {
     pub(crate) fn send(&mut self, message: &Message, batches: &[Batch]) {
         let (from, to) = (message.from.0 as usize - 1, message.to.0 as usize - 1);
         if to >= self.cells.len() {
-            // Added, but not started yet.
+            // The recipient was added to the cluster but has not started yet.
             return;
         }
         let (now, rng) = (self.now, &mut self.rng);
@@ -28,7 +28,7 @@ impl World {
         if arrivals.is_empty() {
             return;
         }
-        // Through the real encoding, as between processes.
+        // Use the real wire encoding, as separate processes would.
         let mut bytes = Vec::new();
         proto::peer::encode_message(message, &mut bytes);
         for batch in batches {
@@ -43,11 +43,11 @@ impl World {
         }
     }
 
-    /// The sender's introduction on the connection.
+    /// The handshake message of the connection on which `message` is sent.
     fn hello(&self, message: &Message) -> Arc<PeerHello> {
         let cell = &self.cells[place(message.from)];
         let is_odd = self.cells[place(message.to)].is_odd;
-        // An older version says nothing of promises.
+        // An older version sends no lease promise.
         let is_old = self.options.is_rolling && cell.levels.highest == Level::FIRST;
         let promise_ms = cell.running.as_ref().filter(|_| !is_old);
         let promise_ms = promise_ms.map_or(0, |running| running.node.core().promise_ms());
@@ -58,7 +58,7 @@ impl World {
             data: message.data,
             to: message.to,
             to_data: None,
-            // Nodes with the same founding need not send it with each message here.
+            // To save time, send the initial members only if either side is misconfigured.
             founding: cell
                 .other_founding
                 .clone()
@@ -69,8 +69,8 @@ impl World {
         })
     }
 
-    /// A message arrives at a node, unless the node's data directory was made anew meanwhile. No
-    /// connection survives that.
+    /// Delivers a message, unless the receiver's data directory was recreated since it was sent,
+    /// which breaks all connections.
     pub(crate) fn deliver(
         &mut self,
         (to, directory): (usize, u64),
@@ -103,16 +103,16 @@ impl World {
         Ok(())
     }
 
-    /// The sender is told the reason of a refusal.
+    /// Reports the reason for a refused connection to the sender, which may then stop or upgrade.
     fn refuse(&mut self, hello: &PeerHello, stranger: &Stranger) {
         let from = hello.from.0 as usize - 1;
         self.coverage.count(match stranger {
             Stranger::Unknown => "refused: unknown",
             Stranger::Removed => "refused: removed",
             Stranger::Fenced => "refused: fenced",
-            Stranger::Misdirected => "refused: another is meant",
-            Stranger::OtherData => "refused: other data",
-            Stranger::FoundedDifferently { .. } => "refused: founded differently",
+            Stranger::Misdirected => "refused: misdirected",
+            Stranger::OtherData => "refused: other data directory",
+            Stranger::FoundedDifferently { .. } => "refused: different initial members",
             Stranger::TooOld { .. } => "refused: too old",
         });
         let is_its_own = self.cells[from].data() == hello.data;
@@ -123,12 +123,12 @@ impl World {
         }
     }
 
-    /// Another node says that a node has no place. The node stops, unless its own log certainly has
-    /// a place for it.
+    /// Handles a peer's claim that a node was superseded. The node stops, unless its own log proves
+    /// that it is still the member.
     pub(crate) fn unseat(&mut self, node: usize) {
         let Some(running) = &mut self.cells[node].running else { return };
         if !running.admission().is_seated() {
-            self.coverage.count("seat: a node without one stops");
+            self.coverage.count("binding: superseded node stopped");
             self.crash(node, false);
             self.cells[node].is_unseated = true;
         }
@@ -136,18 +136,18 @@ impl World {
 }
 
 impl Running {
-    /// The rules by which connections are judged.
+    /// The node's current admission rules for peer connections.
     pub(crate) fn admission(&mut self) -> &Admission {
         let version = self.node.members_version();
         if self.admission.as_ref().is_none_or(|(made_at, _)| *made_at != version) {
             self.admission = Some((version, Admission::of(&self.node)));
         }
-        let (_, admission) = self.admission.as_ref().expect("it was just made");
+        let (_, admission) = self.admission.as_ref().expect("set above");
         admission
     }
 }
 
-/// The place of a node in the list of cells.
+/// The index of a node in the list of hosts.
 pub(crate) fn place(id: NodeId) -> usize {
     id.0 as usize - 1
 }

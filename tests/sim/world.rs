@@ -1,4 +1,4 @@
-//! The simulated world of one seed: time, events, and the state that they change.
+//! The simulation of one seed: its clock, its event queue, and the state that events change.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -34,14 +34,14 @@ pub(crate) struct World {
     pub(crate) next_request: u64,
     pub(crate) truth: Truth,
     pub(crate) coverage: Coverage,
-    /// The last answer to [`crate::wan::PROBE`], and its time.
+    /// The time and content of the last response to [`crate::wan::PROBE`].
     pub(crate) probed: Option<(u64, Answer)>,
-    /// How long all machines were suspended, while their clocks went on.
+    /// The total time for which all machines were suspended while their clocks kept running.
     pub(crate) slept_us: u64,
-    /// A hash of all events.
+    /// A hash of all events so far, used to detect nondeterminism.
     pub(crate) trace: u64,
     pub(crate) events: u64,
-    /// No more faults: there must be progress.
+    /// Whether fault injection has stopped, so that the cluster must make progress.
     pub(crate) is_calm: bool,
 }
 
@@ -98,7 +98,7 @@ impl World {
         self.queue.push(Reverse(Due { at, number: self.next_event, event }));
     }
 
-    /// Goes on to the next event.
+    /// Advances to the next event and handles it.
     pub(crate) fn step(&mut self) -> Result<(), Broken> {
         let Reverse(due) = self.queue.pop().expect("ticks never end");
         (self.now, self.truth.clock.now_us) = (due.at, due.at + self.slept_us);
@@ -191,7 +191,7 @@ impl World {
         }
         self.look_around(node);
         self.wake(node, 0);
-        // A resumed process gets one tick, as from the driver's ticker.
+        // A paused process gets only one tick when it resumes, as with the real driver's ticker.
         self.schedule_at((now + wait).max(paused_until), Event::Tick { node, life });
     }
 
@@ -236,7 +236,7 @@ impl World {
         self.begin_checkpoint((at, life), &mut output);
         self.write_turn(at, has_ticked);
         if let Some((peer, index)) = output.contradictions.first() {
-            return Err(format!("n{}: {peer} contradicts what is committed at {index}", at + 1));
+            return Err(format!("n{}: {peer} contradicts the committed entry {index}", at + 1));
         }
         for (message, batches) in messages {
             self.send(&message, &batches);
@@ -253,13 +253,13 @@ impl World {
             self.answer(at, to, answer);
         }
         if let Some(index) = output.unknown {
-            return Err(format!("n{}: entry {index} holds no command", at + 1));
+            return Err(format!("n{}: entry {index} is not a valid command", at + 1));
         }
         if output.level.is_some() {
             self.renew(at);
         }
         if output.failure.is_some() {
-            // Committed entries cannot be read back: the node met damage while it ran.
+            // The node could not read committed entries, which only injected corruption excuses.
             if !self.cells[at].is_damaged {
                 return Err(format!("n{}: {:?}", at + 1, output.failure));
             }
@@ -269,7 +269,7 @@ impl World {
         Ok(())
     }
 
-    /// All checks after a turn.
+    /// Runs all invariant checks on a node after a turn.
     fn check(&mut self, at: usize, answers: &[((u64, u64), Answer)]) -> Result<(), Broken> {
         let is_damaged = self.cells[at].is_damaged;
         if self.cells[at].is_odd {
@@ -281,14 +281,14 @@ impl World {
         let durable = node.core().durable_index().0;
         let news = self.truth.committed() + 1..=node.core().hard_state().commit_index.0;
         if is_damaged && news.into_iter().any(|index| node.entry(Index(index)).is_err()) {
-            // Committed entries cannot be read back here: the node met damage while it ran.
+            // The node hit injected corruption at runtime and cannot read its committed entries.
             self.crash(at, false);
             self.restart_later(at);
             return Ok(());
         }
         let uncommitted = node.core().uncommitted_bytes();
         if uncommitted > seen.uncommitted_max {
-            return Err(format!("n{}: {uncommitted} bytes are not committed", at + 1));
+            return Err(format!("n{}: too many uncommitted bytes: {uncommitted}", at + 1));
         }
         self.truth.check(at, node, seen, &mut self.coverage)?;
         self.cells[at].durable = self.cells[at].durable.max(durable);
@@ -299,18 +299,18 @@ impl World {
             _ => None,
         });
         for revision in revisions {
-            // A write that changed nothing names the revision before it. It could have been decided
-            // there.
+            // A write that changed nothing reports the previous revision. Its outcome could have
+            // been decided at that revision's entry, so check that entry.
             let index = self.truth.model.state.made_by(revision).index;
             let holding = self.cells.iter().filter(|cell| cell.durable >= index);
             let holders = holding.map(|cell| NodeId(cell.id as u64 + 1)).collect();
             self.coverage.count("check: write acknowledged by a majority of disks");
-            // The members that the leader uses may not be committed yet.
+            // The leader's membership may not be committed yet.
             let own = self.cells[at].running.as_ref().map(|it| it.node.core().membership());
             let is_held = own.is_some_and(|members| members.has_quorum(&holders));
             if !is_held && !self.truth.has_quorum(index, &holders) {
                 return Err(format!(
-                    "n{}: revision {revision} is acknowledged and durable on {holders:?} only",
+                    "n{}: revision {revision} is acknowledged but durable only on {holders:?}",
                     at + 1
                 ));
             }
@@ -331,7 +331,7 @@ impl World {
         self.schedule(wait, Event::Start { node });
     }
 
-    /// The node that leads in the highest term.
+    /// The leader with the highest term, if there is one.
     pub(crate) fn leader(&self) -> Option<usize> {
         let leads = |cell: &&Cell| {
             cell.running.as_ref().is_some_and(|running| running.node.role() == RoleKind::Leader)
@@ -345,5 +345,5 @@ fn size_name(nodes: usize) -> &'static str {
     ["size: 1", "size: 2", "size: 3", "size: 4", "size: 5", "size: 6", "size: 7"][nodes - 1]
 }
 
-/// The unit of the core's time.
+/// The duration of one Raft tick.
 pub(crate) const TICK_US: u64 = 10_000;
