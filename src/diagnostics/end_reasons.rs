@@ -1,7 +1,7 @@
-//! Why a node ends, in the form of its log lines.
+//! Reports why a node exits, in the configured log format.
 //!
-//! Each function returns what a collector of JSON can read, or leaves the reason to its caller, who
-//! prints it for people.
+//! With JSON logs, the reason is emitted as JSON so that log collectors can parse it. Otherwise the
+//! caller prints it as plain text.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fmt::Display;
@@ -11,8 +11,8 @@ use std::thread;
 use super::lines::{Form, is_journal, timeless_error};
 use super::own;
 
-/// Logs why the node ends, if its log lines are JSON. Otherwise it returns false, and the reason is
-/// printed like a command's.
+/// Logs the exit reason if the log format is JSON. Otherwise returns false, and the caller prints
+/// the reason like any command error.
 pub fn tell_end(reason: &dyn Display) -> bool {
     let is_told = is_json_seen();
     if is_told {
@@ -21,27 +21,27 @@ pub fn tell_end(reason: &dyn Display) -> bool {
     is_told
 }
 
-/// Logs a panic, if the log lines are JSON. Otherwise it returns false.
+/// Logs a panic if the log format is JSON, and returns false otherwise.
 pub fn tell_panic(panic: &PanicHookInfo<'_>) -> bool {
     let is_told = is_json_seen();
     if is_told {
         let thread = thread::current();
-        let reason = panic.payload_as_str().unwrap_or("without a reason");
-        // It is taken only if RUST_BACKTRACE asks for it.
+        let reason = panic.payload_as_str().unwrap_or("no panic message");
+        // The backtrace is captured only if RUST_BACKTRACE is set.
         let backtrace = Backtrace::capture();
         let backtrace = (backtrace.status() == BacktraceStatus::Captured).then_some(backtrace);
         tracing::error!(
             thread = thread.name(),
             at = panic.location().map(tracing::field::display),
             backtrace = backtrace.map(tracing::field::display),
-            "a bug ends the node: {reason}"
+            "the node panicked: {reason}"
         );
     }
     is_told
 }
 
-/// The line for an end at which nothing can be logged any more, such as a signal. Its JSON has no
-/// time.
+/// Preformats the line for an exit during which logging is impossible, such as in a signal handler.
+/// The JSON form has no timestamp.
 pub fn last_words(reason: &str) -> String {
     match own() {
         Some(own) if own.form == Form::Json => {
@@ -51,7 +51,7 @@ pub fn last_words(reason: &str) -> String {
     }
 }
 
-/// `off` hides all lines, and the reason must be seen.
+/// Whether JSON errors are visible. Level `off` hides them, but the exit reason must appear.
 fn is_json_seen() -> bool {
     let is_json = own().is_some_and(|own| own.form == Form::Json);
     is_json && tracing::enabled!(tracing::Level::ERROR)

@@ -1,7 +1,7 @@
-//! The level of the log, which an administrator can change for a while.
+//! Lets an administrator change the log level temporarily.
 //!
-//! **Always:** the configured level comes back by itself, also while the node's thread hangs. A
-//! newer change replaces an older one.
+//! The configured level is restored automatically, even if the node's thread hangs. A newer change
+//! replaces an older one.
 
 use std::io;
 use std::sync::{Condvar, PoisonError};
@@ -14,18 +14,18 @@ use tracing_subscriber::{Registry, reload};
 use super::Diagnostics;
 use crate::lock::Mutex;
 
-/// See the module.
+/// The reloadable log filter and its configured level.
 pub(super) struct Level {
     configured: LevelFilter,
     filter: reload::Handle<Targets, Registry>,
-    /// The number of changes so far. Held while the filter changes, so that the level of a change
-    /// that is over never stays.
+    /// Number of changes so far. Locked while the filter is updated, so that the level of an
+    /// expired change never stays in effect.
     changes: Mutex<u64>,
     changed: Condvar,
 }
 
 impl Level {
-    /// The filter for the subscriber, and the hold on it.
+    /// Returns the filter layer for the subscriber, and the handle that controls it.
     pub(super) fn new(configured: LevelFilter) -> (reload::Layer<Targets, Registry>, Level) {
         let (layer, filter) = reload::Layer::new(Targets::new().with_default(configured));
         (layer, Level { configured, filter, changes: Mutex::new(0), changed: Condvar::new() })
@@ -36,7 +36,7 @@ impl Level {
         let _ = self.filter.reload(targets);
     }
 
-    /// Ends the wait of the last change, and returns the number of this one.
+    /// Applies a new filter, cancels the pending restore, and returns this change's number.
     fn change(&self, targets: Targets) -> u64 {
         let mut changes = self.changes.lock();
         *changes += 1;
@@ -45,8 +45,8 @@ impl Level {
         *changes
     }
 
-    /// Brings the configured level back once the time is up. False if there was another change
-    /// meanwhile.
+    /// Waits for `time`, then restores the configured level. Returns false if another change
+    /// superseded this one.
     fn restore(&self, change: u64, time: Duration) -> bool {
         let is_last = |changes: &mut u64| *changes == change;
         let waited = self.changed.wait_timeout_while(self.changes.lock(), time, is_last);
@@ -60,11 +60,11 @@ impl Level {
 }
 
 impl Diagnostics {
-    /// Logs messages up to another level for a while, as `who` wants it: all, or those whose target
-    /// begins with `target`. The targets of this program may be named without `quicraft::`.
+    /// Temporarily sets the log level on behalf of `who`, either for all messages or for targets
+    /// that start with `target`. The `quicraft::` prefix may be omitted.
     ///
     /// # Errors
-    /// If the system gives no thread for the way back.
+    /// If the thread that restores the level cannot be spawned.
     pub fn set_level(
         &'static self,
         who: &str,
@@ -81,11 +81,11 @@ impl Diagnostics {
                 .with_target(format!("quicraft::{target}"), level),
         };
         let tell = || {
-            let of = target.map(|target| format!(" of {target}")).unwrap_or_default();
+            let of = target.map(|target| format!(" for {target}")).unwrap_or_default();
             let time = humantime::format_duration(time);
-            tracing::info!("{who} sets the log level{of} to {level} for {time}");
+            tracing::info!("{who} set the log level{of} to {level} for {time}");
         };
-        // The line must not fall victim to the change.
+        // Log before lowering the verbosity, so that the new level does not hide this message.
         let is_told_before = level < configured;
         if is_told_before {
             tell();
@@ -93,7 +93,7 @@ impl Diagnostics {
         let change = self.level.change(targets);
         let restore = move || {
             if self.level.restore(change, time) {
-                tracing::info!("the log level is {configured} again");
+                tracing::info!("restored log level {configured}");
             }
         };
         let restorer = thread::Builder::new().name("log-level".to_owned()).spawn(restore);

@@ -1,15 +1,13 @@
-//! The forms of a log line.
+//! Log line formats.
 //!
-//! | form | line |
+//! | format | example |
 //! |---|---|
-//! | text | `2026-01-31T12:00:00.123Z  INFO leads in term 3` |
-//! | text for the journal of systemd | `<6>INFO leads in term 3` |
-//! | JSON | `{"level":"INFO","message":"leads in term 3","node":"n1",…}` |
+//! | text | `2026-01-31T12:00:00.123Z  INFO became leader in term 3` |
+//! | text for the systemd journal | `<6>INFO became leader in term 3` |
+//! | JSON | `{"level":"INFO","message":"became leader in term 3","node":"n1",…}` |
 //!
-//! **Always:** a line for the journal begins with its priority, in each form. The journal removes
-//! it.
-//!
-//! **More:** the supervisor of `quicraft cluster` reads the first form (`cli::machine`).
+//! In every format, a line for the journal starts with a syslog priority, which the journal strips.
+//! The supervisor of `quicraft cluster` parses the plain text format (`cli::machine`).
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -26,17 +24,17 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::text;
 
-/// The configured form.
+/// The configured log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Form {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// An object a line, for collectors of logs.
+    /// One JSON object per line, for log collectors.
     Json,
 }
 
-/// Formats the events for one destination.
+/// Formats log events for one destination.
 pub(super) struct Lines {
     form: LineForm,
     is_journal: bool,
@@ -52,7 +50,7 @@ impl Lines {
     pub(super) fn new(node: &str, form: Form, is_journal: bool) -> Lines {
         let text = || Format::default().compact().with_target(false);
         let form = match form {
-            // The journal has times of its own.
+            // The journal adds its own timestamps.
             Form::Text if is_journal => {
                 LineForm::Timeless(Box::new(text().without_time().with_level(false)))
             }
@@ -89,7 +87,7 @@ where
     }
 }
 
-/// The priority of syslog.
+/// The syslog priority of a log level.
 fn priority(level: &Level) -> u8 {
     match *level {
         Level::ERROR => 3,
@@ -111,7 +109,7 @@ fn json(node: &str, event: &Event<'_>) -> Value {
     Value::Object(line)
 }
 
-/// An error as JSON, for a moment that is not known yet.
+/// Formats an error as JSON without a timestamp, for printing at a later time.
 pub(super) fn timeless_error(node: &str, message: &str, is_journal: bool) -> String {
     let priority =
         if is_journal { format!("<{}>", priority(&Level::ERROR)) } else { String::new() };
@@ -119,7 +117,7 @@ pub(super) fn timeless_error(node: &str, message: &str, is_journal: bool) -> Str
     format!("{priority}{line}\n")
 }
 
-/// The fields of an event: numbers stay numbers, and text gets safe.
+/// Collects an event's fields as JSON. Numbers stay numbers, and text is sanitized.
 struct Fields(Map<String, Value>);
 
 impl Fields {
@@ -154,12 +152,12 @@ impl Visit for Fields {
     }
 }
 
-/// The form of an event's fields in every text of this program.
+/// The field formatter for all text log output.
 pub fn fields() -> impl for<'writer> FormatFields<'writer> + 'static {
     debug_fn(write_field).delimited(" ")
 }
 
-/// The form for reports, which have no keys of clients. The lines of slow requests have them.
+/// The field formatter for diagnostics, which redacts client keys from slow-request lines.
 pub(super) fn fields_without_keys() -> impl for<'writer> FormatFields<'writer> + 'static {
     let field = debug_fn(|writer, field, value| match field.name() {
         "key" => writer.write_str("key=…"),
@@ -176,14 +174,14 @@ fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt
     }
 }
 
-/// Whether standard error goes to the journal of systemd, which names the file in a variable.
+/// Whether standard error is connected to the systemd journal, according to `JOURNAL_STREAM`.
 pub fn is_journal() -> bool {
     let Ok(own) = rustix::fs::fstat(io::stderr()) else { return false };
     let own = format!("{}:{}", own.st_dev, own.st_ino);
     std::env::var("JOURNAL_STREAM").is_ok_and(|named| named == own)
 }
 
-/// `2026-01-31T12:00:00.123Z`.
+/// Formats timestamps like `2026-01-31T12:00:00.123Z`.
 struct UtcMillis;
 
 impl FormatTime for UtcMillis {
@@ -215,7 +213,7 @@ mod tests {
         }
     }
 
-    /// The lines of these events.
+    /// Returns the log output that these events produce.
     fn log(form: Form, is_journal: bool, events: impl FnOnce()) -> String {
         let log = Log::default();
         let writer = log.clone();

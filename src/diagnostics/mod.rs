@@ -1,13 +1,13 @@
-//! What a node tells its operators: log lines, and a report for the search of a fault.
+//! A node's logging and its diagnostics bundle.
 //!
-//! **In and out:** [`start`] takes the events of the whole process. Lines go to standard error. The
-//! newest ones also stay in memory, for [`Diagnostics::report`]. Before the process ends,
-//! [`finish`] writes the last lines.
+//! [`start`] installs the process-wide log subscriber. Lines go to standard error, and the most
+//! recent ones are also kept in memory for [`Diagnostics::report`]. [`finish`] flushes the logs
+//! before the process exits. Errors of CLI commands are printed elsewhere (`cli/tools/stderr.rs`).
 //!
-//! **Always:** an event is one line without control sequences, whatever text from outside is in it.
-//! A report has no private key, no password and no data of clients, and its log lines have no keys.
+//! # Invariants
 //!
-//! **Left out:** the errors of commands (`cli/tools/stderr.rs`).
+//! - Each event is one line without control sequences, whatever untrusted text it contains.
+//! - A bundle contains no private keys, passwords or client data, and its log lines omit keys.
 
 mod end_reasons;
 mod level;
@@ -39,7 +39,7 @@ pub use self::lines::{Form, fields, is_journal};
 pub use self::report::File;
 pub use self::warnings::Warning;
 
-/// What a process knows about itself; see the module.
+/// The process-wide logging and diagnostics state.
 pub struct Diagnostics {
     level: Level,
     form: Form,
@@ -47,30 +47,30 @@ pub struct Diagnostics {
     warnings: Warnings,
     aside: Aside,
     about: About,
-    /// Held while a report is made. It has the thread that the disk has held up, if there is one.
+    /// Locked while a bundle is collected. Holds the thread that is stuck on the disk, if any.
     reporting: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Diagnostics {
-    /// The configuration of the node, in the form of `node.toml`. It has no secrets.
+    /// The node's configuration in `node.toml` format. It contains no secrets.
     pub fn config(&self) -> &str {
         &self.about.config
     }
 }
 
-/// The node that a process runs.
+/// Describes the node that this process runs.
 pub struct About {
     pub name: String,
-    /// Its data directory.
+    /// The node's data directory.
     pub data: PathBuf,
-    /// Its configuration as text.
+    /// The node's configuration as text.
     pub config: String,
 }
 
-/// Events belong to the whole process, and so do their lines.
+/// A global, because the tracing subscriber is process-wide.
 static OWN: OnceLock<Diagnostics> = OnceLock::new();
 
-/// Begins to log in this form, from this level upwards. A second call does nothing.
+/// Starts logging with this format and minimum level. A second call has no effect.
 pub fn start(about: About, form: Form, level: LevelFilter) {
     let (filter, level) = Level::new(level);
     let recent = Recent::default();
@@ -82,7 +82,7 @@ pub fn start(about: About, form: Form, level: LevelFilter) {
         .with_writer(move || written.clone())
         .with_ansi(is_colorful)
         .fmt_fields(fields())
-        // It would report on standard error that standard error is full, and panic.
+        // Otherwise a failed write to standard error is reported on standard error, which panics.
         .log_internal_errors(false)
         .event_format(Lines::new(&about.name, form, is_journal()));
     let kept = fmt::layer()
@@ -96,23 +96,23 @@ pub fn start(about: About, form: Form, level: LevelFilter) {
     let layers = tracing_subscriber::registry().with(filter).with(lines).with(kept).with(warned);
     if layers.try_init().is_ok() {
         let reporting = Mutex::default();
-        // Only one call gets this far.
+        // Only the first call reaches this point, so setting the global cannot fail.
         let _ = OWN.set(Diagnostics { level, form, recent, warnings, aside, about, reporting });
     }
 }
 
-/// Those of this process; none if it runs no node.
+/// This process's diagnostics; `None` if it does not run a node.
 pub fn own() -> Option<&'static Diagnostics> {
     OWN.get()
 }
 
-/// The warnings and errors that this process has logged lately, oldest first; none if it runs no
-/// node.
+/// The warnings and errors logged within the `last` period, oldest first. Empty if this process
+/// does not run a node.
 pub fn warnings(last: Duration) -> Vec<Warning> {
     own().map_or_else(Vec::new, |own| own.warnings.last(last))
 }
 
-/// Writes the last lines, if that is possible within a second. The process must end after this.
+/// Flushes the logs, waiting at most 1 second. The process must exit afterwards.
 pub fn finish() {
     if let Some(own) = own() {
         own.aside.end();

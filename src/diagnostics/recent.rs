@@ -1,6 +1,6 @@
-//! The newest log lines in memory.
+//! Keeps the most recent log lines in memory.
 //!
-//! **Always:** at most [`LINES_MAX`] lines and [`BYTES_MAX`] bytes. The oldest lines go first.
+//! At most [`LINES_MAX`] lines and [`BYTES_MAX`] bytes are kept. The oldest lines are dropped.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::lock::Mutex;
 
-/// See the module. Clones share the lines.
+/// A bounded buffer of recent log lines, shared between clones.
 #[derive(Clone, Default)]
 pub(super) struct Recent(Arc<Mutex<Kept>>);
 
@@ -28,7 +28,7 @@ impl Recent {
     }
 }
 
-/// Each call brings a whole line.
+/// Each `write` call must pass one complete line.
 impl Write for Recent {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut kept = self.0.lock();
@@ -47,7 +47,7 @@ impl Write for Recent {
 }
 
 const LINES_MAX: usize = 10_000;
-/// Ordinary lines have a hundred bytes.
+/// A typical line is about 100 bytes long.
 const BYTES_MAX: usize = 2 << 20;
 
 #[cfg(test)]

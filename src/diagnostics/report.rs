@@ -1,16 +1,16 @@
-//! The report of a node for the search of a fault.
+//! Collects a node's diagnostics bundle.
 //!
 //! | file | content |
 //! |---|---|
-//! | `version.txt` | the program, the system, and the time |
+//! | `version.txt` | the Quicraft and kernel versions, and the current time |
 //! | `node.toml` | the configuration, with the source of each value |
-//! | `log.txt` | the newest log lines |
-//! | `files.txt` | the files of the data directory, with their lengths and times |
-//! | `wal.txt` | the headers of the log's segments |
-//! | `disk.txt` | the free space, and the times of some syncs |
-//! | `process.txt`, `machine.txt` | limits, memory, load and pressure, as the system shows them |
+//! | `log.txt` | the most recent log lines |
+//! | `files.txt` | the files in the data directory, with sizes and modification times |
+//! | `wal.txt` | the WAL segment headers |
+//! | `disk.txt` | free disk space, and sample fsync latencies |
+//! | `process.txt`, `machine.txt` | limits, memory, load and pressure, as reported by the kernel |
 //!
-//! **Always:** a part that cannot be read says why, and the others are there.
+//! If one part cannot be read, it contains the error, and the other parts are still collected.
 
 use std::fs;
 use std::io::{self, Write};
@@ -24,15 +24,15 @@ use super::{About, Diagnostics};
 use crate::disk::{BLOCK_BYTES, Disk, ReadDisk};
 use crate::wal;
 
-/// A file of a report.
+/// One file of a diagnostics bundle.
 pub struct File {
     pub name: &'static str,
     pub content: Vec<u8>,
 }
 
 impl Diagnostics {
-    /// Makes a report, which takes up to some seconds on a slow disk. `None` while another one is
-    /// made.
+    /// Collects a bundle, which can take a few seconds on a slow disk. Returns `None` if another
+    /// one is being collected.
     pub fn report(&self) -> Option<Vec<File>> {
         let mut hanging = self.reporting.try_lock().ok()?;
         let log = File { name: "log.txt", content: self.recent.text() };
@@ -41,7 +41,7 @@ impl Diagnostics {
 }
 
 impl About {
-    /// The report of a node that does not run. Its log lines are where it wrote them.
+    /// Collects the bundle for a node that is not running, without log lines.
     pub fn report(&self) -> Vec<File> {
         report_from(self, &mut None)
     }
@@ -66,30 +66,30 @@ fn version() -> String {
     format!("quicraft {} at {now}\n{}", env!("QUICRAFT_VERSION"), shown(&["/proc/version"]))
 }
 
-/// The texts for which the disk is needed. A disk that hangs would keep the whole report back,
-/// so it has a thread of its own. While that is `hanging`, the disk is not asked again.
+/// Collects the parts that need disk access on a separate thread, so that a hung disk does not
+/// block the bundle. While an earlier such thread is `hanging`, the disk is not accessed again.
 fn ask_disk(data: &Path, hanging: &mut Option<JoinHandle<()>>) -> [String; 3] {
     let each = |text: String| std::array::from_fn(|_| text.clone());
     if hanging.as_ref().is_some_and(|thread| !thread.is_finished()) {
-        return each("the disk has hung since an earlier report\n".to_owned());
+        return each("the disk has been unresponsive since an earlier report\n".to_owned());
     }
     let (tell, told) = mpsc::sync_channel(1);
     let data = data.to_owned();
     let ask = move || {
-        // The report may be made by now.
+        // The receiver may have timed out already.
         let _ = tell.send([files(&data), segments(&data.join("wal")), disk(&data)]);
     };
     let thread = match thread::Builder::new().name("disk-report".to_owned()).spawn(ask) {
         Ok(thread) => thread,
-        Err(error) => return each(format!("cannot ask the disk: {error}\n")),
+        Err(error) => return each(format!("cannot inspect the disk: {error}\n")),
     };
     told.recv_timeout(DISK_PATIENCE).unwrap_or_else(|_| {
         *hanging = Some(thread);
-        each(format!("the disk gave no answer within {DISK_PATIENCE:?}\n"))
+        each(format!("the disk did not respond within {DISK_PATIENCE:?}\n"))
     })
 }
 
-/// The files of the data directory, and of the directories in it.
+/// Lists the files in the data directory and in its `wal` and `snapshots` subdirectories.
 fn files(data: &Path) -> String {
     let mut text = String::new();
     for dir in ["", "wal", "snapshots"].map(|name| data.join(name)) {
@@ -123,17 +123,17 @@ fn segments(log: &Path) -> String {
 
 fn disk(data: &Path) -> String {
     let free = match ReadDisk::default().space(data) {
-        Ok(space) => format!("{} bytes of {} are free\n", space.free_bytes, space.size_bytes),
+        Ok(space) => format!("{} of {} bytes are free\n", space.free_bytes, space.size_bytes),
         Err(error) => format!("{error}\n"),
     };
     let times = match sync_times(data) {
-        Ok(times) => format!("{} syncs of {BLOCK_BYTES} bytes took {times:.1?}\n", times.len()),
-        Err(error) => format!("cannot measure syncs: {error}\n"),
+        Ok(times) => format!("{} fsyncs of {BLOCK_BYTES} bytes took {times:.1?}\n", times.len()),
+        Err(error) => format!("cannot measure fsync latency: {error}\n"),
     };
     free + &times
 }
 
-/// The times of some small syncs in the data directory, in a file without a name.
+/// Measures a few small fsyncs, using an unnamed temporary file in the data directory.
 fn sync_times(data: &Path) -> io::Result<Vec<Duration>> {
     let mut file = tempfile::tempfile_in(data)?;
     let begin = Instant::now();
@@ -150,7 +150,7 @@ fn sync_times(data: &Path) -> io::Result<Vec<Duration>> {
     Ok(times)
 }
 
-/// Files of the system, one after the other.
+/// Concatenates the contents of these system files, each under its path.
 fn shown(paths: &[&str]) -> String {
     let mut text = String::new();
     for path in paths {
@@ -176,8 +176,8 @@ const MACHINE: &[&str] = &[
     "/sys/fs/cgroup/memory.max",
     "/sys/fs/cgroup/memory.high",
 ];
-/// Less than the usual `--timeout`.
+/// Shorter than the default `--timeout`.
 const DISK_PATIENCE: Duration = Duration::from_secs(4);
 const SYNCS: usize = 16;
-/// A slow disk must not keep the report back for long.
+/// Time limit for the fsync measurement, so that a slow disk does not delay the bundle for long.
 const SYNCS_TIME: Duration = Duration::from_secs(1);

@@ -1,8 +1,8 @@
-//! Writes log lines to standard error, and lets nobody wait for its reader.
+//! Writes log lines to standard error without blocking the caller.
 //!
-//! **Always:** a thread of its own writes. A full pipe may hold it up, or a disk that hangs. Then
-//! [`LINES_MAX`] lines wait, and further ones are lost and counted. [`Aside::end`] waits a moment
-//! for the last lines.
+//! A dedicated thread does the writing. If a full pipe or a hung disk blocks it, up to
+//! [`LINES_MAX`] lines are queued, and further lines are dropped and counted.
+//! [`StderrWriter::finish`] waits briefly for the queue to drain.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -12,35 +12,34 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuild
 use crate::lock::Mutex;
 use crate::metrics::LOG_LINES_LOST;
 
-/// See the file. Clones write to the same thread.
+/// A non-blocking log writer. Clones share the same writer thread.
 #[derive(Clone)]
 pub(super) struct Aside {
     lines: NonBlocking,
     lost: ErrorCounter,
-    /// Ends the thread when it is dropped.
+    /// Stops the writer thread when dropped.
     thread: Arc<Mutex<Option<WorkerGuard>>>,
 }
 
 impl Aside {
-    /// Writes to `target`.
     pub(super) fn new(target: impl Write + Send + 'static) -> Aside {
         let builder = NonBlockingBuilder::default().lossy(true).thread_name("log lines");
         let (lines, thread) = builder.buffered_lines_limit(LINES_MAX).finish(target);
         Aside { lost: lines.error_counter(), lines, thread: Arc::new(Mutex::new(Some(thread))) }
     }
 
-    /// Waits until all lines are written, for a second at most. Later ones are lost.
+    /// Waits at most 1 second for the queued lines to be written. Later lines are lost.
     pub(super) fn end(&self) {
-        // No panic leaves it half taken.
+        // A panic cannot leave the guard partially taken.
         drop(self.thread.lock().take());
     }
 }
 
-/// Each call brings a whole line.
+/// Each `write` call must pass one complete line.
 impl Write for Aside {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let written = self.lines.write(line);
-        // Another thread may have written a higher number since this one was read.
+        // Use `raise`, because another thread may have stored a higher count in the meantime.
         LOG_LINES_LOST.raise(self.lost.dropped_lines() as u64);
         written
     }
@@ -50,7 +49,7 @@ impl Write for Aside {
     }
 }
 
-/// A burst of lines has room, in less than a MiB.
+/// Enough queued lines for a burst, in less than 1 MiB.
 const LINES_MAX: usize = 4096;
 
 #[cfg(test)]
@@ -64,7 +63,7 @@ mod tests {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut aside = Aside::new(writer);
         let line = [&[b'x'; 99][..], b"\n"].concat();
-        // More than the pipe and the queue hold.
+        // Write more than the pipe and the queue can hold.
         let written = LINES_MAX + (4 << 20) / line.len();
         (0..written).for_each(|_| aside.write_all(&line).unwrap());
         let lost = aside.lost.dropped_lines();
@@ -75,6 +74,6 @@ mod tests {
         });
         aside.end();
         drop(aside);
-        assert_eq!(read.join().unwrap().unwrap(), written - lost, "the others arrive");
+        assert_eq!(read.join().unwrap().unwrap(), written - lost, "the other lines arrive");
     }
 }

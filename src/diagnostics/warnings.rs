@@ -1,7 +1,7 @@
-//! The warnings and errors of the last minutes, for status pages.
+//! Keeps recent warnings and errors for the status page.
 //!
-//! **Always:** at most [`WARNINGS_MAX`], and the oldest go first. A line of the program that warns
-//! again and again pushes nothing else out ([`EACH_MAX`]). Like reports, they have no keys.
+//! At most [`WARNINGS_MAX`] are kept, and the oldest are dropped. Each call site is rate-limited
+//! ([`EACH_MAX`]), so a repeating warning does not evict the rest. Client keys are omitted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,32 +20,32 @@ use crate::metrics::LOG_LINES;
 /// A warning or an error that was logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// Its time by the wall clock, in milliseconds since 1970.
+    /// Wall-clock time, in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The message with its fields, on one line.
     pub text: String,
 }
 
-/// See the module. Clones share the warnings.
+/// A bounded buffer of recent warnings, shared between clones.
 #[derive(Clone, Default)]
 pub(super) struct Warnings(Arc<Mutex<VecDeque<Kept>>>);
 
 struct Kept {
-    /// The line of the program.
+    /// The call site that logged the warning.
     place: Identifier,
-    /// By a clock that nobody sets.
+    /// Monotonic time of the warning.
     at: Instant,
     text: String,
 }
 
-/// Counts all events by their level, and keeps the warnings with their fields in this form.
+/// A tracing layer that counts all events by level, and stores warnings formatted with `fields`.
 pub(super) struct Warned<F> {
     pub(super) warnings: Warnings,
     pub(super) fields: F,
 }
 
 impl Warnings {
-    /// Those that are not older than this, oldest first.
+    /// The warnings that are at most this old, oldest first.
     pub(super) fn last(&self, time: Duration) -> Vec<Warning> {
         let (now_ms, kept) = (now_ms(), self.0.lock());
         let ages = kept.iter().map(|one| (one.at.elapsed(), one));
@@ -100,12 +100,12 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// More than a page shows.
+/// More warnings than the status page shows.
 const WARNINGS_MAX: usize = 200;
-/// So many of the same line of the program are kept within [`EACH`].
+/// Maximum warnings kept per call site within [`EACH`].
 const EACH_MAX: usize = 3;
 const EACH: Duration = Duration::from_secs(60);
-/// A page shows no more. Those of slow requests have some 200 bytes.
+/// The most that the status page displays. A slow-request warning is about 200 bytes long.
 const TEXT_BYTES_MAX: usize = 250;
 
 #[cfg(test)]

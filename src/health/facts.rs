@@ -1,53 +1,52 @@
-//! The facts: what each member has told of itself and of the others, or why it has not.
+//! The inputs for health evaluation: each member's report, or the reason there is none.
 //!
-//! **Always:** what is unknown is `None`. A position of 0 means that none is known, because the
-//! first entry of each log has the index 1.
+//! Unknown values are `None`. A log index of 0 also means unknown, because logs start at index 1.
 
 use std::time::Duration;
 
 use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
 use crate::proto::report::{Behind, Peer, Report};
 
-/// What is known of a cluster, as seen from one place.
+/// The state of a cluster, as seen by one observer.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// The member that looks; none for a client.
+    /// The ID of the observing member; `None` if the observer is a client.
     pub own: Option<u64>,
-    /// The members, in the order of their ids.
+    /// The members, sorted by ID.
     pub members: Vec<Seen>,
 }
 
-/// A member, as seen from one place.
+/// One member's state, as seen by the observer.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub member: MemberInfo,
-    /// What it tells, or why it does not. Of an older version there may be the status alone.
+    /// The member's report, or why there is none. Older versions may report only their status.
     pub report: Result<Report, Silence>,
-    /// The time of a packet to the member and back; none for the node that looks.
+    /// The round-trip time to the member; `None` for the observer itself.
     pub round_trip: Option<Duration>,
 }
 
-/// Why a member does not answer.
+/// The reason a member did not respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Silence {
-    /// No process has its port, as its machine says. So the node is down, and not only cut off.
+    /// Whether its host reported the port as closed, so the node is down rather than partitioned.
     pub is_closed: bool,
-    /// The reason, for people.
+    /// A human-readable reason.
     pub why: String,
 }
 
 impl Silence {
-    /// No process has the port at this address.
+    /// No process is listening at this address.
     pub fn closed(address: impl std::fmt::Display) -> Silence {
         Silence { is_closed: true, why: format!("{address}: nothing is listening") }
     }
 
-    /// Nothing comes back from this address.
+    /// A request to this address timed out.
     pub fn late(address: impl std::fmt::Display) -> Silence {
-        Silence { is_closed: false, why: format!("{address}: no answer in time") }
+        Silence { is_closed: false, why: format!("{address}: timed out") }
     }
 
-    /// Keeps the certain reason of an earlier silence, if this one has none.
+    /// Keeps an earlier closed-port reason if the current reason is less definite.
     pub fn remember(&mut self, earlier: &Silence) {
         if earlier.is_closed && !self.is_closed {
             self.clone_from(earlier);
@@ -56,7 +55,7 @@ impl Silence {
 }
 
 impl Seen {
-    /// Its present status; none if it does not answer.
+    /// The member's current status; `None` if it did not respond.
     pub fn status(&self) -> Option<&Status> {
         self.report.as_ref().ok().map(|report| &report.status)
     }
@@ -65,18 +64,18 @@ impl Seen {
         self.member.kind == MemberKind::Voter
     }
 
-    /// Its status, unless it repairs its log and so does not vote.
+    /// The member's status, unless it is repairing its WAL and therefore not voting.
     pub(super) fn taking_part(&self) -> Option<&Status> {
         self.status().filter(|status| status.role != RoleName::Repairing)
     }
 
-    /// What it knows of another member.
+    /// This member's view of another member.
     pub(super) fn peer(&self, id: u64) -> Option<&Peer> {
         self.report.as_ref().ok()?.peers.as_ref()?.iter().find(|peer| peer.id == id)
     }
 
-    /// Whether it hears another member; none if it does not say. A leader says it of its followers,
-    /// and each node of its connections.
+    /// Whether this member can reach another one; `None` if it does not report that. A leader
+    /// reports on its followers, and every node reports on its connections.
     pub(super) fn hears(&self, id: u64) -> Option<bool> {
         let status = self.status()?;
         let follower = status.peers.iter().find(|peer| peer.id == id).map(|peer| peer.alive);
@@ -85,8 +84,8 @@ impl Seen {
 }
 
 impl Facts {
-    /// Takes over from an earlier look what silence does not refute: a member that was certainly
-    /// down, and has not answered since, is still down.
+    /// Carries over results from an earlier poll: a member that was known to be down, and has not
+    /// responded since, is still considered down.
     pub fn remember(&mut self, before: &Facts) {
         for seen in &mut self.members {
             let same = before.members.iter().find(|same| same.member.id == seen.member.id);
@@ -98,8 +97,8 @@ impl Facts {
         }
     }
 
-    /// How many entries a member has not applied, of those that are committed anywhere. Unknown for
-    /// one that has not read or repaired its data yet.
+    /// Number of entries that are committed on any node but not yet applied by this member. `None`
+    /// while the member is loading or repairing its data.
     pub fn lag(&self, seen: &Seen) -> Option<u64> {
         let status = seen.taking_part().filter(|status| status.applied_index > 0)?;
         let all = self.members.iter().filter_map(Seen::status);
@@ -107,32 +106,32 @@ impl Facts {
         Some(commit.saturating_sub(status.applied_index))
     }
 
-    /// How far a member is behind the leader, if it does not keep up.
+    /// How far a member is behind the leader, if it is lagging.
     pub fn behind(&self, id: u64) -> Option<&Behind> {
         let leads = |seen: &&Seen| seen.status().is_some_and(|it| it.role == RoleName::Leader);
         self.members.iter().filter(leads).find_map(|leader| leader.peer(id)?.behind.as_ref())
     }
 
-    /// The members that answer, with their reports.
+    /// The members that responded, with their reports.
     pub(super) fn answering(&self) -> impl Iterator<Item = (&Seen, &Report)> {
         self.members.iter().filter_map(|seen| Some((seen, seen.report.as_ref().ok()?)))
     }
 
-    /// Whether a member is certainly down: its machine has said here, or to another member, that no
-    /// process has its port.
+    /// Whether a member is known to be down, because its host reported a closed port to the
+    /// observer or to another member.
     pub(super) fn is_closed(&self, seen: &Seen) -> bool {
         let Err(silence) = &seen.report else { return false };
         let says = |other: &Seen| other.peer(seen.member.id).is_some_and(|peer| peer.is_closed);
         silence.is_closed || self.members.iter().any(says)
     }
 
-    /// Whether the cluster goes on with a member whose port is closed from here. Either the others
-    /// will soon notice that it has died, or its address for clients is wrong.
+    /// Whether the cluster considers a member alive although the observer finds its port closed.
+    /// Either the member has just died, or its client address is wrong.
     pub fn has_contradiction(&self) -> bool {
         self.members.iter().any(|seen| self.contradicts(seen))
     }
 
-    /// Takes such members for unreachable, and not for down.
+    /// Treats members that the cluster considers alive as unreachable rather than down.
     pub fn believe_members(&mut self) {
         let wrong: Vec<bool> = self.members.iter().map(|seen| self.contradicts(seen)).collect();
         for (seen, _) in self.members.iter_mut().zip(wrong).filter(|(_, is_wrong)| *is_wrong) {
@@ -151,7 +150,7 @@ impl Facts {
             && self.members.iter().filter_map(Seen::status).any(counts_on_it)
     }
 
-    /// Whether a member that does not answer here is heard by another one.
+    /// Whether a member that did not respond to the observer is reachable from another member.
     pub(super) fn is_heard(&self, silent: &Seen) -> bool {
         let is_heard = |other: &Seen| other.hears(silent.member.id) == Some(true);
         let is_silent = silent.report.is_err() && !self.is_closed(silent);

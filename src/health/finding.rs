@@ -1,65 +1,65 @@
-//! The names of all findings, and the way to make one.
+//! The kinds of health findings, and helpers to build them.
 
 use serde::Deserialize;
 
 use crate::proto::report::{Finding, Severity};
 use crate::proto::variant;
 
-/// A kind of finding. Its name stays the same, for programs that read it.
+/// A kind of finding. Its name is stable, because programs read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Name {
-    /// All is well.
+    /// No problems were found.
     Healthy,
-    /// Too few voters take part for an election.
+    /// Too few voters are available to elect a leader.
     MajorityDown,
-    /// A voter does not take part, and the others go on.
+    /// A voter is unavailable, but a quorum remains.
     VoterDown,
-    /// A member without a vote does not take part.
+    /// A non-voting member is unavailable.
     LearnerDown,
-    /// A member reaches no other one.
+    /// A member is partitioned from the other members.
     CutOff,
-    /// A member is heard by others, and not from here.
+    /// A member is reachable from other members, but not from the observer.
     Unreachable,
-    /// The voters follow no common leader.
+    /// No leader has the support of a quorum.
     NoLeader,
-    /// A leader has no majority that confirms its writes.
+    /// No quorum acknowledges the leader's writes.
     Unconfirmed,
-    /// One more failure stops the writes.
+    /// One more voter failure would block writes.
     NoReserve,
-    /// A member lacks entries, and gets closer.
+    /// A member is lagging but catching up.
     CatchingUp,
-    /// A member lacks entries, and does not get closer.
+    /// A member is lagging and not catching up.
     Behind,
-    /// The thread of a node stands still.
+    /// A node's event loop is stalled.
     Hangs,
-    /// There is no room for the log.
+    /// There is no disk space for the WAL.
     DiskFull,
-    /// There will be no room for it.
+    /// Disk space is running low.
     DiskNearlyFull,
-    /// Data that is added is refused.
+    /// The store is full, so writes that add data are rejected.
     StoreFull,
-    /// It will be refused.
+    /// The store is close to `store_max`.
     StoreNearlyFull,
-    /// Snapshots fail, so the log grows.
+    /// Snapshots are failing, so the WAL keeps growing.
     SnapshotFails,
     CertificateExpired,
-    /// One will expire.
+    /// A certificate expires soon.
     CertificateExpiring,
-    /// The clock of a member is wrong.
+    /// A member's clock differs from those of the other members.
     ClockWrong,
-    /// The data of two members differs.
+    /// The data of two members has diverged.
     DataDiffers,
-    /// A member has refused connections or requests, because there were too many.
+    /// A member has rejected connections or requests because of its limits.
     TurnedAway,
 }
 
 impl Name {
-    /// All of them.
+    /// All kinds of findings.
     pub fn all() -> impl Iterator<Item = Name> {
         (0..).map_while(variant)
     }
 
-    /// The name, and the page of the book that says more.
+    /// The finding's stable name, and its documentation page.
     fn entry(self) -> (&'static str, &'static str) {
         match self {
             Name::Healthy => ("healthy", "monitor.md"),
@@ -91,18 +91,18 @@ impl Name {
         }
     }
 
-    /// The name, as programs read it.
+    /// The stable name that programs read.
     pub fn as_str(self) -> &'static str {
         self.entry().0
     }
 
-    /// The page of the book that says more, below `docs`.
+    /// The finding's documentation page, relative to `docs`.
     pub fn page(self) -> &'static str {
         self.entry().1
     }
 }
 
-/// A finding about these members, without a command.
+/// Builds a finding about these members, without a suggested command.
 pub(super) fn finding(
     name: Name,
     severity: Severity,
@@ -113,7 +113,7 @@ pub(super) fn finding(
     Finding { name, severity, members, text, page, ..Finding::default() }
 }
 
-/// A finding with the next command, and where to run it.
+/// Adds a suggested command to a finding, and where to run it.
 pub(super) fn then(finding: Finding, command: impl Into<String>, place: &str) -> Finding {
     Finding { command: Some(command.into()), place: Some(place.to_owned()), ..finding }
 }

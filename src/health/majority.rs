@@ -1,9 +1,7 @@
-//! The first question: would a write succeed now?
+//! Determines from the members' reports whether a write would reach a quorum now.
 //!
-//! **In and out:** the facts go in. Who leads, who would confirm a write, and the answer come out.
-//!
-//! **Always:** a voter counts only if the leader hears it, it follows that leader, and it has the
-//! leader's entries or will have them in a moment.
+//! A voter counts toward the quorum only if the leader can reach it, it follows that leader, and it
+//! has the leader's entries or will have them shortly.
 
 use std::time::Duration;
 
@@ -13,27 +11,27 @@ use super::facts::{Facts, Seen};
 use crate::proto::client::RoleName;
 use crate::proto::report::{Behind, Report};
 
-/// What becomes of a write that adds data.
+/// The expected outcome of a write that adds data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Writes {
-    /// It succeeds.
+    /// The write succeeds.
     Succeed,
-    /// It is refused, because there is no room for it. Deletes and reads go on.
+    /// The write is rejected for lack of space. Deletes and reads still succeed.
     Refused,
-    /// It waits for a majority, or for room on the disks of one.
+    /// The write is blocked until there is a quorum with free disk space.
     #[default]
     Wait,
 }
 
-/// The voters, and what they do for a write.
+/// The voters, and which of them would acknowledge a write.
 pub(super) struct Majority<'a> {
     pub(super) voters: Vec<&'a Seen>,
-    /// The newest leader, which may be silent here and heard by others.
+    /// The leader with the highest term. It may be reachable only from other members.
     pub(super) leader: Option<&'a Seen>,
-    /// The voters that would confirm a write now.
+    /// The voters that would acknowledge a write now.
     confirming: Vec<&'a Seen>,
-    /// Entries of the leader have waited for a majority for too long.
+    /// Whether the leader's entries have been waiting too long for a quorum.
     is_stuck: bool,
 }
 
@@ -50,28 +48,28 @@ impl<'a> Majority<'a> {
         Majority { voters, leader, confirming, is_stuck }
     }
 
-    /// The fewest voters that decide.
+    /// The number of voters that form a quorum.
     pub(super) fn least(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
-    /// Whether a majority confirms the writes of one leader.
+    /// Whether a quorum acknowledges the leader's writes.
     pub(super) fn takes_writes(&self) -> bool {
         self.confirming.len() >= self.least() && !self.is_stuck
     }
 
-    /// So many voters more may fail, and writes go on.
+    /// Number of additional voter failures that the cluster can tolerate.
     pub(super) fn tolerance(&self) -> usize {
         if self.takes_writes() { self.confirming.len() - self.least() } else { 0 }
     }
 
-    /// The voters that are there: they answer, or others hear them.
+    /// Number of available voters: those that respond to the observer or to another member.
     pub(super) fn present(&self, facts: &Facts) -> usize {
         let is_there = |voter: &&&Seen| voter.taking_part().is_some() || facts.is_heard(voter);
         self.voters.iter().filter(is_there).count()
     }
 
-    /// Whether the leader and a majority have room on their disks for more data.
+    /// Whether the leader and a quorum have disk space for more data.
     pub(super) fn disks_have_room(&self) -> bool {
         let is_full = |voter: &Seen| voter.status().is_some_and(|status| status.is_disk_full);
         let waits = |voter: &Seen| {
@@ -82,7 +80,7 @@ impl<'a> Majority<'a> {
         !self.leader.is_some_and(is_full) && roomy >= self.least()
     }
 
-    /// What becomes of a write that adds data.
+    /// The expected outcome of a write that adds data.
     pub(super) fn writes(&self) -> Writes {
         let leader = self.leader.and_then(|leader| leader.report.as_ref().ok());
         let refuses = |it: &Report| it.status.is_disk_full || it.is_store_full == Some(true);
@@ -95,7 +93,7 @@ impl<'a> Majority<'a> {
     }
 }
 
-/// The newest leader and its term. If it does not answer here, its followers name it.
+/// The latest leader and its term. If it did not respond, it is taken from its followers' reports.
 fn leader(facts: &Facts) -> Option<(&Seen, u64)> {
     let taking_part = || facts.members.iter().filter_map(|seen| Some((seen, seen.taking_part()?)));
     let leaders = taking_part().filter(|(_, status)| status.role == RoleName::Leader);
@@ -125,15 +123,15 @@ fn confirms(facts: &Facts, voter: &Seen, (leader, term): (&Seen, u64)) -> bool {
     follows && behind.is_none_or(is_soon_level)
 }
 
-/// Whether a follower has all entries before a client gives up.
+/// Whether a lagging follower is expected to catch up before a client times out.
 fn is_soon_level(behind: &Behind) -> bool {
     behind.for_ms < PATIENCE_MS || behind.left_ms.is_some_and(|left_ms| left_ms < PATIENCE_MS)
 }
 
-/// Whether a node whose last turn was so long ago stands still. It makes a hundred in a second.
+/// Whether a node that has run no turn for this long is stalled. It normally runs 100 per second.
 pub(super) fn hangs(silent_ms: Option<u64>) -> bool {
     silent_ms.is_some_and(|ms| ms >= PATIENCE_MS)
 }
 
-/// A client waits this long for an answer if nobody says otherwise.
+/// The default client request timeout.
 const PATIENCE_MS: u64 = Duration::from_secs(5).as_millis() as u64;

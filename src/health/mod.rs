@@ -1,28 +1,28 @@
-//! The one judgement of health: whether writes succeed, what is wrong, and what to do next.
+//! Evaluates cluster health: whether writes succeed, what is wrong, and what to do next.
 //!
-//! **In and out:** [`Facts`] go in: what each member tells of itself and of the others, and why
-//! some do not answer. A [`Judgement`] comes out: what becomes of a write now, and a list of
-//! [`Finding`]s, the most urgent first. Each has a severity, a name that stays the same, a
-//! sentence, the next command, and a page of the book.
+//! The input is [`Facts`]: each member's report on itself and its peers, or the reason it is
+//! unreachable. The output is an [`Evaluation`]: the expected outcome of a write, and a list of
+//! [`Finding`]s, most urgent first. A finding has a severity, a stable name, a message, a suggested
+//! command and a documentation page.
 //!
-//! **Always:** every place that speaks of health prints these findings and adds none. What is
-//! unknown makes no finding. There is always a finding: [`Name::Healthy`] if all is well.
+//! Every interface that reports health shows these findings and adds none of its own. Missing
+//! information produces no finding. A cluster without problems gets [`Name::Healthy`].
 //!
-//! | place | where the findings are |
+//! | interface | how findings appear |
 //! |---|---|
-//! | `quicraft status` | a line for each below the table; [`Severity::Good`] ones on a terminal only |
+//! | `quicraft status` | one line each below the table; [`Severity::Good`] ones only on a terminal |
 //! | `quicraft status -o json` | `findings[].name`, and `writes`: `succeed`, `refused` or `wait` |
-//! | `quicraft status --check` | the first one on standard error; [`Judgement::code`] is the exit code |
-//! | `quicraft health -o json` | `findings[].name`, as the node at that endpoint judges |
+//! | `quicraft status --check` | the first one on standard error; [`Evaluation::code`] is the exit code |
+//! | `quicraft health -o json` | `findings[].name`, as evaluated by the node at that endpoint |
 //! | `GET /api/v1/status` of the status page | `findings[].name` and `writes` |
-//! | `GET /metrics` | `quicraft_finding{name="voter_down"} 1`; 0 for each that does not hold |
-//! | the log | `WARN … finding=voter_down` when one begins, `INFO … finding=voter_down` when it ends |
+//! | `GET /metrics` | `quicraft_finding{name="voter_down"} 1`; 0 for each inactive finding |
+//! | logs | `WARN … finding=voter_down` when one appears, `INFO … finding=voter_down` when it is resolved |
 //!
-//! A node judges every two seconds for its log, its metrics and `quicraft health`. The other places
-//! judge when they are asked. A node logs what concerns itself, and a leader what concerns others.
+//! A node evaluates every 2 seconds for its logs, its metrics and `quicraft health`. The other
+//! interfaces evaluate on demand. A node logs findings about itself, and the leader logs the rest.
 //!
-//! **Left out:** gathering the facts, which `server`, `client` and `cli` do; whether one node is
-//! ready for clients, which probes ask (`server/monitoring/checks.rs`).
+//! `server`, `client` and `cli` collect the facts. The readiness of a single node is checked in
+//! `server/monitoring/checks.rs`.
 
 mod cluster;
 mod facts;
@@ -40,24 +40,24 @@ pub use majority::Writes;
 
 use majority::Majority;
 
-/// The judgement; see the module.
+/// The result of evaluating cluster health.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Judgement {
-    /// What becomes of a write that adds data.
+    /// The expected outcome of a write that adds data.
     pub writes: Writes,
-    /// Whether a majority of the voters confirms the writes of one leader. There may be no room.
+    /// Whether a quorum acknowledges the leader's writes, regardless of free space.
     pub takes_writes: bool,
-    /// Whether the leader and a majority are known to have room on their disks for more data.
+    /// Whether the leader and a quorum are known to have disk space for more data.
     pub disks_have_room: bool,
-    /// Whether a majority answers, so that an election will end it if writes wait.
+    /// Whether a quorum is reachable, so that an election can unblock writes.
     pub can_elect: bool,
-    /// So many voters more may fail, and writes go on.
+    /// Number of additional voter failures that the cluster can tolerate.
     pub tolerance: usize,
-    /// The findings, the most urgent first.
+    /// The findings, most urgent first.
     pub findings: Vec<Finding>,
 }
 
-/// Judges the cluster by these facts.
+/// Evaluates cluster health from the members' reports.
 pub fn judge(facts: &Facts) -> Judgement {
     let majority = Majority::of(facts);
     let mut findings = cluster::findings(facts, &majority);
@@ -66,7 +66,7 @@ pub fn judge(facts: &Facts) -> Judgement {
     if findings.iter().all(|finding| finding.severity >= Severity::Notice) {
         findings.push(cluster::healthy(facts, &majority));
     }
-    // All nodes tell the end of the same authority.
+    // Remove duplicates: every node reports the expiry of the same CA.
     let mut seen = Vec::new();
     findings.retain(|finding| {
         let is_new = !seen.contains(&finding.text);
@@ -85,12 +85,12 @@ pub fn judge(facts: &Facts) -> Judgement {
 }
 
 impl Judgement {
-    /// The most urgent finding, if something is broken.
+    /// The most urgent finding, if it is a warning or worse.
     pub fn problem(&self) -> Option<&Finding> {
         self.findings.first().filter(|finding| finding.severity <= Severity::Warning)
     }
 
-    /// The exit code of a check: 0 if nothing is broken, 3 if writes wait, 4 for anything else.
+    /// The exit code of a health check: 0 if healthy, 3 if writes are blocked, otherwise 4.
     pub fn code(&self) -> u8 {
         match self.problem() {
             _ if !self.takes_writes => 3,

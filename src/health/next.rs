@@ -1,18 +1,18 @@
-//! The command that brings a member back, in the way in which the member was started before.
+//! Suggests the command that restarts a member, based on how it was last started.
 //!
-//! **Always:** names and words come from other nodes, and an operator pastes the command into a
-//! shell. So each word is quoted.
+//! Names and arguments come from other nodes, and operators paste the command into a shell, so
+//! every word is shell-quoted.
 
 use super::facts::{Facts, Seen};
 use super::finding::then;
 use crate::proto::report::{Finding, Start};
 use crate::text;
 
-/// Adds the command to a finding about a member that does not answer. The process of one that is
-/// not certainly down may still exist, and hang.
+/// Adds a restart command to a finding about an unresponsive member. Unless the member is known to
+/// be down, its process may still exist but be hung.
 pub(super) fn start(facts: &Facts, down: &Seen, found: Finding) -> Finding {
     let told = |(seen, _): (&Seen, _)| seen.peer(down.member.id)?.start.clone();
-    // Whoever started the others has probably started this one, too.
+    // Fall back to assuming that this member was started the same way as the other members.
     let others = || {
         let mut starts = facts.answering().filter_map(|(_, report)| report.start.as_ref());
         starts.next().map(|start| Start { by: start.by.clone(), ..Start::default() })
@@ -25,7 +25,7 @@ pub(super) fn start(facts: &Facts, down: &Seen, found: Finding) -> Finding {
     };
     let dir =
         if start.dir.is_empty() { String::new() } else { format!(", in {}", word(&start.dir)) };
-    let place = format!("on the machine of {name}");
+    let place = format!("on the host of {name}");
     match (&start.by[..], is_closed) {
         ("cluster", true) => {
             let command = line(&format!("quicraft cluster start {name}"));
@@ -42,14 +42,14 @@ pub(super) fn start(facts: &Facts, down: &Seen, found: Finding) -> Finding {
             then(found, format!("sudo systemctl {verb} {unit}"), &place)
         }
         (_, true) => then(found, line("quicraft node"), &format!("{place}{dir}")),
-        // It says whether the node runs, and why this place may not reach it.
+        // This command shows whether the node is running, and why it may be unreachable.
         (_, false) => {
             then(found, format!("quicraft status --name {name}"), &format!("{place}{dir}"))
         }
     }
 }
 
-/// A word for a shell.
+/// Quotes a word for the shell, if necessary.
 fn word(text: &str) -> String {
     let text = text::part(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);

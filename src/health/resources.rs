@@ -1,4 +1,4 @@
-//! Findings about single members: what is full, fails, expires or differs.
+//! Per-member findings: full disks and stores, failing snapshots, certificates, clocks, divergence.
 
 use super::cluster::{grouped, names, weight};
 use super::facts::{Facts, Seen};
@@ -21,7 +21,7 @@ pub(super) fn findings(facts: &Facts, majority: &Majority<'_>) -> Vec<Finding> {
             turned_away(&name, &report.status.doors),
         ];
         found.extend(of_one.into_iter().flatten());
-        // A certificate ends with its authority at the latest, and renewing it does not help then.
+        // Prefer the CA on a tie: a certificate cannot outlive its CA, so renewal would not help.
         let by_end = |one: &&CertificateStatus| (one.days_left, one.name != AUTHORITY);
         let soonest = report.status.certificates.iter().min_by_key(by_end);
         found.extend(soonest.and_then(|soonest| certificate(&name, soonest, majority)));
@@ -33,13 +33,13 @@ pub(super) fn findings(facts: &Facts, majority: &Majority<'_>) -> Vec<Finding> {
 fn stands_still(name: &str, report: &Report, majority: &Majority<'_>) -> Option<Finding> {
     let seconds = report.silent_ms.filter(|_| hangs(report.silent_ms))? / 1000;
     let text =
-        format!("{name} has stood still for {seconds} s: it waits for its disk or for a processor");
+        format!("{name} has been stalled for {seconds} s (blocked on disk or starved of CPU)");
     let found = finding(Name::Hangs, weight(majority), vec![name.to_owned()], text);
     Some(then(found, "quicraft status --watch", "anywhere"))
 }
 
-/// Disks without room for the log. A leader with a full disk refuses data, unless another node can
-/// lead. Followers soon confirm no more writes.
+/// The finding for disks with no space for the WAL. A leader with a full disk rejects new data
+/// unless it can transfer leadership. Such followers soon stop acknowledging writes.
 fn full_disks(facts: &Facts, majority: &Majority<'_>) -> Option<Finding> {
     let is_full = |(_, report): &(&Seen, &Report)| report.status.is_disk_full;
     let full: Vec<&Seen> = facts.answering().filter(is_full).map(|(seen, _)| seen).collect();
@@ -49,10 +49,12 @@ fn full_disks(facts: &Facts, majority: &Majority<'_>) -> Option<Finding> {
     let leads = |seen: &&Seen| seen.status().is_some_and(|it| it.role == RoleName::Leader);
     let roomy = majority.voters.iter().filter(|it| it.status().is_some_and(|it| !it.is_disk_full));
     let (severity, then_) = match majority.writes() {
-        _ if full.iter().any(leads) => (Severity::Bad, "new data is refused"),
-        Writes::Succeed if roomy.count() >= majority.least() => (Severity::Warning, "writes go on"),
-        Writes::Succeed => (Severity::Warning, "new data waits soon"),
-        Writes::Refused | Writes::Wait => (Severity::Bad, "new data waits"),
+        _ if full.iter().any(leads) => (Severity::Bad, "new data is rejected"),
+        Writes::Succeed if roomy.count() >= majority.least() => {
+            (Severity::Warning, "writes succeed")
+        }
+        Writes::Succeed => (Severity::Warning, "new data will soon be blocked"),
+        Writes::Refused | Writes::Wait => (Severity::Bad, "new data is blocked"),
     };
     let (count, names) = (full.len(), names(full));
     let of = if count == 1 { "disk is" } else { "disks are" };
@@ -67,17 +69,17 @@ fn store(name: &str, report: &Report) -> Option<Finding> {
     let advice = "Delete keys, or raise store_max";
     let next = |found| then(found, "quicraft scan --count", "anywhere");
     if report.is_store_full.unwrap_or(max > 0 && bytes >= max) {
-        // The leader decides. The others store what it accepts.
+        // Only the leader enforces the limit. Followers store whatever it accepts.
         let (severity, then_) = match report.status.role {
-            RoleName::Leader => (Severity::Bad, "only deletes and reads go on"),
-            _ => (Severity::Notice, "it would refuse new data as the leader"),
+            RoleName::Leader => (Severity::Bad, "only deletes and reads succeed"),
+            _ => (Severity::Notice, "as leader it would reject new data"),
         };
         let text = format!("{name}'s store is full: {then_}. {advice}");
         return Some(next(finding(Name::StoreFull, severity, names, text)));
     }
     let percent = u128::from(bytes) * 100 / u128::from(max.max(1));
     (max > 0 && percent >= STORE_PERCENT_MIN).then(|| {
-        let text = format!("{name}'s store is {percent} % full. {advice}");
+        let text = format!("{name}'s store is {percent}% full. {advice}");
         next(finding(Name::StoreNearlyFull, Severity::Notice, names, text))
     })
 }
@@ -88,7 +90,7 @@ fn disk(name: &str, report: &Report) -> Option<Finding> {
         return None;
     }
     let free = grouped(free >> 20);
-    let text = format!("{name}'s disk has {free} MiB left: without room, writes wait");
+    let text = format!("{name}'s disk has {free} MiB left: writes block when it is full");
     let found = finding(Name::DiskNearlyFull, Severity::Notice, vec![name.to_owned()], text);
     Some(then(found, "df -h", &on_machine(name)))
 }
@@ -97,9 +99,10 @@ fn snapshots(name: &str, report: &Report) -> Option<Finding> {
     let failure = report.snapshot_failure.as_ref()?;
     let minutes = failure.for_ms / 60_000;
     let text = match minutes {
-        0 => format!("{name}'s snapshots fail: its log grows until its disk is full"),
+        0 => format!("{name}'s snapshots are failing: its WAL will grow until the disk is full"),
         _ => format!(
-            "{name}'s snapshots fail for {minutes} min: its log grows until its disk is full"
+            "{name}'s snapshots have been failing for {minutes} min: its WAL will grow until the \
+             disk is full"
         ),
     };
     let found = finding(Name::SnapshotFails, Severity::Warning, vec![name.to_owned()], text);
@@ -108,12 +111,12 @@ fn snapshots(name: &str, report: &Report) -> Option<Finding> {
 }
 
 fn on_machine(name: &str) -> String {
-    format!("on the machine of {name}")
+    format!("on the host of {name}")
 }
 
 fn differs(name: &str, report: &Report) -> Option<Finding> {
     report.is_corrupt.then(|| {
-        let text = format!("{name} has other data than another member: keep copies of all data");
+        let text = format!("{name}'s data has diverged from another member's: back up all nodes");
         let found = finding(Name::DataDiffers, Severity::Bad, vec![name.to_owned()], text);
         then(found, "quicraft snapshot save copy.snap", "anywhere")
     })
@@ -125,7 +128,7 @@ fn certificate(
     majority: &Majority<'_>,
 ) -> Option<Finding> {
     let is_of_all = soonest.name == AUTHORITY;
-    let of = if is_of_all { "the authority" } else { name };
+    let of = if is_of_all { "the CA" } else { name };
     let expires = |when: String| {
         let text = format!("{of}'s certificate expires {when}");
         (Name::CertificateExpiring, Severity::Notice, text)
@@ -141,63 +144,63 @@ fn certificate(
     };
     let members = if is_of_all { Vec::new() } else { vec![name.to_owned()] };
     let found = finding(kind, severity, members, text);
-    // The report of another node may name anything, and this becomes a part of a command.
+    // Use the member's name in the command, because a reported certificate name is untrusted.
     let command = match is_of_all {
         true => "quicraft cert show".to_owned(),
         false => format!("quicraft cert renew {name}"),
     };
-    Some(then(found, command, "where ca.key is"))
+    Some(then(found, command, "where ca.key is stored"))
 }
 
-/// The connections and requests that a node refused since its start. Handshakes that took too long
-/// are left out: clients that give up leave them behind in a healthy cluster, too.
+/// The finding for connections and requests rejected since the node started. Handshake timeouts are
+/// excluded, because clients that give up cause them in a healthy cluster too.
 fn turned_away(name: &str, doors: &Doors) -> Option<Finding> {
     let sum = |of: fn(&Door) -> u64| of(&doors.client) + of(&doors.peer);
     let counts = [
-        (sum(|door| door.refused), "connections too many"),
-        (sum(|door| door.ignored), "handshakes without a place"),
-        (doors.busy, "requests for want of room"),
-        (doors.not_taken, "streams whose answers nobody took"),
-        (doors.half_frames, "requests not whole in time"),
+        (sum(|door| door.refused), "connections (limit reached)"),
+        (sum(|door| door.ignored), "handshakes (limit reached)"),
+        (doors.busy, "requests (overloaded)"),
+        (doors.not_taken, "streams (responses not read)"),
+        (doors.half_frames, "requests (incomplete at timeout)"),
     ];
     let counts = counts.into_iter().filter(|&(count, _)| count > 0);
     let words: Vec<String> = counts.map(|(count, what)| format!("{count} {what}")).collect();
     (!words.is_empty()).then(|| {
-        let text = format!("{name} has turned away {} since its start", words.join(", "));
+        let text = format!("{name} has rejected {} since it started", words.join(", "));
         finding(Name::TurnedAway, Severity::Good, vec![name.to_owned()], text)
     })
 }
 
-/// Members whose clocks differ from most others. Certificates and the times of revisions depend on
-/// them.
+/// Findings for members whose clocks differ from the median. Certificate validity and revision
+/// timestamps depend on the clock.
 fn clocks(facts: &Facts) -> Vec<Finding> {
     let told = || facts.answering().filter(|(_, report)| report.now_ms > 0);
     let mut times: Vec<u64> = told().map(|(_, report)| report.now_ms).collect();
     times.sort_unstable();
-    // Two cannot tell which one is wrong.
+    // With only two clocks, it is impossible to tell which one is wrong.
     let Some(&middle) = times.get(times.len() / 2).filter(|_| times.len() > 2) else {
         return Vec::new();
     };
     let wrong = told().filter(|(_, report)| report.now_ms.abs_diff(middle) >= CLOCK_MS);
     let found = wrong.map(|(seen, report)| {
         let name = text::part(&seen.member.name);
-        // Rounded, because the answers of the nodes take some milliseconds.
+        // Round to seconds, because the reports arrive a few milliseconds apart.
         let seconds = grouped((report.now_ms.abs_diff(middle) + 500) / 1000);
         let way = if report.now_ms > middle { "ahead" } else { "behind" };
-        let text = format!("{name}'s clock is {seconds} s {way}: set it by NTP");
+        let text = format!("{name}'s clock is {seconds} s {way}: synchronize it with NTP");
         let place = on_machine(&name);
         then(finding(Name::ClockWrong, Severity::Notice, vec![name], text), "date -u", &place)
     });
     found.collect()
 }
 
-/// Percent of `store_max` that are worth a sentence.
+/// Store usage, in percent of `store_max`, at which a finding is reported.
 const STORE_PERCENT_MIN: u128 = 85;
-/// Free bytes of a disk that are worth a sentence, if they are less than a tenth of it.
+/// A finding is reported when free disk space is below both this value and 10% of the disk.
 const DISK_BYTES_MIN: u64 = 10 << 30;
-/// Certificates that are good for as many days are not worth a sentence.
+/// Certificates that are valid for at least this many more days produce no finding.
 const DAYS_MIN: i64 = 31;
-/// The name of the authority's certificate.
+/// The name under which CA certificates are reported.
 const AUTHORITY: &str = "ca";
-/// Milliseconds by which clocks may differ.
+/// Clock skew at which a finding is reported.
 const CLOCK_MS: u64 = 60_000;

@@ -1,4 +1,4 @@
-//! States of a cluster as facts, and the findings as text.
+//! Tests the findings that various cluster states produce.
 
 mod states;
 
@@ -11,17 +11,17 @@ use states::{check, told, well};
 fn a_healthy_cluster_gets_its_sentence() {
     check(
         &well(3),
-        "Succeed 0\nGood healthy: All 3 nodes answer, and n1 leads. Writes go on if one fails",
+        "Succeed 0\nGood healthy: Healthy: 3 of 3 nodes up, leader n1. Tolerates 1 failure",
     );
-    check(&well(1), "Succeed 0\nGood healthy: n1 takes writes. While it is down, nothing does");
+    check(&well(1), "Succeed 0\nGood healthy: Healthy: single node n1 up. Tolerates no failures");
     check(
         &well(2),
-        "Succeed 0\nGood healthy: All 2 nodes answer, and n1 leads. Writes stop if one fails\n  > \
+        "Succeed 0\nGood healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures\n  > \
          quicraft node --join 10.0.0.1:7001 (on a third machine)",
     );
     check(
         &well(5),
-        "Succeed 0\nGood healthy: All 5 nodes answer, and n1 leads. Writes go on if 2 fail",
+        "Succeed 0\nGood healthy: Healthy: 5 of 5 nodes up, leader n1. Tolerates 2 failures",
     );
 }
 
@@ -29,37 +29,38 @@ fn a_healthy_cluster_gets_its_sentence() {
 fn who_is_down_is_named_and_who_may_only_be_cut_off_too() {
     check(
         &well(3).dies(3),
-        "Succeed 4\nWarning voter_down: 1 of 3 voters is down (n3): writes go on\n  n3: nothing is \
-         listening\n  > quicraft node (on the machine of n3)\nNotice no_reserve: writes stop if \
-         one more voter fails",
+        "Succeed 4\nWarning voter_down: 1 of 3 voters is down (n3): writes succeed\n  n3: nothing \
+         is listening\n  > quicraft node (on the host of n3)\nNotice no_reserve: no fault \
+         tolerance: one more voter failure blocks writes",
     );
     check(
         &well(3).silenced(3),
-        "Succeed 4\nWarning voter_down: 1 of 3 voters does not answer (n3): writes go on\n  n3: no \
-         answer in time\n  > quicraft status --name n3 (on the machine of n3)\nNotice \
-         no_reserve: writes stop if one more voter fails",
+        "Succeed 4\nWarning voter_down: 1 of 3 voters is unreachable (n3): writes succeed\n  n3: \
+         timed out\n  > quicraft status --name n3 (on the host of n3)\nNotice no_reserve: no \
+         fault tolerance: one more voter failure blocks writes",
     );
     check(
         &well(3).dies(2).dies(3),
-        "Wait 3\nBad majority_down: 2 of 3 voters are down (n2, n3): writes wait\n  n2: nothing is \
-         listening\n  n3: nothing is listening\n  > quicraft node (on the machine of n2)",
+        "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2, n3); writes are \
+         blocked\n  n2: nothing is listening\n  n3: nothing is listening\n  > quicraft node (on \
+         the host of n2)",
     );
-    // The others may well go on.
+    // The other two nodes may still have a quorum.
     check(
         &well(3).silenced(2).silenced(3).leaderless(),
-        "Wait 3\nBad cut_off: n1 reaches no other member: writes wait, or go on without n1\n  n2: \
-         no answer in time\n  n3: no answer in time\n  > quicraft status (on another machine)",
+        "Wait 3\nBad cut_off: n1 cannot reach any other member: writes are blocked, or succeed \
+         without n1\n  n2: timed out\n  n3: timed out\n  > quicraft status (on another machine)",
     );
     check(
         &well(5).silenced(1).silenced(2).silenced(3).leaderless(),
-        "Wait 3\nBad majority_down: 3 of 5 voters do not answer (n1, n2, n3): writes wait, or go \
-         on without n4, n5\n  n1: no answer in time\n  n2: no answer in time\n  n3: no answer in \
-         time\n  > quicraft status --name n1 (on the machine of n1)",
+        "Wait 3\nBad majority_down: no quorum: 3 of 5 voters are unreachable (n1, n2, n3); writes \
+         are blocked, or succeed without n4, n5\n  n1: timed out\n  n2: timed out\n  n3: timed \
+         out\n  > quicraft status --name n1 (on the host of n1)",
     );
     check(
         &well(1).dies(1),
-        "Wait 3\nBad majority_down: 1 of 1 voters is down (n1): writes wait\n  n1: nothing is \
-         listening\n  > quicraft node (on the machine of n1)",
+        "Wait 3\nBad majority_down: no quorum: 1 of 1 voters is down (n1); writes are blocked\n  \
+         n1: nothing is listening\n  > quicraft node (on the host of n1)",
     );
 }
 
@@ -70,30 +71,29 @@ fn the_next_command_fits_how_the_node_was_started() {
             "cluster",
             "",
             "/srv/q",
-            "quicraft cluster start n3 (on the machine of n3, in /srv/q)",
-            "quicraft cluster kill n3 && quicraft cluster start n3 (on the machine of n3, in \
-             /srv/q)",
+            "quicraft cluster start n3 (on the host of n3, in /srv/q)",
+            "quicraft cluster kill n3 && quicraft cluster start n3 (on the host of n3, in /srv/q)",
         ),
         (
             "systemd",
             "quicraft@a",
             "/",
-            "sudo systemctl start quicraft@a (on the machine of n3)",
-            "sudo systemctl restart quicraft@a (on the machine of n3)",
+            "sudo systemctl start quicraft@a (on the host of n3)",
+            "sudo systemctl restart quicraft@a (on the host of n3)",
         ),
         (
             "shell",
             "--config /etc/x.toml",
             "/srv/my data",
-            "quicraft node --config /etc/x.toml (on the machine of n3, in '/srv/my data')",
-            "quicraft status --name n3 (on the machine of n3, in '/srv/my data')",
+            "quicraft node --config /etc/x.toml (on the host of n3, in '/srv/my data')",
+            "quicraft status --name n3 (on the host of n3, in '/srv/my data')",
         ),
         (
             "shell",
             "; rm",
             "",
-            "quicraft node ';' rm (on the machine of n3)",
-            "quicraft status --name n3 (on the machine of n3)",
+            "quicraft node ';' rm (on the host of n3)",
+            "quicraft status --name n3 (on the host of n3)",
         ),
     ] {
         let words = words.split_whitespace().map(str::to_owned).collect();
@@ -108,7 +108,7 @@ fn the_next_command_fits_how_the_node_was_started() {
         };
         assert_eq!((&*next(well(3).dies(3)), &*next(well(3).silenced(3))), (down, frozen));
     }
-    // Whoever started the others has probably started this one, too.
+    // Without start information, the member is assumed to be started like the other members.
     let by = |report: &mut Report| {
         let words = vec!["other".to_owned()];
         report.start = Some(Start { by: "systemd".to_owned(), words, dir: String::new() });
@@ -124,18 +124,18 @@ fn a_member_that_others_hear_is_not_down() {
     facts.members[1].report = Err(Silence::late("10.0.0.2:7001"));
     check(
         &facts,
-        "Succeed 4\nWarning unreachable: n2 cannot be reached from here, only from others: writes \
-         go on\n  n2: 10.0.0.2:7001: no answer in time\n  > quicraft status (on another machine)",
+        "Succeed 4\nWarning unreachable: n2 cannot be reached from here, only from other members: \
+         writes succeed\n  n2: 10.0.0.2:7001: timed out\n  > quicraft status (on another machine)",
     );
-    // The same for the leader: the others follow it.
+    // An unreachable leader also counts as alive while the other members follow it.
     let mut facts = well(3);
     facts.members[0].report = Err(Silence::late("10.0.0.1:7001"));
     assert_eq!(judge(&facts).writes, Writes::Succeed);
-    // But nobody follows one that has just died.
+    // A leader whose port is closed has just died, even if members still follow it.
     facts.members[0].report = Err(Silence::closed("10.0.0.1:7001"));
     let judgement = judge(&facts);
     assert_eq!((judgement.takes_writes, judgement.can_elect), (false, true));
-    // If they still do after a while, its address for clients is wrong.
+    // If they keep following it, its client address must be wrong.
     assert!(facts.has_contradiction() && !well(3).dies(3).has_contradiction());
     facts.believe_members();
     let judgement = judge(&facts);
@@ -148,14 +148,14 @@ fn a_member_without_a_leader_is_told_while_the_others_go_on() {
         (report.status.role, report.status.leader) = (RoleName::PreCandidate, None);
         report.leaderless_ms = Some(9000);
         for peer in report.peers.iter_mut().flatten() {
-            (peer.is_reached, peer.why) = (false, Some("no answer in time".to_owned()));
+            (peer.is_reached, peer.why) = (false, Some("timed out".to_owned()));
         }
     };
     check(
         &well(3).with(3, apart),
-        "Succeed 4\nWarning cut_off: n3 reaches no other member: writes go on without n3\n  n1: no \
-         answer in time\n  n2: no answer in time\n  > quicraft status (on the machine of \
-         n3)\nNotice no_reserve: writes stop if one more voter fails",
+        "Succeed 4\nWarning cut_off: n3 cannot reach any other member: writes succeed without \
+         n3\n  n1: timed out\n  n2: timed out\n  > quicraft status (on the host of n3)\nNotice \
+         no_reserve: no fault tolerance: one more voter failure blocks writes",
     );
 }
 
@@ -163,23 +163,24 @@ fn a_member_without_a_leader_is_told_while_the_others_go_on() {
 fn a_follower_that_never_catches_up_confirms_no_write() {
     check(
         &well(3).lags(3, None),
-        "Succeed 4\nWarning behind: n3 is 41,000 entries behind and does not catch up: writes go \
-         on\n  > quicraft status --watch (anywhere)\nNotice no_reserve: writes stop if one more \
-         voter fails",
+        "Succeed 4\nWarning behind: n3 is 41,000 entries behind and is not catching up: writes \
+         succeed\n  > quicraft status --watch (anywhere)\nNotice no_reserve: no fault tolerance: \
+         one more voter failure blocks writes",
     );
     let judgement = judge(&well(3).lags(3, None).dies(2));
     assert_eq!((judgement.writes, judgement.code()), (Writes::Wait, 3));
     check(
         &well(3).lags(3, Some(12_000)),
-        "Succeed 0\nNotice no_reserve: writes stop if one more voter fails\nGood catching_up: n3 \
-         is 41,000 entries behind and catches up, in about 13 s\n  > quicraft status --watch \
-         (anywhere)\nGood healthy: All 3 nodes answer, and n1 leads. Writes stop if one fails",
+        "Succeed 0\nNotice no_reserve: no fault tolerance: one more voter failure blocks \
+         writes\nGood catching_up: n3 is 41,000 entries behind and is catching up (about 13 s \
+         left)\n  > quicraft status --watch (anywhere)\nGood healthy: Healthy: 3 of 3 nodes up, \
+         leader n1. Tolerates no failures",
     );
-    // A leader whose entries wait says so, whoever is heard.
+    // Long-uncommitted entries mean that writes are blocked, even if all members are reachable.
     check(
         &well(3).with(1, |report| report.uncommitted_ms = Some(20_000)),
-        "Wait 3\nBad unconfirmed: n1 leads, and no majority confirms its entries: writes wait\n  > \
-         quicraft status --watch (anywhere)",
+        "Wait 3\nBad unconfirmed: n1 is the leader, but no quorum acknowledges its entries: \
+         writes are blocked\n  > quicraft status --watch (anywhere)",
     );
 }
 
@@ -187,14 +188,14 @@ fn a_follower_that_never_catches_up_confirms_no_write() {
 fn without_a_leader_writes_wait() {
     check(
         &well(3).leaderless(),
-        "Wait 3\nBad no_leader: no leader is followed by a majority of the voters: writes wait\n  \
-         > quicraft status --watch (anywhere)",
+        "Wait 3\nBad no_leader: no leader has a quorum: writes are blocked\n  > quicraft status \
+         --watch (anywhere)",
     );
-    // The followers of an older leader do not count.
+    // Followers in an older term do not count toward the quorum.
     let older = |report: &mut Report| report.status.term = 2;
     assert!(!judge(&well(3).with(2, older).with(3, older)).takes_writes);
     assert!(judge(&well(3).with(2, older)).takes_writes);
-    // An election helps only a majority that is there.
+    // An election helps only if a quorum is available.
     let left = |facts: Facts| (judge(&facts).takes_writes, judge(&facts).can_elect);
     assert_eq!(left(well(3).dies(1).leaderless()), (false, true));
     assert_eq!(left(well(3).dies(1).dies(2).leaderless()), (false, false));
@@ -205,8 +206,9 @@ fn a_log_in_repair_does_not_vote() {
     let repairs = |report: &mut Report| report.status.role = RoleName::Repairing;
     check(
         &well(3).with(2, repairs).dies(3),
-        "Wait 3\nBad majority_down: 2 of 3 voters are down (n2 repairs its log, n3): writes \
-         wait\n  n3: nothing is listening\n  > quicraft node (on the machine of n3)",
+        "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2 is repairing its WAL, \
+         n3); writes are blocked\n  n3: nothing is listening\n  > quicraft node (on the host of \
+         n3)",
     );
 }
 
@@ -215,17 +217,17 @@ fn a_learner_that_is_down_holds_nobody_up() {
     let mut facts = well(3).dies(3);
     facts.members[2].member.kind = MemberKind::Learner;
     let judgement = judge(&facts);
-    assert_eq!(judgement.findings[0].text, "down without a vote: n3; writes go on");
+    assert_eq!(judgement.findings[0].text, "non-voting members down: n3; writes succeed");
     assert_eq!((judgement.code(), judgement.writes), (4, Writes::Succeed));
 }
 
 #[test]
 fn full_disks_are_named_with_what_follows() {
     for (full, waiting, text) in [
-        (&[3][..], false, "Succeed 1 disk is full (n3): writes go on"),
-        (&[2, 3], false, "Succeed 2 disks are full (n2, n3): new data waits soon"),
-        (&[2, 3], true, "Wait 2 disks are full (n2, n3): new data waits"),
-        (&[1, 2, 3], false, "Refused 3 disks are full (n1, n2, n3): new data is refused"),
+        (&[3][..], false, "Succeed 1 disk is full (n3): writes succeed"),
+        (&[2, 3], false, "Succeed 2 disks are full (n2, n3): new data will soon be blocked"),
+        (&[2, 3], true, "Wait 2 disks are full (n2, n3): new data is blocked"),
+        (&[1, 2, 3], false, "Refused 3 disks are full (n1, n2, n3): new data is rejected"),
     ] {
         let fill = |report: &mut Report| {
             report.status.is_disk_full = true;
@@ -250,26 +252,26 @@ fn what_runs_out_fails_or_differs_has_a_sentence() {
     let cases: [(Change, &str); 10] = [
         (
             Box::new(full),
-            "Notice store_full: n2's store is full: it would refuse new data as the leader. Delete \
+            "Notice store_full: n2's store is full: as leader it would reject new data. Delete \
              keys, or raise store_max",
         ),
         (
             Box::new(|report| (report.status.store_bytes, report.store_bytes_max) = (912, 1000)),
-            "Notice store_nearly_full: n2's store is 91 % full. Delete keys, or raise store_max",
+            "Notice store_nearly_full: n2's store is 91% full. Delete keys, or raise store_max",
         ),
         (
             Box::new(|report| {
                 (report.disk_free_bytes, report.disk_bytes) = (Some(3 << 30), Some(99 << 30));
             }),
-            "Notice disk_nearly_full: n2's disk has 3,072 MiB left: without room, writes wait",
+            "Notice disk_nearly_full: n2's disk has 3,072 MiB left: writes block when it is full",
         ),
         (
             Box::new(|report| {
                 let why = "No space left on device".to_owned();
                 report.snapshot_failure = Some(Failure { for_ms: 300_000, why });
             }),
-            "Warning snapshot_fails: n2's snapshots fail for 5 min: its log grows until its disk \
-             is full",
+            "Warning snapshot_fails: n2's snapshots have been failing for 5 min: its WAL will \
+             grow until the disk is full",
         ),
         (
             Box::new(move |report| report.status.certificates = certificate("n2", 12)),
@@ -277,7 +279,7 @@ fn what_runs_out_fails_or_differs_has_a_sentence() {
         ),
         (
             Box::new(move |report| report.status.certificates = certificate("ca", 0)),
-            "Notice certificate_expiring: the authority's certificate expires today",
+            "Notice certificate_expiring: the CA's certificate expires today",
         ),
         (
             Box::new(move |report| report.status.certificates = certificate("n2", -1)),
@@ -285,15 +287,15 @@ fn what_runs_out_fails_or_differs_has_a_sentence() {
         ),
         (
             Box::new(|report| report.now_ms += 90_000),
-            "Notice clock_wrong: n2's clock is 90 s ahead: set it by NTP",
+            "Notice clock_wrong: n2's clock is 90 s ahead: synchronize it with NTP",
         ),
         (
             Box::new(|report| report.silent_ms = Some(12_345)),
-            "Warning hangs: n2 has stood still for 12 s: it waits for its disk or for a processor",
+            "Warning hangs: n2 has been stalled for 12 s (blocked on disk or starved of CPU)",
         ),
         (
             Box::new(|report| report.is_corrupt = true),
-            "Bad data_differs: n2 has other data than another member: keep copies of all data",
+            "Bad data_differs: n2's data has diverged from another member's: back up all nodes",
         ),
     ];
     for (change, expected) in cases {
@@ -322,7 +324,7 @@ fn an_older_version_leaves_the_new_facts_unknown() {
     assert_eq!(judge(&facts()).findings[0].name, "healthy");
     assert_eq!(
         judge(&facts().dies(3)).findings[0].text,
-        "1 of 3 voters is down (n3): writes go on"
+        "1 of 3 voters is down (n3): writes succeed"
     );
 }
 
@@ -336,7 +338,7 @@ fn a_certain_cause_stays_until_the_member_answers() {
     back.remember(&later);
     let mut silent = well(3).silenced(3);
     silent.remember(&back);
-    assert!(judge(&silent).findings[0].text.contains("does not answer"));
+    assert!(judge(&silent).findings[0].text.contains("is unreachable"));
 }
 
 #[test]

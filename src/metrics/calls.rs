@@ -1,26 +1,24 @@
-//! Calls of a gRPC API: how many began, how they ended, and how long they took.
-//!
-//! **Always:** the threads of the API share these numbers.
+//! Metrics for gRPC calls: started calls, status codes and latency. All API threads write to them.
 
 use std::sync::OnceLock;
 
 use super::{Counter, Histogram};
 
-/// The calls of an API; see the file.
+/// The call metrics of one gRPC API.
 #[derive(Debug, Default)]
 pub struct Calls {
-    /// One entry for each method.
+    /// The metrics of each method.
     pub methods: Vec<Method>,
-    /// Bytes that came from clients, without the overhead of TLS.
+    /// Bytes received from clients, excluding TLS overhead.
     pub received: Counter,
-    /// Bytes that went to clients.
+    /// Bytes sent to clients.
     pub sent: Counter,
-    /// The versions of the clients.
+    /// Call counts by client version.
     pub versions: Versions,
 }
 
 impl Calls {
-    /// Whether a call with one message each way has begun and not ended.
+    /// Whether any unary call is in progress.
     pub fn has_open(&self) -> bool {
         let ended = |method: &Method| method.ended.iter().map(Counter::get).sum::<u64>();
         let mut unary = self.methods.iter().filter(|method| method.form == "unary");
@@ -28,7 +26,7 @@ impl Calls {
     }
 }
 
-/// Calls by the version that their clients name. Each has one for unary calls and one for streams.
+/// Counts unary and streaming calls by the version that the client reports.
 #[derive(Debug, Default)]
 pub struct Versions {
     named: [(OnceLock<String>, [Counter; 2]); VERSIONS_MAX],
@@ -36,7 +34,7 @@ pub struct Versions {
 }
 
 impl Versions {
-    /// A call has begun. Its client may name any version, so only some are told apart.
+    /// Counts a call. Clients can report any version, so only a limited number are tracked.
     pub fn count(&self, version: Option<&str>, is_stream: bool) {
         let found = version.filter(|version| is_version(version)).and_then(|version| {
             self.named.iter().find(|(known, _)| known.get_or_init(|| version.to_owned()) == version)
@@ -45,7 +43,7 @@ impl Versions {
         counts[usize::from(is_stream)].add_shared(1);
     }
 
-    /// The form and the version of calls that there were, and their number.
+    /// The nonzero counts, as call type, version and number of calls.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, &str, u64)> {
         let named = self.named.iter();
         let named = named.filter_map(|(name, counts)| Some((name.get()?.as_str(), counts)));
@@ -57,7 +55,7 @@ impl Versions {
     }
 }
 
-/// Whether a text may be a version, such as `3.6`.
+/// Whether the text looks like a version, such as `3.6`.
 fn is_version(text: &str) -> bool {
     let is_part = |b: u8| b.is_ascii_alphanumeric() || b == b'.' || b == b'-';
     text.len() <= VERSION_BYTES_MAX
@@ -65,46 +63,45 @@ fn is_version(text: &str) -> bool {
         && text.bytes().all(is_part)
 }
 
-/// The calls of one method.
+/// The call metrics of one gRPC method.
 #[derive(Debug)]
 pub struct Method {
-    /// The full name of its service, such as `etcdserverpb.KV`.
+    /// The fully qualified service name, such as `etcdserverpb.KV`.
     pub service: &'static str,
-    /// Its name, such as `Put`.
+    /// The method name, such as `Put`.
     pub name: &'static str,
-    /// `unary`, `server_stream` or `bidi_stream`.
+    /// The call type: `unary`, `server_stream` or `bidi_stream`.
     pub form: &'static str,
-    /// Calls that have begun.
+    /// Number of calls started.
     pub started: Counter,
-    /// Calls that have ended, by the number of their code.
+    /// Number of calls completed, indexed by gRPC status code.
     ended: [Counter; CODES.len()],
-    /// The time that calls took. A stream takes it from its begin to its end.
+    /// Call latency. For a stream, this is its whole lifetime.
     pub took: Histogram,
 }
 
 impl Method {
-    /// A method without calls.
     pub fn new(service: &'static str, name: &'static str, form: &'static str) -> Method {
         let (started, ended, took) = Default::default();
         Method { service, name, form, started, ended, took }
     }
 
-    /// A call has ended with this code after this time.
+    /// Records a completed call with its status code and latency.
     pub fn ended(&self, code: i32, took_ns: u64) {
         let code = usize::try_from(code).ok().and_then(|code| self.ended.get(code));
         code.unwrap_or(&self.ended[UNKNOWN]).add_shared(1);
         self.took.observe_shared(took_ns);
     }
 
-    /// The names of the codes with which calls ended, and how often each did. One for successes and
-    /// one for failures are always there, because dashboards calculate with both.
+    /// The number of completed calls per status code name. `OK` and `Unavailable` are included even
+    /// when zero, because dashboard queries use both.
     pub fn codes(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counted = self.ended.iter().zip(CODES).map(|(count, code)| (code, count.get()));
         counted.filter(|&(code, count)| count > 0 || ALWAYS.contains(&code))
     }
 }
 
-/// The codes of gRPC in the order of their numbers, as its libraries write them.
+/// The gRPC status code names in numeric order, spelled as in the gRPC libraries.
 pub const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -126,7 +123,7 @@ pub const CODES: [&str; 17] = [
 ];
 const UNKNOWN: usize = 2;
 const ALWAYS: [&str; 2] = ["OK", "Unavailable"];
-/// Versions that are told apart. A cluster has clients of a few.
+/// Maximum number of client versions tracked. A cluster normally sees only a few.
 const VERSIONS_MAX: usize = 16;
 const VERSION_BYTES_MAX: usize = 16;
 
@@ -152,7 +149,7 @@ mod tests {
         let methods = ["unary", "bidi_stream"].map(|form| Method::new("KV", "Put", form));
         let calls = Calls { methods: methods.into(), ..Calls::default() };
         calls.methods[1].started.add_shared(1);
-        assert!(!calls.has_open(), "a stream lasts as long as its client likes");
+        assert!(!calls.has_open(), "open streams do not count");
         calls.methods[0].started.add_shared(1);
         assert!(calls.has_open());
         calls.methods[0].ended(0, 1000);

@@ -1,49 +1,49 @@
-//! Histograms with buckets whose bounds double: one for times, one for numbers of things.
+//! Histograms with exponential (power-of-two) buckets, for durations and for batch sizes.
 
 use std::time::Duration;
 
 use super::Counter;
 
-/// Counts values by their size; see the file. The first bucket ends with `FIRST_BOUND`.
+/// A histogram whose first bucket ends at `FIRST_BOUND`, and whose bounds double from there.
 #[derive(Debug, Default)]
 pub struct Buckets<const FIRST_BOUND: u64> {
-    /// Each bucket counts the values above the bound of the one before. The last has no bound.
+    /// Non-cumulative counts per bucket. The last bucket has no upper bound.
     buckets: [Counter; BUCKETS + 1],
     total: Counter,
 }
 
-/// Counts times in nanoseconds.
+/// A histogram of durations in nanoseconds.
 pub type Histogram = Buckets<FIRST_BOUND_NS>;
 
-/// Counts lots by the number of things in them: 1, 2, up to 4, and so on up to 131,072.
+/// A histogram of batch sizes, with bounds 1, 2, 4, and so on up to 131,072.
 pub type Sizes = Buckets<1>;
 
 impl<const FIRST_BOUND: u64> Buckets<FIRST_BOUND> {
-    /// Counts a value so many `times`; for the only writer.
+    /// Records a value `times` times. Requires a single writer.
     pub fn observe(&self, value: u64, times: u64) {
         self.buckets[bucket(value, FIRST_BOUND)].add(times);
         self.total.add(value.wrapping_mul(times));
     }
 
-    /// Counts a value; for one of several writers.
+    /// Records a value. Safe with multiple writers.
     pub fn observe_shared(&self, value: u64) {
         self.buckets[bucket(value, FIRST_BOUND)].add_shared(1);
         self.total.add_shared(value);
     }
 
-    /// How many values fell into each bucket. The last one is for those above all bounds.
+    /// The count in each bucket. The last one holds the values above all bounds.
     pub fn counts(&self) -> [u64; BUCKETS + 1] {
         std::array::from_fn(|place| self.buckets[place].get())
     }
 
-    /// The sum of all values.
+    /// The sum of all recorded values.
     pub fn total(&self) -> u64 {
         self.total.get()
     }
 }
 
 impl Histogram {
-    /// The sum of all times.
+    /// The sum of all recorded durations.
     pub fn sum(&self) -> Duration {
         Duration::from_nanos(self.total())
     }
@@ -55,12 +55,12 @@ pub fn bound(bucket: usize) -> Duration {
 }
 
 fn bucket(value: u64, first_bound: u64) -> usize {
-    // A value that equals a bound is still below it.
+    // Upper bounds are inclusive.
     let firsts = value.saturating_sub(1) / first_bound;
     BUCKETS.min((u64::BITS - firsts.leading_zeros()) as usize)
 }
 
-/// Buckets with a bound. They include etcd's buckets, which begin with 1 ms.
+/// Number of bounded buckets. The bounds include etcd's, which start at 1 ms.
 pub const BUCKETS: usize = 18;
 const FIRST_BOUND_NS: u64 = 62_500;
 

@@ -1,13 +1,11 @@
-//! The numbers of a running node: plain atomics that are written where the work is done.
+//! The metrics of a running node: plain atomics that are updated where the work is done.
 //!
-//! **In and out:** [`Metrics`] has all of them, grouped by the thread that writes them. Any thread
-//! may read them at any time.
+//! [`Metrics`] groups them by the thread that writes them. Any thread may read them at any time.
+//! Callers pass in times, and the frontends define metric names and text formats.
 //!
-//! **Always:** a number has one writer, and counting is a load and a store. Work is counted once
-//! for a turn, and not for each request. The methods `..._shared` are for numbers with several
-//! writers, who must all use them.
-//!
-//! **Left out:** clocks, since times are arguments; names and text formats, which the doors have.
+//! A metric normally has a single writer, so an update is just a load and a store. Work is counted
+//! once per turn, not per request. If a metric has several writers, all of them must use the
+//! `..._shared` methods.
 
 mod calls;
 mod histogram;
@@ -24,143 +22,137 @@ pub use histogram::{BUCKETS, Histogram, Sizes, bound};
 pub use requests::{End, Op, Requests};
 pub use slow::{Cause, SlowRequests};
 
-/// A number that only grows.
+/// A monotonically increasing counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// At 0.
     const fn new() -> Counter {
         Counter(AtomicU64::new(0))
     }
 
-    /// Adds `more`; for the only writer.
+    /// Adds `more`. Requires a single writer.
     pub fn add(&self, more: u64) {
         self.0.store(self.get().wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Adds `more`; for one of several writers.
+    /// Adds `more`. Safe with multiple writers.
     pub fn add_shared(&self, more: u64) {
         self.0.fetch_add(more, Ordering::Relaxed);
     }
 
-    /// The present number.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// A number that goes up and down.
+/// A value that can increase and decrease.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// At 0.
     const fn new() -> Gauge {
         Gauge(AtomicU64::new(0))
     }
 
-    /// Replaces the number.
     pub fn set(&self, now: u64) {
         self.0.store(now, Ordering::Relaxed);
     }
 
-    /// Raises the number to this one, unless it is higher. Several writers may do so.
+    /// Raises the value to at least `to`. Safe with multiple writers.
     pub fn raise(&self, to: u64) {
         self.0.fetch_max(to, Ordering::Relaxed);
     }
 
-    /// The present number.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The log lines of this process: errors, warnings, information, and finer ones. Shared.
+/// Log lines of this process by level: error, warn, info, and debug or trace. Multiple writers.
 pub static LOG_LINES: [Counter; 4] = [const { Counter::new() }; 4];
 
-/// Lines of this process that were lost, because standard error did not take them. Shared.
+/// Log lines dropped because standard error did not accept them. Multiple writers.
 pub static LOG_LINES_LOST: Gauge = Gauge::new();
 
-/// All numbers of a node that are counted. Others are read from its parts at a scrape.
+/// All metrics that a node records. Others are read from its components at scrape time.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// Written by the node's thread.
+    /// Event-loop metrics, written by the node's thread.
     pub turns: Turns,
-    /// Written by the node's thread.
+    /// Native API request counts, written by the node's thread.
     pub requests: Requests,
-    /// Shared.
+    /// Slow-request counts, written by multiple threads.
     pub slow: SlowRequests,
-    /// Written by the thread of the log.
+    /// WAL metrics, written by the WAL thread.
     pub log: Log,
-    /// Written by the thread of the checkpoints.
+    /// Checkpoint metrics, written by the checkpoint thread.
     pub checkpoints: Checkpoints,
-    /// The calls of the etcd API, once its port is open.
+    /// etcd API call metrics, set once the etcd port is open.
     pub calls: OnceLock<Arc<Calls>>,
-    /// Watches that ended because the changes that they needed next were compacted. Shared.
+    /// Watches cancelled because their next revision was compacted. Multiple writers.
     pub watches_compacted: Counter,
 }
 
-/// The turns of a node.
+/// Metrics of the node's event loop.
 #[derive(Debug, Default)]
 pub struct Turns {
-    /// From the begin of a turn until everything is applied that it may apply.
+    /// Duration of a turn, including applying entries.
     pub turn: Histogram,
-    /// From the arrival of a turn's first request until the turn begins.
+    /// Time from the arrival of a turn's first request to the start of the turn.
     pub queue: Histogram,
-    /// From the begin of the turn that proposes writes until a majority has them.
+    /// Time from the start of the turn that proposes writes until they are committed.
     pub commit: Histogram,
-    /// From the begin of the turn that takes reads until they may begin.
+    /// Time from the start of the turn that picks up reads until they may proceed.
     pub read_round: Histogram,
-    /// The part of a turn that applies entries and answers requests.
+    /// Time that a turn spends applying entries and responding to requests.
     pub apply: Histogram,
-    /// From the arrival of writes until their answers are sent; one observation for each write.
+    /// Write latency from arrival to response, with one observation per write.
     pub writes: Histogram,
-    /// From the arrival of reads until their answers are sent. Gets that arrive together are one
-    /// read.
+    /// Read latency from arrival to response. Gets that arrive together count as one read.
     pub reads: Histogram,
-    /// The longest delay of a turn in this second and the one before, in nanoseconds.
+    /// The longest event-loop delay in the current and previous second, in nanoseconds.
     pub late_ns: Gauge,
-    /// How much later than due heartbeats are sent.
+    /// How late heartbeats are sent relative to their schedule.
     pub heartbeat_late: Histogram,
-    /// The entries that a turn adds to the log. Turns without any are not counted.
+    /// Log entries appended per turn, excluding turns that append none.
     pub entries: Sizes,
-    /// What happened in the turns.
+    /// Counts of elections, snapshot transfers and similar events.
     pub events: Events,
 }
 
-/// Changes of roles, and what came from and went to other nodes.
+/// Counters of role changes and snapshot transfers.
 #[derive(Debug, Default)]
 pub struct Events {
-    /// New leaders that this node has seen.
+    /// Leader changes seen by this node.
     pub leaders: Counter,
-    /// Questions of this node whether it could win an election.
+    /// Pre-vote rounds started by this node.
     pub prevotes: Counter,
-    /// Elections that it began.
+    /// Elections started by this node.
     pub elections: Counter,
-    /// Nodes whose stores differ although they applied the same entries.
+    /// State hash mismatches between nodes that applied the same entries.
     pub divergences: Counter,
-    /// Snapshots that other nodes have taken.
+    /// Snapshots successfully sent to other nodes.
     pub snapshots_sent: Counter,
-    /// Snapshots that did not arrive.
+    /// Outgoing snapshot transfers that failed.
     pub snapshots_lost: Counter,
-    /// Snapshots, sent or received, for which the receiver had no room.
+    /// Snapshot transfers, in either direction, that failed for lack of space on the receiver.
     pub snapshots_without_room: Counter,
-    /// Snapshots from a leader.
+    /// Snapshots received from a leader.
     pub snapshots_received: Counter,
 }
 
-/// The writes to the log.
+/// Metrics of WAL writes.
 #[derive(Debug, Default)]
 pub struct Log {
-    /// The time of writing and syncing a batch.
+    /// Time to write and fsync a batch.
     pub sync: Histogram,
-    /// When the present write began, in nanoseconds of the clock of the turns; 0 without one.
+    /// Start of the write in progress, in nanoseconds on the event loop's clock; 0 if idle.
     pub begun_ns: Gauge,
 }
 
 impl Log {
-    /// How long the present write has taken so far; 0 without one.
+    /// How long the write in progress has been running; 0 if idle.
     pub fn running_ns(&self, now_ns: u64) -> u64 {
         match self.begun_ns.get() {
             0 => 0,
@@ -169,32 +161,32 @@ impl Log {
     }
 }
 
-/// The checkpoints, which become snapshot files.
+/// Metrics of checkpoints, which write snapshot files.
 #[derive(Debug, Default)]
 pub struct Checkpoints {
-    /// The time that a checkpoint took.
+    /// Checkpoint duration.
     pub took: Histogram,
-    /// Those that failed.
+    /// Number of failed checkpoints.
     pub failed: Counter,
     failing: Mutex<Option<Failing>>,
-    /// The end of the last one that succeeded since the start, in seconds since 1970. Written by
-    /// the node's thread.
+    /// Unix time in seconds of the last successful checkpoint since startup. Written by the node's
+    /// thread.
     pub succeeded_s: Gauge,
 }
 
-/// Checkpoints that fail one after the other.
+/// An ongoing series of checkpoint failures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failing {
-    /// The end of the first of them, in nanoseconds of the clock of the turns.
+    /// Time of the first failure, in nanoseconds on the event loop's clock.
     pub since_ns: u64,
-    /// Why the last one failed.
+    /// The reason for the latest failure.
     pub why: String,
-    /// The room that it lacked on the disk; 0 if it failed for another reason.
+    /// Disk space that the last checkpoint needed; 0 if it failed for another reason.
     pub needed_bytes: u64,
 }
 
 impl Checkpoints {
-    /// One has ended at this time, perhaps with an error and the room that it lacked.
+    /// Records a finished checkpoint. A failure includes its reason and the disk space needed.
     pub fn end(&self, now_ns: u64, error: Option<(String, u64)>) {
         self.failed.add(u64::from(error.is_some()));
         let mut failing = self.failing.lock();
@@ -202,7 +194,7 @@ impl Checkpoints {
         *failing = error.map(|(why, needed_bytes)| Failing { since_ns, why, needed_bytes });
     }
 
-    /// How they fail; none after a success.
+    /// The ongoing series of failures; `None` after a success.
     pub fn failing(&self) -> Option<Failing> {
         self.failing.lock().clone()
     }

@@ -1,63 +1,62 @@
-//! Requests on the port for Quicraft's own clients, by what they ask and how they end.
+//! Counts native API requests by operation and result.
 
 use super::Counter;
 
-/// The subject of a request.
+/// The operation type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
     /// Reads a key.
     Get,
     /// Reads a range.
     Scan,
-    /// Writes a key, or concerns a lease or the members: anything else that the leader decides.
+    /// Writes a key, or anything else that the leader decides, such as lease and member changes.
     Write,
-    /// A transaction, also one that only reads.
+    /// A transaction, including a read-only one.
     Transaction,
-    /// Reports changes; counted at its end.
+    /// A watch, counted when it ends.
     Watch,
-    /// A copy of all data.
+    /// A snapshot download.
     Snapshot,
-    /// The status of the node.
+    /// A status request.
     Status,
 }
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// It was answered.
+    /// The request succeeded.
     Ok,
-    /// This node does not lead, or knows no leader.
+    /// This node is not the leader, or knows no leader.
     NotLeader,
-    /// Too many requests were waiting.
+    /// Too many requests were pending.
     Busy,
-    /// A part of the request was too long.
+    /// A part of the request exceeded a size limit.
     TooLarge,
-    /// There was no room for more data.
+    /// There was no space for more data.
     NoSpace,
     /// Leadership was lost: a write may or may not have been applied.
     Unknown,
-    /// The revision is not kept any more.
+    /// The requested revision has been compacted.
     Compacted,
-    /// The client has no right to it.
+    /// The client lacks permission.
     Denied,
-    /// The request made no sense.
+    /// The request was invalid.
     Invalid,
-    /// A member runs a version that does not know it.
+    /// A member runs a version that does not support the request.
     LevelTooLow,
 }
 
-/// The counted requests.
+/// Request counters by operation and result.
 #[derive(Debug, Default)]
 pub struct Requests([[Counter; ENDS.len()]; OPS.len()]);
 
 impl Requests {
-    /// So many requests have ended; for the node's thread.
+    /// Counts completed requests. Must be called on the node's thread.
     pub fn count(&self, op: Op, end: End, requests: usize) {
         self.0[op as usize][end as usize].add(requests as u64);
     }
 
-    /// The names of each subject and end, with the number of requests. Refusals that never occurred
-    /// are left out.
+    /// The counts, as operation name, result name and number. Errors with a zero count are omitted.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         self.0.iter().zip(OPS).flat_map(|(ends, op)| {
             let counted = ends.iter().zip(ENDS).map(move |(count, end)| (op, end, count.get()));
@@ -66,9 +65,9 @@ impl Requests {
     }
 }
 
-/// In the order of [`Op`].
+/// Label values, in the order of [`Op`].
 const OPS: [&str; 7] = ["get", "scan", "write", "transaction", "watch", "snapshot", "status"];
-/// In the order of [`End`].
+/// Label values, in the order of [`Outcome`].
 const ENDS: [&str; 10] = [
     "ok",
     "not_leader",
@@ -95,6 +94,6 @@ mod tests {
         requests.count(Op::Write, End::Busy, 2);
         let found: Vec<_> = requests.counts().filter(|&(_, _, count)| count > 0).collect();
         assert_eq!(found, [("get", "ok", 16), ("write", "busy", 2)]);
-        assert_eq!(requests.counts().count(), OPS.len() + 1, "each subject has its successes");
+        assert_eq!(requests.counts().count(), OPS.len() + 1, "ok is reported for every operation");
     }
 }

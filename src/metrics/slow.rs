@@ -1,23 +1,21 @@
-//! Slow requests, by their cause.
-//!
-//! **Always:** the threads of the node and of the APIs share these numbers.
+//! Counts slow requests by cause. Both the node's thread and the API threads write these counters.
 
 use std::fmt;
 
 use super::Counter;
 
-/// Why requests were slow. `server/monitoring/slow.rs` has the rules.
+/// The cause of a slow request, as classified by `server/monitoring/slow.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A sync of a log.
+    /// A WAL fsync.
     Disk,
-    /// The way to another node and back.
+    /// The round trip to another node.
     Network,
-    /// Earlier requests.
+    /// Waiting behind earlier requests.
     Queue,
-    /// The node's own work.
+    /// Processing on this node.
     Cpu,
-    /// The client itself, or the way to it.
+    /// The client, or the network path to it.
     Client,
 }
 
@@ -32,18 +30,18 @@ impl fmt::Display for Cause {
 pub struct SlowRequests([Counter; CAUSES.len()]);
 
 impl SlowRequests {
-    /// So many requests were slow for this reason.
+    /// Counts slow requests with this cause.
     pub fn count(&self, cause: Cause, requests: u64) {
         self.0[cause as usize].add_shared(requests);
     }
 
-    /// The name of each cause with its number.
+    /// The name and count of each cause.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         CAUSES.into_iter().zip(self.0.iter().map(Counter::get))
     }
 }
 
-/// The names of the causes, in their order.
+/// Label values, in the order of [`Cause`].
 const CAUSES: [&str; 5] = ["disk", "network", "queue", "cpu", "client"];
 
 #[cfg(test)]

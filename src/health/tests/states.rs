@@ -1,10 +1,10 @@
-//! States of a cluster as facts, made from one in which all is well.
+//! Builds cluster states for tests, starting from a healthy cluster.
 
 use crate::health::{Facts, Finding, Seen, Silence, judge};
 use crate::proto::client::{MemberInfo, MemberKind, PeerStatus, RoleName, Status};
 use crate::proto::report::{Behind, Peer, Report, Start};
 
-/// A cluster of so many voters in which all is well, and n1 leads.
+/// A healthy cluster with this many voters, and n1 as the leader.
 pub(super) fn well(all: u64) -> Facts {
     let seen = |id| {
         let others = || (1..=all).filter(move |other| *other != id);
@@ -43,9 +43,9 @@ impl Facts {
         self.members[id as usize - 1].report.as_mut().unwrap()
     }
 
-    /// A member does not answer, and the others do not hear it.
+    /// Makes a member unreachable for both the observer and the other members.
     pub(super) fn lose(mut self, id: u64, is_closed: bool) -> Facts {
-        let why = if is_closed { "nothing is listening" } else { "no answer in time" };
+        let why = if is_closed { "nothing is listening" } else { "timed out" };
         let why = why.to_owned();
         self.members[id as usize - 1].report = Err(Silence { is_closed, why });
         for report in self.members.iter_mut().filter_map(|seen| seen.report.as_mut().ok()) {
@@ -69,7 +69,7 @@ impl Facts {
         self
     }
 
-    /// The nodes that answer have no leader since a while.
+    /// Makes all responding nodes report that they have had no leader for a while.
     pub(super) fn leaderless(mut self) -> Facts {
         for report in self.members.iter_mut().filter_map(|seen| seen.report.as_mut().ok()) {
             let status = &mut report.status;
@@ -80,7 +80,7 @@ impl Facts {
         self
     }
 
-    /// A follower of n1 lacks entries.
+    /// Makes a follower lag behind n1.
     pub(super) fn lags(self, id: u64, left_ms: Option<u64>) -> Facts {
         let (entries, for_ms) = (Some(41_000), 60_000);
         let behind = Behind { entries, for_ms, left_ms, ..Behind::default() };
@@ -91,7 +91,7 @@ impl Facts {
     }
 }
 
-/// What becomes of a write, the exit code, and the findings.
+/// Renders the write outcome, the exit code and the findings as text.
 pub(super) fn told(facts: &Facts) -> String {
     let judgement = judge(facts);
     let mut text = format!("{:?} {}", judgement.writes, judgement.code());
