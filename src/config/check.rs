@@ -1,4 +1,4 @@
-//! The rules between keys. The range of each number is in `keys`.
+//! Validation rules that involve several keys. The range of each value is defined in `keys`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::server::{EtcdPort, EtcdTls, Settings};
 
-/// More members than this slow every write down, and hardly make the cluster safer.
+/// More members than this slow down every write and add little fault tolerance.
 const MEMBERS_WISE: usize = 7;
-/// With fewer heartbeats in an election timeout, a live leader would often be taken for dead.
+/// With fewer heartbeats per election timeout, a healthy leader would often be considered dead.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 5;
 
-/// Checks every rule.
+/// Checks all validation rules.
 pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     let settings = &config.settings;
     let same = settings.peer_listen == settings.client_listen;
@@ -27,8 +27,8 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     let key = given_of(config, "election_timeout", "heartbeat");
     refuse(election < least, config.origin(key), || {
         format!(
-            "election_timeout is {} with heartbeat {}; at least {HEARTBEATS_PER_ELECTION_MIN} \
-             times the heartbeat: {}",
+            "election_timeout is {} with heartbeat {}; it must be at least \
+             {HEARTBEATS_PER_ELECTION_MIN} times the heartbeat: {}",
             show(election),
             show(heartbeat),
             show(least)
@@ -40,49 +40,48 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     let etcd = &settings.etcd;
     let is_open = etcd.tls == EtcdTls::Off && is_reached_by_others(etcd) && !etcd.is_insecure;
     refuse(is_open, config.origin("etcd_tls"), || {
-        "etcd_tls is \"off\", and other machines reach etcd_listen: they could read and write all \
-         keys, and listen to others; give \"mutual\" or \"server\", or allow it with \
-         etcd_insecure = true"
+        "etcd_tls is \"off\" but etcd_listen is reachable from other machines, which could read \
+         and write all keys and eavesdrop on clients; use \"mutual\" or \"server\", or allow this \
+         with etcd_insecure = true"
             .to_owned()
     })?;
     check_members(config)
 }
 
-/// Whether the port is open, and not only for this machine.
+/// Whether the etcd port is enabled on a non-loopback address.
 fn is_reached_by_others(etcd: &EtcdPort) -> bool {
     etcd.listen.is_some_and(|address| !address.ip().is_loopback())
 }
 
-/// The first of two keys if it was given, otherwise the second.
+/// Returns the first key if it was set explicitly, otherwise the second.
 fn given_of(config: &Config, first: &'static str, second: &'static str) -> &'static str {
     if config.origins.contains_key(first) { first } else { second }
 }
 
-/// Settings that are allowed but unwise.
+/// Warnings about settings that are valid but not recommended.
 pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     let mut warnings = machine.warnings(settings.store_bytes_max, settings.segment_bytes);
     let n = settings.members.len();
     if n > MEMBERS_WISE {
-        warnings.push(format!("{n} members: more than {MEMBERS_WISE} make every write slower"));
+        warnings.push(format!("{n} members: more than {MEMBERS_WISE} slow down every write"));
     }
     if n == 2 {
-        warnings.push("2 members: the cluster stops when either of them does".to_owned());
+        warnings.push("2 members: the cluster is unavailable if either one fails".to_owned());
     }
     if settings.etcd.tls != EtcdTls::Mutual && is_reached_by_others(&settings.etcd) {
         warnings.push(
-            "etcd_tls is not \"mutual\": everybody who reaches etcd_listen may read, write and \
-             manage everything"
+            "etcd_tls is not \"mutual\": anyone who can reach etcd_listen has full read, write \
+             and admin access"
                 .to_owned(),
         );
     }
-    // The addresses in a list of members can be dialled. Without a list, the addresses for
-    // listening count.
+    // Listed member addresses are already validated. Without a list, the listen addresses are
+    // advertised, and they may be wildcards.
     for member in &settings.members {
         for address in [&member.peer_address, &member.client_address] {
             if let Err(why) = check_address(address) {
                 warnings.push(format!(
-                    "others are told to reach {} at {address}, and {why}: add a [[members]] entry \
-                     for it",
+                    "cannot advertise {} at {address}: {why}; add a [[members]] entry for it",
                     member.name
                 ));
             }
@@ -91,27 +90,27 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     warnings
 }
 
-/// The members differ from each other, and this node is among them.
+/// Checks that the members are unique and include this node.
 fn check_members(config: &Config) -> Result<(), Error> {
     check_list(config)?;
     let settings = &config.settings;
     let known = settings.members.iter().any(|member| member.name == settings.name);
     refuse(!known, config.origin("name"), || {
         let names: Vec<_> = settings.members.iter().map(|member| member.name.as_str()).collect();
-        format!("name {:?} is not in [[members]]; they are {}", settings.name, names.join(", "))
+        format!("name {:?} is not in [[members]], which lists {}", settings.name, names.join(", "))
     })
 }
 
-/// The members differ from each other.
+/// Checks the number of members, and that their IDs, names and addresses are unique.
 pub(super) fn check_list(config: &Config) -> Result<(), Error> {
     let settings = &config.settings;
     let n = settings.members.len();
     let last = config.member_origins.last().cloned().unwrap_or(Origin::Default);
-    refuse(n > MEMBERS_MAX, last, || format!("{n} members; at most {MEMBERS_MAX}"))?;
+    refuse(n > MEMBERS_MAX, last, || format!("{n} members; the maximum is {MEMBERS_MAX}"))?;
     let mut seen = BTreeMap::new();
     for (member, origin) in settings.members.iter().zip(&config.member_origins) {
-        // A prefix separates ids, names and addresses. An address may serve one purpose of one
-        // member.
+        // Prefixes keep IDs, names and addresses apart. Client and peer addresses share a prefix,
+        // because an address can serve only one purpose.
         for fact in [
             format!("id {}", member.id),
             format!("name {}", member.name),
@@ -120,7 +119,7 @@ pub(super) fn check_list(config: &Config) -> Result<(), Error> {
         ] {
             let first = seen.insert(fact.clone(), origin);
             refuse(first.is_some(), origin.clone(), || {
-                format!("{fact} stands twice among the members; each must be unique")
+                format!("{fact} appears twice in the member list; it must be unique")
             })?;
         }
     }

@@ -1,12 +1,12 @@
-//! A member list in the form `node0ip=127.0.0.1` / `node0port=29016`, one pair for each node, `#`
-//! for comments.
+//! Parses a member list in `node0ip=127.0.0.1` / `node0port=29016` format, with one pair of lines
+//! per node and `#` for comments.
 //!
-//! Node `i` becomes the member `n(i+1)` with id `i+1`. The numbers begin with 0 and have no gap, so
-//! that a forgotten node is noticed here.
+//! Node `i` becomes member `n(i+1)` with ID `i+1`. Numbering must start at 0 and have no gaps, so
+//! that an omitted node is detected.
 //!
-//! The port of a node is where clients go. Its peer port lies 100 above, as in `quicraft cluster`,
-//! or at the next multiple of 100 that the list leaves free. It follows from the list alone, so
-//! that every node finds the same.
+//! The listed port is the client port. The peer port is 100 higher, as in `quicraft cluster`, or at
+//! the next offset that is a multiple of 100 and unused in the list. It depends only on the list,
+//! so every node computes the same ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
@@ -16,9 +16,9 @@ use super::{Error, Origin};
 use crate::proto::address::check_address;
 use crate::server::Member;
 
-/// The distance from a client port to its peer port is a multiple of this.
+/// The offset from a client port to its peer port is a multiple of this.
 const PEER_PORT_STEP: u16 = 100;
-const FORM: &str = "give lines such as `node0ip=10.0.0.1` and `node0port=29016`";
+const FORM: &str = "expected lines such as `node0ip=10.0.0.1` and `node0port=29016`";
 
 #[derive(Default)]
 struct Pair {
@@ -27,10 +27,10 @@ struct Pair {
     line: usize,
 }
 
-/// The members, each with its line.
+/// Parses the members, each with its line number.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Error> {
     let mut pairs: BTreeMap<u16, Pair> = BTreeMap::new();
-    // Some editors begin a file with a mark of its encoding.
+    // Skip the byte order mark that some editors write.
     for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
         let line = line.split('#').next().unwrap_or_default().trim();
         if !line.is_empty() {
@@ -39,11 +39,11 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
         }
     }
     if pairs.is_empty() {
-        return Err(syntax(path, 1, format!("no node in this file; {FORM}")));
+        return Err(syntax(path, 1, format!("no nodes in this file; {FORM}")));
     }
     if let Some((missing, (i, pair))) = (0..).zip(&pairs).find(|(place, (i, _))| place != *i) {
         let reason = format!(
-            "node{missing} is missing, but there is node{i}: number the nodes from 0 without a gap"
+            "node{missing} is missing, but node{i} exists: number the nodes from 0 without gaps"
         );
         return Err(syntax(path, pair.line, reason));
     }
@@ -53,13 +53,13 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
         let (ip, port) = (ip.ok_or_else(|| missing("ip"))?, port.ok_or_else(|| missing("port"))?);
         let host = if ip.parse::<Ipv6Addr>().is_ok() { format!("[{ip}]") } else { ip };
         check_address(&format!("{host}:{port}"))
-            .map_err(|why| syntax(path, line, format!("{host} cannot be dialled: {why}")))?;
+            .map_err(|why| syntax(path, line, format!("cannot connect to {host}: {why}")))?;
         nodes.push((host, port, line));
     }
     members(path, nodes)
 }
 
-/// Reads one line. The error is the reason.
+/// Parses one line, or returns the reason it is invalid.
 fn read_line(pairs: &mut BTreeMap<u16, Pair>, number: usize, line: &str) -> Result<(), String> {
     let (key, value) = line.split_once('=').ok_or(FORM)?;
     let (key, value) = (key.trim(), value.trim());
@@ -70,14 +70,14 @@ fn read_line(pairs: &mut BTreeMap<u16, Pair>, number: usize, line: &str) -> Resu
     pair.line = number;
     let twice = match what {
         "ip" if is_host(value) => pair.ip.replace(value.to_owned()).is_some(),
-        "ip" => return Err("give an IP address or the name of a host".to_owned()),
+        "ip" => return Err("expected an IP address or a host name".to_owned()),
         "port" => {
             let port = value.parse().ok().filter(|port| *port > 0);
-            pair.port.replace(port.ok_or("give a port from 1 to 65535")?).is_some()
+            pair.port.replace(port.ok_or("expected a port from 1 to 65535")?).is_some()
         }
         _ => return Err(FORM.to_owned()),
     };
-    if twice { Err(format!("{key} stands twice")) } else { Ok(()) }
+    if twice { Err(format!("{key} appears twice")) } else { Ok(()) }
 }
 
 fn is_host(text: &str) -> bool {
@@ -85,7 +85,7 @@ fn is_host(text: &str) -> bool {
     text.parse::<IpAddr>().is_ok() || (!text.is_empty() && text.chars().all(is_name))
 }
 
-/// The members at these hosts and ports for clients, each with its line.
+/// Builds the members from their hosts, client ports and line numbers, assigning peer ports.
 fn members(path: &Path, nodes: Vec<(String, u16, usize)>) -> Result<Vec<(Member, usize)>, Error> {
     let mut taken: BTreeSet<(String, u16)> =
         nodes.iter().map(|(host, port, _)| (host.clone(), *port)).collect();
@@ -96,7 +96,7 @@ fn members(path: &Path, nodes: Vec<(String, u16, usize)>) -> Result<Vec<(Member,
         let below = steps().filter_map(|step| port.checked_sub(step).filter(|port| *port > 0));
         let Some(peer_port) = above.chain(below).find(|peer| taken.insert((host.clone(), *peer)))
         else {
-            let reason = format!("no port is left for the other nodes of node{}", id - 1);
+            let reason = format!("no peer port is available for node{}", id - 1);
             return Err(syntax(path, line, reason));
         };
         let member = Member {

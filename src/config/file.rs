@@ -1,4 +1,4 @@
-//! Reads the text of `node.toml`, and keeps the line of each key.
+//! Parses `node.toml`, and records the line number of each key.
 
 use std::ops::Range;
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::keys::{Key, NAME};
 use super::{Config, Error, Origin};
 use crate::server::Member;
 
-/// Sets the keys and members of a file.
+/// Applies a file's keys and members to the configuration.
 pub(super) fn read(config: &mut Config, path: &Path, text: &str) -> Result<(), Error> {
     let reader = Reader { path, text };
     let document = DeTable::parse(text).map_err(|error| Error::Syntax {
@@ -33,7 +33,7 @@ pub(super) fn read(config: &mut Config, path: &Path, text: &str) -> Result<(), E
 
 const MEMBER_KEYS: &str = "id, name, peer, client";
 
-/// The file, for finding the line of an error.
+/// The file's path and text, used to find the line number of an error.
 struct Reader<'a> {
     path: &'a Path,
     text: &'a str,
@@ -46,7 +46,7 @@ impl Reader<'_> {
         Origin::File { path: self.path.to_owned(), line }
     }
 
-    /// The table's entries in the order of the file, so that the first error is the topmost.
+    /// The table's entries in file order, so that the topmost error is reported first.
     fn in_order<'t, 'i>(
         &self,
         table: &'t DeTable<'i>,
@@ -56,7 +56,7 @@ impl Reader<'_> {
         entries
     }
 
-    /// The text of a string, a decimal integer or a truth value.
+    /// Converts a string, decimal integer or boolean to text.
     fn scalar(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<String, Error> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),
@@ -65,7 +65,7 @@ impl Reader<'_> {
             other => Err(Error::Syntax {
                 origin: self.origin(value.span()),
                 reason: format!(
-                    "{key} is {} here; give text in quotes, a decimal number, true or false",
+                    "{key} is {}; expected a quoted string, a decimal number, true or false",
                     article(other.type_str())
                 ),
             }),
@@ -75,7 +75,7 @@ impl Reader<'_> {
     fn members(&self, value: &Spanned<DeValue<'_>>) -> Result<Vec<(Member, Origin)>, Error> {
         let wrong = |span| Error::Syntax {
             origin: self.origin(span),
-            reason: format!("members are tables: [[members]] with {MEMBER_KEYS}"),
+            reason: format!("members must be [[members]] tables with the keys {MEMBER_KEYS}"),
         };
         let list = value.get_ref().as_array().ok_or_else(|| wrong(value.span()))?;
         let mut members = Vec::with_capacity(list.len());
@@ -91,7 +91,7 @@ impl Reader<'_> {
         for (key, _) in self.in_order(table) {
             if !["id", "name", "peer", "client"].contains(&key.get_ref().as_ref()) {
                 if Key::find(key.get_ref()).is_some() {
-                    // In TOML a line belongs to the last table before it.
+                    // In TOML, a key belongs to the preceding table header.
                     let reason = format!("put `{}` above the first [[members]]", key.get_ref());
                     return Err(Error::Syntax { origin: self.origin(key.span()), reason });
                 }
@@ -109,7 +109,7 @@ impl Reader<'_> {
         Ok(Member { id, name, peer_address, client_address })
     }
 
-    /// One key of a member.
+    /// Parses one required key of a member.
     fn field<T>(
         &self,
         table: &DeTable<'_>,

@@ -1,10 +1,8 @@
-//! The forms of text that people write: numbers with their range, words, addresses.
+//! Text formats of configuration values and command-line arguments: bounded numbers, keywords and
+//! addresses.
 //!
-//! **In and out:** text of the configuration or of a command's arguments goes in. A value comes
-//! out, or [`Form::allowed`] names the allowed ones.
-//!
-//! **Always:** a number outside of its range gets no further than this file, so sums and products
-//! of numbers never overflow.
+//! A format either parses a value, or describes the valid values with [`Format::allowed`].
+//! Out-of-range numbers are rejected here, so later arithmetic on them cannot overflow.
 
 use std::ffi::OsStr;
 use std::str::FromStr;
@@ -17,25 +15,25 @@ use crate::proto::address::check_address;
 use crate::proto::limits::{LEASE_TTL_S_MIN, VALUE_BYTES_CEILING, WAIT_MAX};
 use crate::raft::INDEX_MAX;
 
-/// The text form of a value.
+/// The text format of a value.
 pub trait Form: Sync {
-    /// The type of the value.
+    /// The type of the parsed value.
     type Value;
 
-    /// The value of `text`; `None` if it is not allowed.
+    /// Parses `text`, or returns `None` if it is invalid.
     fn read(&self, text: &str) -> Option<Self::Value>;
 
-    /// The text of a value; [`Form::read`] reads it back.
+    /// Formats a value so that [`Format::read`] can parse it back.
     fn show(&self, value: &Self::Value) -> String;
 
-    /// The allowed texts. Completes "give …".
+    /// Describes the valid values, as a phrase that completes "expected …".
     fn allowed(&self) -> String;
 }
 
-/// A number and its range, both ends included.
+/// The format of a number with an inclusive range.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds<T> {
-    /// Completes "a …".
+    /// The kind of value, as a phrase that completes "a …".
     what: &'static str,
     min: T,
     max: T,
@@ -43,12 +41,12 @@ pub struct Bounds<T> {
     show: fn(&T) -> String,
 }
 
-/// A plain number.
+/// The format of a plain number.
 pub const fn count<T: FromStr + ToString + Copy>(min: T, max: T) -> Bounds<T> {
     Bounds { what: "number", min, max, read: |text| text.parse().ok(), show: T::to_string }
 }
 
-/// A number of bytes, with or without a unit.
+/// The format of a size in bytes, with an optional unit.
 pub const fn size<T: TryFrom<u64> + TryInto<u64> + Copy>(min: T, max: T) -> Bounds<T> {
     Bounds {
         what: "size, such as \"512KiB\" or a number of bytes,",
@@ -59,7 +57,7 @@ pub const fn size<T: TryFrom<u64> + TryInto<u64> + Copy>(min: T, max: T) -> Boun
     }
 }
 
-/// A number of bytes in whole blocks of [`BLOCK_BYTES`].
+/// The format of a size that must be a multiple of [`BLOCK_BYTES`].
 pub(super) const fn blocks(min: u64, max: u64) -> Bounds<u64> {
     Bounds {
         what: "size, such as \"512KiB\", that is a multiple of 4KiB,",
@@ -68,10 +66,10 @@ pub(super) const fn blocks(min: u64, max: u64) -> Bounds<u64> {
     }
 }
 
-/// A duration with its unit.
+/// The format of a duration, which requires a unit.
 pub(super) const fn time(min: Duration, max: Duration) -> Bounds<Duration> {
     Bounds {
-        what: "duration with its unit, such as \"50ms\" or \"1s\",",
+        what: "duration with a unit, such as \"50ms\" or \"1s\",",
         min,
         max,
         read: parse_time,
@@ -83,7 +81,7 @@ impl<T: PartialOrd + Sync> Form for Bounds<T> {
     type Value = T;
 
     fn read(&self, text: &str) -> Option<T> {
-        // In this order, because a NaN is in no range.
+        // Test for being inside the range rather than outside it, so that NaN is rejected.
         (self.read)(text).filter(|value| *value >= self.min && *value <= self.max)
     }
 
@@ -96,7 +94,7 @@ impl<T: PartialOrd + Sync> Form for Bounds<T> {
     }
 }
 
-/// It can serve as the parser of an argument.
+/// Allows using `Bounds` as a clap value parser.
 impl<T: PartialOrd + Clone + Send + Sync + 'static> TypedValueParser for Bounds<T> {
     type Value = T;
 
@@ -108,19 +106,19 @@ impl<T: PartialOrd + Clone + Send + Sync + 'static> TypedValueParser for Bounds<
     ) -> Result<T, clap::Error> {
         let bounds = self.clone();
         let read = move |text: &str| {
-            Form::read(&bounds, text).ok_or_else(|| format!("give {}", Form::allowed(&bounds)))
+            Form::read(&bounds, text).ok_or_else(|| format!("expected {}", Form::allowed(&bounds)))
         };
         read.parse_ref(command, argument, value)
     }
 }
 
-/// A form for everything but numbers.
+/// A format defined by custom parse and display functions, for non-numeric values.
 pub(super) struct Words<T> {
-    /// Completes "give …".
+    /// Describes the valid values, as a phrase that completes "expected …".
     pub allowed: &'static str,
-    /// See [`Form::read`].
+    /// See [`Format::read`].
     pub read: fn(&str) -> Option<T>,
-    /// See [`Form::show`].
+    /// See [`Format::show`].
     pub show: fn(&T) -> String,
 }
 
@@ -140,7 +138,7 @@ impl<T> Form for Words<T> {
     }
 }
 
-/// One of some words, each with its value.
+/// A choice between keywords, each mapped to a value.
 pub(super) struct Choice<T: 'static>(pub &'static [(&'static str, T)]);
 
 impl<T: Copy + PartialEq + Sync> Form for Choice<T> {
@@ -152,17 +150,17 @@ impl<T: Copy + PartialEq + Sync> Form for Choice<T> {
 
     fn show(&self, value: &T) -> String {
         let found = self.0.iter().find(|(_, it)| it == value);
-        found.expect("each value has its word").0.to_owned()
+        found.expect("every value has a keyword").0.to_owned()
     }
 
     fn allowed(&self) -> String {
         let words: Vec<_> = self.0.iter().map(|(word, _)| format!("\"{word}\"")).collect();
-        let (last, others) = words.split_last().expect("there is a choice");
+        let (last, others) = words.split_last().expect("a choice is not empty");
         format!("{} or {last}", others.join(", "))
     }
 }
 
-/// A value, or this word for none. `auto` stands for a value that depends on the machine.
+/// An optional value, with a keyword for `None`. `auto` means a machine-dependent default.
 pub(super) struct Or<F>(pub &'static str, pub F);
 
 impl<F: Form> Form for Or<F> {
@@ -180,29 +178,29 @@ impl<F: Form> Form for Or<F> {
         format!("\"{}\", or {}", self.0, self.1.allowed())
     }
 }
-/// The unit in which the log is written.
+/// The block size of WAL writes.
 const BLOCK_BYTES: u64 = crate::disk::BLOCK_BYTES as u64;
 
-/// The id of a member. Ids of members that are added later lie above all of these.
+/// A configured member ID. Members added later get IDs above this range.
 pub(super) const ID: Bounds<u64> = count(1, u32::MAX as u64);
-/// A `host:port` that others can dial.
+/// A `host:port` that other machines can connect to.
 pub(super) const ADDRESS: Words<String> = Words {
-    allowed: "a host that others can dial (not 0.0.0.0 or ::) and a port from 1 to 65535, such as \
-              \"10.0.0.1:7101\"",
+    allowed: "a reachable host (not 0.0.0.0 or ::) and a port from 1 to 65535, such as \
+         \"10.0.0.1:7101\"",
     read: |text| check_address(text).is_ok().then(|| text.to_owned()),
     show: String::clone,
 };
-/// A revision of the store.
+/// A store revision.
 pub const REVISION: Bounds<u64> = count(0, INDEX_MAX - 1);
-/// Revisions that a restored cluster skips. A thousand restores never use all of them up.
+/// Revisions to skip on restore, bounded so that 1,000 restores cannot exhaust the revision space.
 pub const SKIPPED_REVISIONS: Bounds<u64> = count(0, INDEX_MAX >> 10);
-/// The time that a command may wait.
+/// A command timeout.
 pub const WAIT: Bounds<Duration> = time(Duration::from_millis(1), WAIT_MAX);
-/// A time that may also be zero.
+/// A wait time that may also be zero.
 pub const WAIT_OR_NONE: Bounds<Duration> = time(Duration::ZERO, WAIT_MAX);
-/// The time of a lease, up to a hundred years.
+/// A lease TTL, up to 100 years.
 pub const LEASE_TIME: Bounds<Duration> =
     time(Duration::from_secs(LEASE_TTL_S_MIN), Duration::from_secs(100 * YEAR_S));
 const YEAR_S: u64 = 31_557_600;
-/// The length of a value.
+/// The size of a value.
 pub const VALUE_SIZE: Bounds<usize> = size(0, VALUE_BYTES_CEILING);

@@ -1,5 +1,5 @@
-//! The table of scalar keys. The file, the variables, the flags, and every message about a key come
-//! from it. The comment of a key in `node.toml` is the long help of its flag.
+//! The table of scalar configuration keys. It drives file parsing, environment variables, flags and
+//! error messages. A key's comment in `node.toml` is the long help of its flag.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
 use crate::raft::INDEX_MAX;
 use crate::server::{EtcdTls, LogIo};
 
-/// One key.
+/// A configuration key.
 pub struct Key {
-    /// The name in the file. The flag and the variable follow from it.
+    /// The key's name in the file, from which the flag and variable names are derived.
     pub name: &'static str,
-    /// The placeholder for the value in the help.
+    /// The value placeholder shown in `--help`.
     pub value_name: &'static str,
-    /// One line for the help.
+    /// The one-line help text.
     pub help: &'static str,
     pub(super) field: &'static dyn Field,
 }
@@ -32,15 +32,15 @@ impl Key {
         format!("QUICRAFT_{}", self.name.to_ascii_uppercase())
     }
 
-    /// The flag, without the dashes before it: `peer-listen` for `peer_listen`.
+    /// The flag name without leading dashes: `peer-listen` for `peer_listen`.
     pub fn flag(&self) -> String {
         self.name.replace('_', "-")
     }
 
-    /// The full description: the comment above the key in the sample file.
+    /// The long help text, which is the comment above the key in the sample file.
     ///
     /// # Panics
-    /// Never: a test finds each key there.
+    /// If the sample lacks the key, which a test rules out.
     pub fn about(&self) -> String {
         let entry = SAMPLE.split_once(&format!("\n{} = ", self.name));
         let comment = entry.and_then(|(before, _)| before.rsplit_once("\n\n# "));
@@ -51,7 +51,7 @@ impl Key {
         KEYS.iter().find(|key| key.name == name)
     }
 
-    /// The key that a file or a flag names.
+    /// Looks up a key by name, or returns an error that lists the valid keys.
     pub(super) fn named(name: &str, origin: &Origin) -> Result<&'static Key, Error> {
         Key::find(name).ok_or_else(|| {
             let names = KEYS.iter().map(|key| key.name).chain(["[[members]]"]);
@@ -61,15 +61,15 @@ impl Key {
     }
 }
 
-/// A field of the configuration that is set by its text.
+/// A configuration field that can be set from text.
 pub(super) trait Field: Sync {
-    /// Sets it; `None` if the text is not allowed.
+    /// Parses and sets the value. Returns `None` if the text is invalid.
     fn set(&self, config: &mut Config, text: &str) -> Option<()>;
     fn show(&self, config: &Config) -> String;
     fn allowed(&self) -> String;
 }
 
-/// A field of the configuration, and the form of its value.
+/// An accessor for a configuration field, paired with the format of its value.
 struct At<F: Form>(fn(&mut Config) -> &mut F::Value, F);
 
 impl<F: Form> Field for At<F> {
@@ -87,11 +87,11 @@ impl<F: Form> Field for At<F> {
     }
 }
 
-/// The sample file, which says of each key what it does.
+/// The sample `node.toml`, which documents every key.
 pub(super) const SAMPLE: &str = include_str!("../../node.toml");
 
-/// Makes the table of keys. A row has the name, the placeholder of the value, the field with the
-/// form of its value, and the help.
+/// Builds the table of keys. Each row has the name, the value placeholder, the field with its
+/// format, and the help text.
 macro_rules! keys {
     ($($name:literal $value_name:literal => $($field:ident).+: $form:expr, $help:literal;)+) => {
         [$(Key {
@@ -106,83 +106,82 @@ macro_rules! keys {
 /// All scalar keys, in the order of the sample file.
 pub static KEYS: [Key; 32] = keys! {
     "name" "NAME" => settings.name: NAME,
-        "This node's name, one of the members";
+        "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
-        "Directory of the log and the snapshots";
+        "Data directory for the WAL and snapshots";
     "certs" "DIR" => settings.certs: DIRECTORY,
-        "Directory of the certificates";
+        "Certificate directory";
     "certificate_life" "DURATION" => settings.certificate_life: CERTIFICATE_LIFE,
-        "How long the certificates are valid that nodes make";
+        "Lifetime of the certificates that nodes issue";
     "peer_listen" "IP:PORT" => settings.peer_listen: LISTEN,
-        "Address for other nodes";
+        "Listen address for peer traffic";
     "client_listen" "IP:PORT" => settings.client_listen: LISTEN,
-        "Address for clients";
+        "Listen address for native clients";
     "etcd_listen" "IP:PORT" => settings.etcd.listen: OPTIONAL_LISTEN,
-        "Address for clients of etcd, or off";
+        "Listen address for the etcd API, or off";
     "etcd_advertise" "HOST:PORT" => settings.etcd.advertise: ETCD_ADVERTISE,
-        "Where clients of etcd reach this node";
+        "Address advertised to etcd clients";
     "etcd_tls" "HOW" => settings.etcd.tls: ETCD_TLS,
-        "How clients of etcd prove their identity: mutual, server or off";
+        "TLS mode of the etcd port: mutual, server or off";
     "etcd_insecure" "BOOL" => settings.etcd.is_insecure: TRUTH,
-        "Whether etcd_tls may be off where other machines reach the port: true or false";
+        "Allow etcd_tls to be off on a non-loopback address: true or false";
     "etcd_token_ttl" "DURATION" => settings.etcd.token_ttl: TOKEN_TTL,
-        "How long users of etcd stay logged in without a request";
+        "Idle time after which an etcd auth token expires";
     "etcd_progress" "DURATION" => settings.etcd.progress: PROGRESS,
-        "How often a silent watch of etcd tells its revision";
+        "Interval between progress notifications on an idle etcd watch";
     "api_threads" "N" => api_threads: Or("auto", count(1, 256)),
-        "Threads for clients of etcd";
+        "Number of threads that serve the etcd API";
     "http_listen" "IP:PORT" => settings.http.listen: OPTIONAL_LISTEN,
-        "Address for probes and the status page, or off";
+        "Listen address for health probes, metrics and the status page, or off";
     "http_tls" "BOOL" => settings.http.is_tls: TRUTH,
-        "Whether http_listen speaks TLS: true or false";
+        "Serve TLS on the HTTP port: true or false";
     "http_hosts" "NAMES" => settings.http.hosts: HOSTS,
-        "Names by which browsers reach http_listen, with commas between";
+        "Comma-separated host names accepted on the HTTP port";
     "metrics_token" "FILE" => settings.http.metrics_token: OPTIONAL_FILE,
-        "File with the token that metrics need, or off";
+        "File with the token required to read metrics, or off";
     "heartbeat" "DURATION" => settings.heartbeat: HEARTBEAT,
-        "How often a leader sends a heartbeat";
+        "Interval between leader heartbeats";
     "election_timeout" "DURATION" => settings.election_timeout: ELECTION_TIMEOUT,
-        "Shortest time without a leader before an election";
+        "Minimum time without a leader before an election starts";
     "value_max" "SIZE" => settings.value_bytes_max: size(1, VALUE_BYTES_CEILING),
-        "Longest value that clients may write";
+        "Maximum size of a value";
     "txn_max" "N" => settings.txn_operations_max: count(1, TXN_OPERATIONS_CEILING),
-        "Most steps in a part of a transaction";
+        "Maximum operations per transaction branch";
     "segment" "SIZE" => segment: SEGMENT,
-        "Size of one file of the log";
+        "Size of a WAL segment";
     "snapshot_after" "SIZE" => settings.snapshot_log_bytes: size(64 << 10, STORE_BYTES_CEILING),
-        "Log after which a snapshot is made and the log is cut";
+        "WAL growth that triggers a snapshot and log truncation";
     "history_revisions" "N" => settings.history_revisions: count(0, INDEX_MAX),
-        "Number of older revisions that can be read";
+        "Number of past revisions to retain";
     "history_age" "DURATION" => settings.history_age: HISTORY_AGE,
-        "Age up to which revisions can be read";
+        "Maximum age of retained revisions";
     "transfer_rate" "SIZE" => settings.transfer_rate: size(0, 1 << 40),
-        "Snapshots are sent at this rate, in bytes a second";
+        "Rate limit for sending snapshots, in bytes per second";
     "store_max" "SIZE" => store_max: Or("auto", size(1 << 20, STORE_BYTES_CEILING)),
-        "Size of the store above which new data is refused";
+        "Store size above which writes that add data are rejected";
     "log_io" "HOW" => settings.log_io: LOG_IO,
-        "How the log is written: write or map";
+        "I/O method for the WAL: write or map";
     "lease_reads" "BOOL" => settings.lease_reads: TRUTH,
-        "Whether a leader reads without asking the others: true or false";
+        "Serve reads under a leader lease, without a quorum round trip: true or false";
     "slow_request" "DURATION" => settings.slow_request: SLOW_REQUEST,
-        "Time after which a request is logged with the cause; 0s for never";
+        "Threshold for the slow-request log; 0s disables it";
     "log_format" "FORM" => log_format: LOG_FORMAT,
-        "The form of log lines: text or json";
+        "Log format: text or json";
     "log_level" "LEVEL" => log_level: LOG_LEVEL,
-        "Least important messages shown: error, warn, info, debug, trace or off";
+        "Minimum log level: error, warn, info, debug, trace or off";
 };
 
 pub(super) const NAME: Words<String> = Words {
-    allowed: "1 to 32 of a-z, 0-9 and -, no - first or last, such as \"n1\"",
+    allowed: "1 to 32 characters of a-z, 0-9 and -, not starting or ending with -, such as \"n1\"",
     read: |text| is_name(text).then(|| text.to_owned()),
     show: String::clone,
 };
 const DIRECTORY: Words<PathBuf> = Words {
-    allowed: "the path of a directory",
+    allowed: "a directory path",
     read: |text| (!text.is_empty()).then(|| text.into()),
     show: |path| path.to_string_lossy().into_owned(),
 };
-const OPTIONAL_FILE: Or<Words<PathBuf>> =
-    Or("off", Words { allowed: "the path of a file", ..DIRECTORY });
+const OPTIONAL_FILE: Or<Words<PathBuf>> = Or("off", Words { allowed: "a file path", ..DIRECTORY });
 const LISTEN: Words<SocketAddr> = Words {
     allowed: "an IP address and a port from 1 to 65535, such as \"0.0.0.0:7001\"",
     read: |text| text.parse().ok().filter(|address: &SocketAddr| address.port() != 0),
@@ -198,7 +197,7 @@ const OPTIONAL_LISTEN: Or<Words<SocketAddr>> = Or(
 const ETCD_ADVERTISE: Or<Words<String>> =
     Or("auto", Words { allowed: "a host and a port, such as \"n1.example:2379\"", ..ADDRESS });
 const HOSTS: Words<Vec<String>> = Words {
-    allowed: "host names with commas between, such as \"db.example,n1.example\", or \"\"",
+    allowed: "comma-separated host names, such as \"db.example,n1.example\", or \"\"",
     read: |text| {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
         let is_host = |name: &&str| check_address(&format!("{name}:1")).is_ok();
@@ -227,16 +226,16 @@ const PROGRESS: Bounds<Duration> = time(Duration::from_millis(100), Duration::fr
 const SLOW_REQUEST: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(3600));
 const HEARTBEAT: Bounds<Duration> = time(Duration::from_millis(1), Duration::from_secs(12));
 const ELECTION_TIMEOUT: Bounds<Duration> = time(Duration::from_millis(5), Duration::from_secs(60));
-/// A node looks at its files every two seconds, and needs a few looks for a renewal.
+/// The minimum allows for a renewal, which takes a few of the 2-second certificate file polls.
 const CERTIFICATE_LIFE: Bounds<Duration> =
     time(Duration::from_secs(30), Duration::from_secs(315_576_000));
-/// Ten years of 365.25 days.
+/// At most 10 years of 365.25 days.
 const HISTORY_AGE: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(315_576_000));
-/// Below this, headers of segments and rotation cost more than the entries.
+/// Below this size, segment headers and rotation cost more than the entries.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 const SEGMENT: Or<Bounds<u64>> =
     Or("auto", blocks(SEGMENT_BYTES_MIN, crate::wal::SEGMENT_BYTES_MAX));
-/// As many extents of two MiB or more as a process may have maps.
+/// Bounded by the number of memory mappings per process, with extents of at least 2 MiB each.
 pub(super) const STORE_BYTES_CEILING: u64 = 128 << 30;
 
 const _: () = assert!(SEGMENT_BYTES_MIN >= crate::wal::SEGMENT_BYTES_MIN);

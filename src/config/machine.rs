@@ -1,13 +1,10 @@
-//! The memory, address space and processors that the machine grants to this process.
+//! Detects the memory, address space and CPUs available to this process.
 //!
-//! They give the defaults that depend on the machine, and a warning if the configuration
-//! contradicts them.
+//! These limits determine the `auto` defaults, and produce warnings if the configuration exceeds
+//! them. They are read from `/proc`, `/sys/fs/cgroup` and the process's resource limits.
 //!
-//! **In and out:** the texts of `/proc` and `/sys/fs/cgroup` and the limits of the process go in.
-//!
-//! **Always:** the least limit counts, also if a control group above ours has it.
-//!
-//! **Left out:** other processes' use of the same memory.
+//! The lowest limit applies, including limits on ancestor cgroups. Memory used by other processes
+//! is not taken into account.
 
 use std::fs;
 use std::num::NonZero;
@@ -18,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::units::show_size;
 
-/// A number of bytes, and the source of the limit.
+/// A limit in bytes, and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limit {
     pub(super) bytes: u64,
@@ -31,19 +28,19 @@ impl std::fmt::Display for Limit {
     }
 }
 
-/// The limits of a machine; see the module.
+/// The resource limits that apply to this process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Machine {
-    /// Memory; `None` if it is unknown.
+    /// Available memory, if known.
     pub(super) memory: Option<Limit>,
-    /// Address space, if it is limited.
+    /// The address space limit, if any.
     pub(super) addresses: Option<Limit>,
-    /// Processors; 0 if their number is unknown.
+    /// Number of CPUs; 0 if unknown.
     pub(super) processors: usize,
 }
 
 impl Machine {
-    /// The machine that this runs on.
+    /// Detects the limits of the current machine.
     pub(super) fn look() -> Machine {
         let limits = [(Resource::As, "ulimit -v"), (Resource::Data, "ulimit -d")];
         let limits = limits.map(|(resource, whose)| {
@@ -54,7 +51,7 @@ impl Machine {
         Machine { processors: available_parallelism().map_or(0, NonZero::get), ..machine }
     }
 
-    /// A machine with these files and limits of the process.
+    /// Derives the limits from these system files and process resource limits.
     pub(super) fn of(
         read: impl Fn(&Path) -> Option<String>,
         limits: impl Iterator<Item = Limit>,
@@ -64,10 +61,10 @@ impl Machine {
             let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
             line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
         };
-        let memory = field("MemTotal").map(|bytes| Limit { bytes, whose: "all of this machine" });
+        let memory = field("MemTotal").map(|bytes| Limit { bytes, whose: "total RAM" });
         let group = read(Path::new("/proc/self/cgroup"))
             .and_then(|groups| group_limit(&groups, &read))
-            .map(|bytes| Limit { bytes, whose: "the memory limit of its control group" });
+            .map(|bytes| Limit { bytes, whose: "cgroup limit" });
         let overcommit = read(Path::new("/proc/sys/vm/overcommit_memory")).unwrap_or_default();
         let commit = field("CommitLimit").filter(|_| overcommit.trim() == "2");
         let commit = commit.map(|bytes| Limit { bytes, whose: "vm.overcommit_memory is 2" });
@@ -77,23 +74,23 @@ impl Machine {
         Machine { memory, addresses, processors: 0 }
     }
 
-    /// The default size of a store.
+    /// The default `store_max`.
     pub(super) fn store_bytes(&self) -> u64 {
         let memory = self.memory.map_or(STORE_BYTES_USUAL, |all| self.store_share(all.bytes));
         let addresses = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_PART);
-        // A multiple of a MiB is easier to read.
+        // Round down to a whole MiB for readability.
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
     }
 
-    /// The default size of a store in so much memory. A compaction takes an eighth more. In a
-    /// limited address space it takes more, because the keys stay in one part.
+    /// The default store size for this much memory. A compaction needs an extra 1/8, or more if the
+    /// address space is limited, because the store then has only one shard.
     fn store_share(&self, all: u64) -> u64 {
         let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
         let beside_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
         self.addresses.map_or(beside_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
     }
 
-    /// The default length of a file of the log on a disk of this size.
+    /// The default WAL segment size for a disk of this size.
     pub(super) fn segment_bytes(&self, disk_bytes: Option<u64>) -> u64 {
         let part = self.memory.map_or(u64::MAX, |memory| memory.bytes / SEGMENT_PART);
         let part = part.min(disk_bytes.map_or(u64::MAX, |bytes| bytes / SEGMENT_DISK_PART));
@@ -101,52 +98,49 @@ impl Machine {
         1 << part.ilog2()
     }
 
-    /// The default number of threads for clients of etcd. The other half of the processors is for
-    /// the node itself, which all these threads keep busy.
+    /// The default number of etcd API threads. Half of the CPUs are left for the node itself, which
+    /// these threads keep busy.
     pub(super) fn api_threads(&self) -> usize {
         (self.processors / 2).clamp(1, API_THREADS_MOST)
     }
 
-    /// Address space for an arena of a store of this size. Without a limit it is all that a store
-    /// can use, because it costs nothing. A node can then hold everything that another one accepted
-    /// with a greater `store_max`.
+    /// Address space to reserve per store arena. Without a limit this is the maximum store size,
+    /// because reserving is free. A node can then hold everything that a peer with a larger
+    /// `store_max` has accepted.
     pub(super) fn arena_bytes(&self, store_bytes: u64) -> u64 {
         let part = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_PART);
         part.max(store_bytes).saturating_mul(2).min(super::keys::STORE_BYTES_CEILING)
     }
 
-    /// The size from which on a part of the store's keys may be divided, so that a compaction takes
-    /// little memory. Each part has address space of its own, so the keys stay in one part if that
-    /// is limited.
+    /// The size above which a shard may be split, which keeps compaction memory low. Each shard
+    /// reserves its own address space, so shards are never split if address space is limited.
     pub(super) fn part_bytes(&self, store_bytes: u64) -> u64 {
         self.addresses.map_or(PART_BYTES.min(store_bytes / 8), |_| u64::MAX)
     }
 
-    /// The most memory of a store of this size together with the copy of a part that is divided.
-    /// That is half as much again, as far as nine tenths of the memory allow it. In any case a full
-    /// store has room for a part that has somewhat more than its eighth.
+    /// Maximum memory for the store plus the copy of a shard being split: 1.5 × the store size,
+    /// capped at 90% of memory. The result always lets a full store split a shard of slightly more
+    /// than 1/8 of its size.
     pub(super) fn division_bytes(&self, store_bytes: u64) -> u64 {
         let most = self.memory.map_or(u64::MAX, |all| all.bytes / 10 * 9);
         most.clamp(store_bytes + store_bytes / 6, store_bytes + store_bytes / 2)
     }
 
-    /// Warnings about a store and a log of these sizes on this machine.
+    /// Warnings if the store or WAL segment size is too large for this machine.
     pub(super) fn warnings(&self, store_bytes: u64, segment_bytes: u64) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(memory) = self.memory.filter(|all| store_bytes > all.bytes / 5 * 4) {
             warnings.push(format!(
-                "store_max is {}, and a store takes an eighth more while it is compacted, but \
-                 there is memory for {memory}: \
-                 the system may end the node. Set store_max to \"auto\" or to {} at most",
+                "store_max is {}, and compaction needs 12.5% more, but available memory is \
+                 {memory}: the node may be OOM-killed. Set store_max to \"auto\" or at most {}",
                 show_size(store_bytes),
                 show_about(memory.bytes / 5 * 4)
             ));
         }
         if let Some(memory) = self.memory.filter(|all| segment_bytes > all.bytes / 8) {
             warnings.push(format!(
-                "segment is {}, and a node that starts holds two of them, but there \
-                 is memory for {memory}: set segment to \
-                 \"auto\" or to {} at most",
+                "segment is {}, and startup loads two segments, but available memory is {memory}: \
+                 set segment to \"auto\" or at most {}",
                 show_size(segment_bytes),
                 show_about(memory.bytes / 8)
             ));
@@ -154,22 +148,21 @@ impl Machine {
         warnings
     }
 
-    /// Why a store of this size is impossible, if it is.
+    /// Returns an error message if a store of this size does not fit in the address space.
     pub(super) fn refusal(&self, store_bytes: u64) -> Option<String> {
         let all = self.addresses.filter(|all| store_bytes > all.bytes / 4)?;
         Some(format!(
-            "store_max is {}, which takes four times as much address space, but there is \
-             {all}: raise that limit, or set store_max \
-             to {} at most",
+            "store_max is {}, which needs 4 times as much address space, but the limit is {all}: \
+             raise that limit, or set store_max to at most {}",
             show_size(store_bytes),
             show_about(all.bytes / 4)
         ))
     }
 }
 
-/// The least memory limit of a control group and of all groups above it. Above `memory.high` the
-/// system slows a process down until it hardly runs, so this counts as a limit, too. A container
-/// may see its own group as the root.
+/// The lowest memory limit of the process's cgroup and its ancestors. `memory.high` counts as a
+/// limit, because the kernel heavily throttles a process above it. A container may see its own
+/// cgroup as the root.
 fn group_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -186,38 +179,38 @@ fn group_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<
         let files = groups.flat_map(|group| names.iter().map(move |name| group.join(name)));
         files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).collect()
     });
-    // The first version of control groups reports a number beyond all memory if there is no limit.
+    // cgroup v1 reports a huge number when there is no limit.
     limits.min().filter(|bytes| *bytes < 1 << 60)
 }
 
-/// A size for people, with three digits.
+/// Formats an approximate size, in the largest unit that leaves at least two digits.
 fn show_about(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units.into_iter().find(|&(shift, _)| bytes >> shift >= 10);
     unit.map_or_else(|| bytes.to_string(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
-/// The store's share of the memory ...
+/// The store's default share of memory, provided that `CLIENTS_BYTES` remain free.
 const STORE_PERCENT: u64 = 80;
-/// ... if that leaves this much for the log, and for clients that go to their limits ...
+/// Memory to leave for the WAL and for clients that use their full quotas.
 const CLIENTS_BYTES: u64 = 1 << 30;
-/// ... and its least share.
+/// The store's minimum share of memory, on small machines.
 const STORE_PERCENT_SMALL: u64 = 60;
-/// Up to this size a part of the keys stays whole, unless `store_max` is small.
+/// Shards up to this size are not split, unless `store_max` is small.
 const PART_BYTES: u64 = 128 << 20;
-/// The memory that connections and the log need in any case.
+/// The minimum memory that connections and the WAL need.
 const REST_BYTES: u64 = 64 << 20;
-/// The default if the memory is unknown.
+/// The default store size if the amount of memory is unknown.
 const STORE_BYTES_USUAL: u64 = 8 << 30;
-/// A starting node holds two files of the log in memory.
+/// A segment is at most 1/N of memory, because startup holds two segments in memory.
 const SEGMENT_PART: u64 = 16;
 const SEGMENT_BYTES_LEAST: u64 = 1 << 20;
-/// A node has two of them that are not full, and as much as a reserve.
+/// A segment is at most 1/N of the disk: a node has two partly filled segments, plus a reserve.
 const SEGMENT_DISK_PART: u64 = 64;
-/// More threads have more requests than a node can take.
+/// More threads would submit more requests than a node can process.
 const API_THREADS_MOST: usize = 8;
-/// Up to three arenas of a store are mapped at a time, each with room for twice its size. The log
-/// and the threads need address space too.
+/// The store is at most 1/N of the address space. Up to three arenas are mapped at a time, each
+/// reserving twice the store size, and the WAL and threads also need address space.
 const ADDRESS_PART: u64 = 16;
 
 #[cfg(test)]
@@ -263,7 +256,7 @@ mod tests {
         assert_eq!(small.arena_bytes(16 << 20), 128 << 30);
         assert!(small.warnings(small.store_bytes(), small.segment_bytes(None)).is_empty());
         let warnings = small.warnings(8 << 30, 64 << 20);
-        assert!(warnings[0].contains("there is memory for 128MiB (all of this machine)"));
+        assert!(warnings[0].contains("available memory is 128MiB (total RAM)"));
         assert!(warnings[1].starts_with("segment is 64MiB"), "{warnings:?}");
         let threads =
             [0, 1, 2, 4, 15, 64].map(|processors| Machine { processors, ..small }.api_threads());
@@ -295,7 +288,7 @@ mod tests {
         assert_eq!(limited.part_bytes(1 << 30), u64::MAX);
         assert_eq!(limited.refusal(1 << 30), None);
         let refusal = limited.refusal(2 << 30).unwrap();
-        assert!(refusal.contains("there is 4096MiB (ulimit -v)"), "{refusal}");
+        assert!(refusal.contains("the limit is 4096MiB (ulimit -v)"), "{refusal}");
         let strict = [("/proc/meminfo", MEMORY), ("/proc/sys/vm/overcommit_memory", "2\n")];
         assert_eq!(machine(&strict, &[]).addresses.map(|all| all.bytes), Some(8 << 30));
     }

@@ -1,20 +1,19 @@
-//! The settings of a node, from `node.toml`, the environment and the command line.
+//! Loads a node's settings from `node.toml`, environment variables and command-line flags.
 //!
-//! **In and out:** the text of the file, `QUICRAFT_*` variables and flags go in, all of them as
-//! text under the same keys. A [`Config`] comes out, or the first [`enum@Error`], which says what
-//! to change. [`Settings`] are made of a `Config`.
+//! All three sources supply text values under the same keys. The result is a [`Config`], which
+//! contains the [`Settings`], or the first [`enum@Error`]. Missing certificates, ports in use and
+//! corrupt data directories are detected only later, when they are used.
 //!
-//! **Always:** a flag overrides a variable, a variable the file, and the file the default. Every
-//! error names the place (file and line, variable or flag), the key and the allowed values. A
-//! `Config` that comes out passed every rule in `check`. Relative paths are relative to the current
-//! directory, not to the file.
+//! `keys` is the table of keys, `forms` defines value formats and ranges, and `machine` derives
+//! defaults from system resources. The repository's `node.toml` is the commented sample.
 //!
-//! **Left out:** missing certificates, taken ports and damaged data directories, which are found
-//! when they are used.
+//! # Invariants
 //!
-//! **More:** `keys` is the table of keys, `forms` has the forms of values and their ranges,
-//! `machine` the defaults from memory. `node.toml` at the top of the repository is the commented
-//! sample.
+//! - Flags override environment variables, which override the file, which overrides the defaults.
+//! - Every error gives the source (file and line, variable or flag), the key and the allowed
+//!   values.
+//! - A returned `Config` has passed every rule in `check`.
+//! - Relative paths are relative to the current directory, not to the file.
 
 mod check;
 mod conf;
@@ -51,30 +50,30 @@ pub use units::{parse_size, parse_time, show_size};
 /// The configuration of `quicraft node`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// The settings of the node itself.
+    /// The settings passed to the server.
     pub settings: Settings,
-    /// The form of log lines.
+    /// The log line format.
     pub log_format: diagnostics::Form,
-    /// The least important level of messages that are shown.
+    /// The minimum level of logged messages.
     pub log_level: LevelFilter,
-    /// Settings that are allowed but unwise, one line each.
+    /// One-line warnings about settings that are valid but not recommended.
     pub warnings: Vec<String>,
-    /// Defaults that depend on the machine, one line each.
+    /// One-line notes about defaults that were derived from this machine.
     pub notes: Vec<String>,
-    /// The configured value; `None` for the machine's default.
+    /// The configured `store_max`; `None` for `auto`.
     store_max: Option<u64>,
     segment: Option<u64>,
     api_threads: Option<usize>,
-    /// The place that each key came from; the others have their defaults.
+    /// The source of each key that was set explicitly.
     origins: BTreeMap<&'static str, Origin>,
-    /// The place of each member, in the order of `settings.members`.
+    /// The source of each member, in the order of `settings.members`.
     member_origins: Vec<Origin>,
 }
 
 impl Config {
-    /// Reads the file at `path`, if there is one. Then applies `variable` (a look-up of environment
-    /// variables) and `flags` (key and value) over it. `members_from` names a file in the form
-    /// `node0ip=…` / `node0port=…` that replaces the member list.
+    /// Reads the file at `path`, if given, then applies environment variables (looked up with
+    /// `variable`) and `flags` (key and value). `members_from` is a file in `node0ip=…` /
+    /// `node0port=…` format that replaces the member list.
     ///
     /// # Errors
     /// The first error; see [`enum@Error`].
@@ -105,7 +104,7 @@ impl Config {
         config.finish(Machine::look())
     }
 
-    /// The members of a file in the form `node0ip=…` / `node0port=…`, each with its place.
+    /// Reads the members from a file in `node0ip=…` / `node0port=…` format, each with its source.
     ///
     /// # Errors
     /// The first error in the file.
@@ -116,17 +115,17 @@ impl Config {
         Ok(config.settings.members.into_iter().zip(config.member_origins).collect())
     }
 
-    /// The configuration from the text of a file alone; `path` is for messages.
+    /// Parses the text of a file, ignoring variables and flags. `path` is used only in messages.
     ///
     /// # Errors
-    /// As [`Config::gather`].
+    /// See [`Config::load`].
     pub fn parse(path: &Path, text: &str) -> Result<Self, Error> {
         let mut config = Self::blank();
         file::read(&mut config, path, text)?;
         config.finish(Machine::look())
     }
 
-    /// All defaults, without members and without the values that [`Config::finish`] adds.
+    /// The defaults, without members or the derived values that [`Config::finish`] adds.
     fn blank() -> Self {
         let listen = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self {
@@ -178,7 +177,7 @@ impl Config {
         }
     }
 
-    /// Sets one key from its text.
+    /// Parses and sets the value of one key.
     fn set(&mut self, key: &'static Key, value: &str, origin: Origin) -> Result<(), Error> {
         if key.field.set(self, value).is_none() {
             let (key, allowed) = (key.name.to_owned(), key.field.allowed());
@@ -198,10 +197,10 @@ impl Config {
         Ok(())
     }
 
-    /// Adds values that depend on others and on the machine, and checks every rule.
+    /// Fills in values derived from other settings and from the machine, and validates the result.
     fn finish(mut self, machine: Machine) -> Result<Self, Error> {
         if self.settings.members.is_empty() {
-            // A node without other members is a cluster of its own.
+            // Without a member list, the node forms a single-node cluster.
             self.settings.members = vec![Member {
                 id: 1,
                 name: self.settings.name.clone(),
@@ -218,12 +217,12 @@ impl Config {
         settings.store_address_bytes = machine.arena_bytes(settings.store_bytes_max);
         settings.store_part_bytes = machine.part_bytes(settings.store_bytes_max);
         settings.store_division_bytes_max = machine.division_bytes(settings.store_bytes_max);
-        // Another node may have more memory, and therefore a greater store.
+        // Another node may have more memory, and therefore a larger store.
         settings.snapshot_store_bytes_max =
             self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES));
         if let (None, Some(memory)) = (self.store_max, machine.memory) {
             self.notes.push(format!(
-                "store_max is {}, which follows from the memory that there is: {memory}",
+                "store_max is {} (auto, from available memory: {memory})",
                 show_size(settings.store_bytes_max)
             ));
         }
@@ -237,19 +236,19 @@ impl Config {
     }
 }
 
-/// The least size of a leader's store that is accepted, unless `store_max` sets another one.
+/// Unless `store_max` is set, a leader's store of up to at least this size is accepted.
 const SNAPSHOT_STORE_BYTES: u64 = 8 << 30;
 
-/// The place where a value was written.
+/// The source of a configuration value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// In a file, whose lines count from 1.
+    /// A line in a file, numbered from 1.
     File { path: PathBuf, line: usize },
-    /// In this environment variable.
+    /// An environment variable.
     Variable(String),
-    /// In this flag.
+    /// A command-line flag.
     Flag(String),
-    /// Nowhere: it is the default.
+    /// The built-in default.
     Default,
 }
 
@@ -264,33 +263,33 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Why there is no configuration. Each message is one line and says what to change.
+/// A configuration error. Each message is one line and says what to change.
 #[derive(Debug, Error)]
 pub enum Error {
     /// The file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Read { path: PathBuf, source: std::io::Error },
-    /// The file has another form than expected.
+    /// The file is malformed.
     #[error("{origin}: {reason}")]
     Syntax { origin: Origin, reason: String },
-    /// There is no such key.
-    #[error("{origin}: unknown key `{key}`; allowed are {allowed}")]
+    /// The key is unknown.
+    #[error("{origin}: unknown key `{key}`; valid keys are {allowed}")]
     UnknownKey { origin: Origin, key: String, allowed: String },
-    /// A key is missing.
-    #[error("{origin}: `{key}` is missing; give {allowed}")]
+    /// A required key is missing.
+    #[error("{origin}: `{key}` is missing; expected {allowed}")]
     Missing { origin: Origin, key: String, allowed: String },
-    /// The value cannot be understood.
-    #[error("{origin}: {key} = {value:?} is not allowed; give {allowed}")]
+    /// The value is malformed or out of range.
+    #[error("{origin}: {key} = {value:?} is invalid; expected {allowed}")]
     BadValue { origin: Origin, key: String, value: String, allowed: String },
-    /// The value of a variable is no text.
-    #[error("variable {0}: its value is no UTF-8; give text")]
+    /// An environment variable is not valid UTF-8.
+    #[error("variable {0}: the value is not valid UTF-8")]
     NotText(String),
-    /// The value is valid but breaks a rule.
+    /// The value is well-formed, but violates a validation rule.
     #[error("{origin}: {rule}")]
     Rule { origin: Origin, rule: String },
 }
 
-/// Longest file that is read as a configuration. A longer one is certainly another file.
+/// Maximum size of a configuration file. A larger file was certainly specified by mistake.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 fn read(path: &Path) -> Result<String, Error> {
@@ -304,18 +303,19 @@ fn read(path: &Path) -> Result<String, Error> {
 fn read_bytes(path: &Path) -> Result<Vec<u8>, Error> {
     let failed = |source| Error::Read { path: path.to_owned(), source };
     let mut bytes = Vec::new();
-    // The length of a device is meaningless.
+    // Limit the read instead of checking the size, which is meaningless for a device.
     let file = std::fs::File::open(path).map_err(failed)?;
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        let reason = format!("too long: a configuration has at most {FILE_BYTES_MAX} bytes");
+        let reason =
+            format!("file too large: a configuration is limited to {FILE_BYTES_MAX} bytes");
         let origin = Origin::File { path: path.to_owned(), line: 1 };
         return Err(Error::Syntax { origin, reason });
     }
     Ok(bytes)
 }
 
-/// As the configuration counts it: a twelfth of 365.25 days.
+/// A month as the duration parser defines it: about 1/12 of 365.25 days.
 const MONTH: Duration = Duration::from_secs(2_630_016);
 
 #[cfg(test)]

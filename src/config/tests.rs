@@ -1,4 +1,4 @@
-//! Every rule of the configuration, by its message.
+//! Tests each configuration rule through its error message.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ fn parse(text: &str) -> Result<Config, String> {
     Config::parse(Path::new("node.toml"), text).map_err(|error| error.to_string())
 }
 
-/// The error for a text that must be refused.
+/// The error message for a configuration that must be rejected.
 fn refusal(text: &str) -> String {
     let message = parse(text).unwrap_err();
     assert_eq!(message.lines().count(), 1, "not one line: {message}");
@@ -19,7 +19,7 @@ fn member(id: u64, name: &str, peer: &str, client: &str) -> String {
     format!("[[members]]\nid = {id}\nname = {name:?}\npeer = {peer:?}\nclient = {client:?}\n")
 }
 
-/// The values of a configuration, without their places.
+/// The values of a configuration, without their sources.
 fn held(config: &Config) -> (&Settings, LevelFilter, Option<u64>, Option<u64>) {
     (&config.settings, config.log_level, config.store_max, config.segment)
 }
@@ -90,9 +90,9 @@ fn sizes_are_shown_so_that_they_read_back() {
 #[test]
 fn an_unknown_key_names_line_and_what_is_allowed() {
     let message = refusal("name = \"n1\"\n\nheartbeet = \"1s\"\n");
-    assert!(message.starts_with("node.toml:3: unknown key `heartbeet`; allowed are name, data"));
+    assert!(message.starts_with("node.toml:3: unknown key `heartbeet`; valid keys are name, data"));
     let message = refusal("[heartbeat]\nx = 1\n");
-    assert!(message.contains("heartbeat is a table here"), "{message}");
+    assert!(message.contains("heartbeat is a table;"), "{message}");
     let text = member(1, "n1", "a:1", "a:2") + "port = 1\n";
     let message = refusal(&text);
     assert_eq!(
@@ -128,7 +128,7 @@ fn a_bad_value_names_line_key_and_what_is_allowed() {
     ] {
         let message = refusal(&format!("# first\n{key} = {value}\n"));
         let start = format!("node.toml:2: {key} = ");
-        assert!(message.starts_with(&start) && message.contains("; give "), "{message}");
+        assert!(message.starts_with(&start) && message.contains("; expected "), "{message}");
     }
 }
 
@@ -143,7 +143,10 @@ fn garbage_is_refused_with_its_line() {
 #[test]
 fn a_member_must_be_whole() {
     let message = refusal("[[members]]\nid = 1\nname = \"n1\"\npeer = \"a:1\"\n");
-    assert!(message.starts_with("node.toml:1: `members.client` is missing; give "), "{message}");
+    assert!(
+        message.starts_with("node.toml:1: `members.client` is missing; expected "),
+        "{message}"
+    );
     for (id, name, peer) in [
         (0, "n1", "a:1"),
         (1 << 32, "n1", "a:1"),
@@ -153,7 +156,7 @@ fn a_member_must_be_whole() {
         (1, "n1", "a:0"),
     ] {
         let message = refusal(&member(id, name, peer, "a:2"));
-        assert!(message.contains(": members.") && message.contains("; give "), "{message}");
+        assert!(message.contains(": members.") && message.contains("; expected "), "{message}");
     }
 }
 
@@ -168,10 +171,10 @@ fn members_are_unique_and_include_this_node() {
         (member(2, "n2", "b:1", "b:1"), "address b:1"),
     ] {
         let message = refusal(&format!("{one}{other}"));
-        assert!(message.starts_with(&format!("node.toml:6: {what} stands twice")), "{message}");
+        assert!(message.starts_with(&format!("node.toml:6: {what} appears twice")), "{message}");
     }
     let message = refusal(&format!("name = \"n9\"\n{one}"));
-    assert_eq!(message, "node.toml:1: name \"n9\" is not in [[members]]; they are n1");
+    assert_eq!(message, "node.toml:1: name \"n9\" is not in [[members]], which lists n1");
 }
 
 #[test]
@@ -240,19 +243,19 @@ fn a_member_list_may_come_from_a_conf_file() {
     assert_eq!(members[0].client_address, "127.0.0.1:29016");
     assert_eq!(members[1].peer_address, "10.0.0.2:29117");
     for (text, line, part) in [
-        ("", 1, "no node in this file"),
-        ("# a\nx", 2, "give lines such as"),
+        ("", 1, "no nodes in this file"),
+        ("# a\nx", 2, "expected lines such as"),
         ("node0ip=a\n\n", 1, "node0port is missing"),
         ("node0port=1", 1, "node0ip is missing"),
-        ("nodeip=a", 1, "give lines such as"),
-        ("node0host=a", 1, "give lines such as"),
+        ("nodeip=a", 1, "expected lines such as"),
+        ("node0host=a", 1, "expected lines such as"),
         ("node0ip=a\nnode0port=x", 2, "a port from 1 to 65535"),
         ("node0ip=a\nnode0port=0", 2, "a port from 1 to 65535"),
-        ("node0ip=a\nnode0ip=b", 2, "node0ip stands twice"),
+        ("node0ip=a\nnode0ip=b", 2, "node0ip appears twice"),
         ("node0ip=\nnode0port=1", 1, "an IP address"),
         ("node0ip=\"a\"\nnode0port=1", 1, "an IP address"),
-        ("node0ip=a\nnode0port=1\nnode1ip=a\nnode1port=1", 4, "address a:1 stands twice"),
-        ("node1ip=a\nnode1port=1", 2, "node0 is missing, but there is node1"),
+        ("node0ip=a\nnode0port=1\nnode1ip=a\nnode1port=1", 4, "address a:1 appears twice"),
+        ("node1ip=a\nnode1port=1", 2, "node0 is missing, but node1 exists"),
         ("node2ip=a\nnode2port=1\nnode0ip=a\nnode0port=2", 2, "node1 is missing"),
         ("node0ip=a\nnode0port=1\nnode65535ip=a", 3, "node1 is missing"),
     ] {
@@ -263,7 +266,7 @@ fn a_member_list_may_come_from_a_conf_file() {
     }
 }
 
-/// The addresses that a text in the form `node0ip=…` gives.
+/// The member IDs and addresses parsed from a file in `node0ip=…` format.
 fn addresses(text: &[u8]) -> Vec<(u64, String, String)> {
     let dir = tempfile::tempdir().unwrap();
     let conf = dir.path().join("test.conf");

@@ -1,10 +1,10 @@
-//! Sizes and times as people write them.
+//! Parses and formats human-readable sizes and durations.
 
 use std::time::Duration;
 
-/// The time that `text` names: `"5s"`, `"1h 30m"`, `"1.5 days"`; `None` if it is none, or too long.
+/// Parses a duration such as `"5s"`, `"1h 30m"` or `"1.5 days"`; `None` if invalid or too long.
 pub fn parse_time(text: &str) -> Option<Duration> {
-    // The library panics if a sum is too long, so it reads each part alone.
+    // `humantime` panics if the sum overflows, so parse each component separately.
     let (mut sum, mut begin, mut has_unit) = (Duration::ZERO, 0, false);
     for (at, letter) in text.char_indices() {
         if has_unit && letter.is_ascii_digit() {
@@ -16,8 +16,8 @@ pub fn parse_time(text: &str) -> Option<Duration> {
     sum.checked_add(humantime::parse_duration(&text[begin..]).ok()?)
 }
 
-/// The bytes that `text` names: `"64MiB"`, `"512 KiB"`, `"4096"`; `None` if it is not a size or too
-/// long for 64 bits.
+/// Parses a size such as `"64MiB"`, `"512 KiB"` or `"4096"`; `None` if it is invalid or overflows
+/// 64 bits.
 pub fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -33,7 +33,7 @@ pub fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(1 << shift)
 }
 
-/// `bytes` in the largest unit that shows it exactly; [`parse_size`] reads it back.
+/// Formats `bytes` in the largest exact unit, so that [`parse_size`] can parse it back.
 pub fn show_size(bytes: u64) -> String {
     for (shift, unit) in [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")] {
         if bytes != 0 && bytes.trailing_zeros() >= shift {
