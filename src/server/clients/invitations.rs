@@ -142,10 +142,10 @@ impl Service {
 const UNKNOWN: &str = "unknown token: create a new one with `quicraft token`";
 const ENDED: &str =
     "the token has expired (tokens are valid for 1 hour): create a new one with `quicraft token`";
-const REPLACED: &str = "the cluster's CA was rotated after the token was issued: create a new one with `quicraft \
-     token`";
-const TAKEN: &str = "the token was already used by another machine (tokens are single-use): create a new one with \
-     `quicraft token`";
+const REPLACED: &str =
+    "the CA was rotated after the token was issued: create a new token with `quicraft token`";
+const TAKEN: &str = "the token was already used by another machine (tokens are single-use): \
+                     create a new one with `quicraft token`";
 const LEADERLESS: &str =
     "cannot enroll because the cluster has no leader: run the same command again once it has one";
 /// Timeout for committing or redeeming a token.

@@ -113,13 +113,15 @@ impl Lines {
 impl Line {
     fn log(&self) {
         match self {
-            Line::Begins(Finding { name, text, .. }) => tracing::warn!(finding = %name, "{text}"),
+            Line::Begins(Finding { name, text, .. }) => {
+                tracing::warn!(target: TARGET, finding = %name, "{text}")
+            }
             Line::Ends { name, members, after_s } => {
                 let mut what = name.replace('_', " ");
                 if !members.is_empty() {
                     what += &format!(" ({})", members.join(", "));
                 }
-                tracing::info!(finding = %name, "resolved after {after_s} s: {what}");
+                tracing::info!(target: TARGET, finding = %name, "resolved after {after_s} s: {what}");
             }
         }
     }
@@ -133,6 +135,8 @@ fn is_of(finding: &Finding, (name, members): &Key) -> bool {
         && (finding.members == *members || members.iter().any(|it| finding.members.contains(it)))
 }
 
+/// The log target, which differs from the module path because log filters depend on it.
+const TARGET: &str = "quicraft::server::health::judgement";
 const EVERY: Duration = Duration::from_secs(2);
 /// Consecutive evaluations required. A finding that appears only once may be just an election.
 const IN_A_ROW: u32 = 2;

@@ -171,7 +171,7 @@ impl Dialler {
             let (why, pause) = tokio::select! {
                 () = silence.begins(connection) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", LASTING),
-                _ = quic::outlives(connection, keyring) => ("its certificate is no longer valid", LASTING),
+                _ = quic::outlives(connection, keyring) => ("certificate is invalid", LASTING),
             };
             if why == SILENT {
                 self.hear(Some(Silence::late(connection.remote_address())));

@@ -2,7 +2,7 @@
 //!
 //! `links` and `dialler` maintain an outgoing connection to each member, and `liveness` detects
 //! dead ones. `accept` handles incoming connections. Besides Raft messages, connections carry
-//! snapshots (`snapshots`, `snapshot_receiver`), client writes forwarded to the leader (`forward`,
+//! snapshots (`snapshots`, `intake`), client writes forwarded to the leader (`forward`,
 //! `forwarded`), repair data (`fetch`), membership queries (`discovery`) and health reports
 //! (`reports`). `streams` has the shared stream helpers.
 
