@@ -1,10 +1,10 @@
-//! Work that may block, on threads of its own.
+//! Runs blocking work on the blocking thread pool.
 
 use tokio::task::JoinHandle;
 
 use crate::task;
 
-/// Does the work, which keeps its place until it is done. Nothing ends it when its client gives up.
+/// Runs `work` and holds `permit` until it returns, even if the client cancels the request.
 pub(super) fn beside<T: Send + 'static>(
     place: impl Send + 'static,
     work: impl FnOnce() -> T + Send + 'static,

@@ -1,17 +1,17 @@
-//! The ids by which clients of etcd know a cluster and its members.
+//! The cluster ID, member IDs and version numbers that are reported to etcd clients.
 
 use crate::pki;
 
-/// The id of the cluster with this name. Some clients print ids as signed numbers, so it has 63
-/// bits.
+/// Derives the etcd cluster ID from the cluster name. The ID has 63 bits, because some clients
+/// print IDs as signed integers.
 pub(super) fn cluster_id(name: &str) -> u64 {
     let cluster = pki::cluster_id(name);
-    let first = *cluster.first_chunk().expect("16 bytes hold 8");
+    let first = *cluster.first_chunk().expect("the cluster ID has 16 bytes");
     u64::from_be_bytes(first) >> 1 | 1
 }
 
-/// Nodes are numbered from 1, and clients expect ids that no other cluster has. The function is
-/// SplitMix64, which gives different numbers for different ones.
+/// Derives an etcd member ID. Node IDs count up from 1, but clients expect IDs that are unique
+/// across clusters, so they are mixed with the cluster ID by SplitMix64, a bijection.
 pub(super) fn member_id(cluster_id: u64, node: u64) -> u64 {
     let mut id = cluster_id.wrapping_add(node.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     id = (id ^ (id >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -19,7 +19,7 @@ pub(super) fn member_id(cluster_id: u64, node: u64) -> u64 {
     (id ^ (id >> 31)) >> 1 | 1
 }
 
-/// The version of etcd whose API this is. Clients choose what they ask for by it.
+/// The etcd version that this API implements. Clients use it for feature detection.
 pub(super) const VERSION: &str = "3.6.15";
-/// The version of the cluster and of its storage.
+/// The etcd cluster version and storage version that are reported.
 pub(super) const CLUSTER_VERSION: &str = "3.6.0";

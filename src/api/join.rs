@@ -1,9 +1,8 @@
-//! The door for machines with a join token: TCP, at the number of the port for clients.
+//! The enrollment frontend: serves machines that present a join token, over TCP on the same port
+//! number as the native (UDP) port. [`crate::enrollment`] handles tokens and certificates.
 //!
-//! **Always:** it is open only on nodes that can make certificates. Each machine has a time limit.
-//! When all places are taken, who has been silent for longest gives up its place.
-//!
-//! **Left out:** tokens and certificates, which [`crate::enrollment`] has.
+//! The listener is open only on nodes that can issue certificates. Each connection has a timeout.
+//! At the connection limit, the connection that has been idle longest is evicted.
 
 use std::io;
 use std::sync::Arc;
@@ -20,16 +19,16 @@ use crate::pki::{has_signed, has_signer};
 use crate::server::{Places, Service, Settings};
 use crate::tls::{ClientAuth, Refusals};
 
-/// Takes the port, if this node can make certificates. Without it the node runs, too.
+/// Binds the listener if this node can issue certificates. A failure is logged but not fatal.
 pub(super) fn bind(settings: &Settings) -> Option<Port> {
     if !has_signer(&settings.certs) {
         return None;
     }
-    let port = Port::bind(settings.client_listen, "machines with a token");
-    port.inspect_err(|error| tracing::warn!("no machine can join by a token: {error}")).ok()
+    let port = Port::bind(settings.client_listen, "enrollment requests");
+    port.inspect_err(|error| tracing::warn!("this node cannot accept join tokens: {error}")).ok()
 }
 
-/// Serves machines with a token.
+/// Starts accepting enrollment requests.
 pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Open> {
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
     let (places, refusals) = (Places::of_http(), Arc::new(Refusals::default()));
@@ -42,7 +41,7 @@ pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Open>
     })
 }
 
-/// Takes one request, and gives one answer.
+/// Reads one enrollment request and sends its response.
 async fn serve(
     stream: TcpStream,
     acceptors: &Acceptors,
@@ -54,17 +53,19 @@ async fn serve(
     let secret = secret_of(stream.get_ref().1)?;
     let answer: Answer = match has_signed(&request.public_key, &secret, &request.proof) {
         true => service.welcome(&request).await,
-        false => Err("the machine does not prove that it has its key".to_owned()),
+        false => {
+            Err("the joining machine failed to prove possession of its private key".to_owned())
+        }
     };
     match &answer {
         Ok(Welcome { files, .. }) => {
-            tracing::info!("a token was used: {} has a certificate now", files.name);
+            tracing::info!("accepted a join token: issued a certificate to {}", files.name);
         }
-        Err(reason) => refusals.warn(reason, format!("a token was refused: {reason}")),
+        Err(reason) => refusals.warn(reason, format!("rejected a join token: {reason}")),
     }
     send(&mut stream, &answer).await?;
     stream.shutdown().await
 }
 
-/// How long one may take.
+/// The time limit for an enrollment connection.
 const PATIENCE: Duration = Duration::from_secs(10);

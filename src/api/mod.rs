@@ -1,4 +1,4 @@
-//! The doors of a node: each takes requests in its own protocol, and calls
+//! The frontends of a node. Each serves one client protocol and passes its requests to
 //! [`crate::server::Service`].
 
 mod blocking;
@@ -24,8 +24,8 @@ use quinn::Endpoint;
 use crate::quic::Keyring;
 use crate::server::{Overview, Service, Settings};
 
-/// The doors of a node, with the ports that they take by themselves. The one for probes is open
-/// already, and stays so while the node is repaired.
+/// The frontends of a node, with the TCP listeners that they bind. The HTTP frontend is served as
+/// soon as it is bound, and stays available while the node is being repaired.
 pub struct Doors {
     #[cfg(feature = "etcd")]
     site: Arc<http::Site>,
@@ -35,22 +35,22 @@ pub struct Doors {
     etcd: Option<etcd::Port>,
 }
 
-/// Doors that are open until this is dropped.
+/// A handle that keeps the etcd and enrollment frontends running until it is dropped.
 pub struct Open {
     _etcd: Option<port::Open>,
     _join: Option<port::Open>,
 }
 
 impl Doors {
-    /// Takes the ports, and answers probes about the node whose state these are.
+    /// Binds the TCP ports and starts serving health probes from `overview`.
     ///
     /// # Errors
-    /// If another process has one of them, or this build cannot serve it.
+    /// If a port cannot be bound, or if this build does not support a configured port.
     pub fn bind(settings: &Settings, overview: Arc<Overview>) -> io::Result<Doors> {
         let site = Arc::new(http::Site::new(settings, overview).map_err(io::Error::other)?);
         #[cfg(not(feature = "etcd"))]
         if settings.etcd.listen.is_some() {
-            let reason = "this program was built without the feature etcd: leave etcd_listen out";
+            let reason = "this binary was built without the etcd feature: remove etcd_listen";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
         Ok(Doors {
@@ -63,21 +63,21 @@ impl Doors {
         })
     }
 
-    /// Serves clients. Those of Quicraft itself come by `endpoint`.
+    /// Starts serving clients. Native clients connect through `endpoint`.
     pub fn open(&self, service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) -> Open {
         #[cfg(feature = "etcd")]
         let etcd = self.etcd.as_ref().and_then(|port| {
             let opened = port.open(Arc::clone(&service), Arc::clone(&self.site), keyring.clone());
-            opened
-                .inspect_err(|error| tracing::error!("no clients of etcd are served: {error}"))
-                .ok()
+            opened.inspect_err(|error| tracing::error!("cannot serve the etcd port: {error}")).ok()
         });
         #[cfg(not(feature = "etcd"))]
         let etcd = None;
         let join = self.join.as_ref().and_then(|port| {
             let opened = join::open(port, Arc::clone(&service));
             opened
-                .inspect_err(|error| tracing::error!("no machine can join by a token: {error}"))
+                .inspect_err(|error| {
+                    tracing::error!("this node cannot accept join tokens: {error}")
+                })
                 .ok()
         });
         quic::open(service, endpoint, keyring);

@@ -1,11 +1,10 @@
-//! A TCP port that a door serves on threads of its own.
+//! A TCP listener that a frontend serves on dedicated threads.
 //!
-//! **In and out:** [`Port::bind`] takes the port. [`Port::serve`] hands the connections to the
-//! door.
+//! [`Port::bind`] binds the port, and [`Port::serve`] passes each accepted connection to the
+//! frontend. TLS is handled separately, in `tls`.
 //!
-//! **Always:** each connection has a [`Place`], and ends when others need it.
-//!
-//! **Left out:** TLS, which `tls` has.
+//! Each connection holds a permit ([`Place`]), and is closed when it is evicted to admit another
+//! connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,21 +19,21 @@ use tokio::time::sleep;
 use crate::server::Place;
 use crate::task;
 
-/// A port that is taken, and perhaps not served yet.
+/// A bound TCP port, which may not be served yet.
 pub(super) struct Port {
     listener: std::net::TcpListener,
-    /// Whose requests come here, for messages.
+    /// A description of the port's clients, for log and error messages.
     clients: &'static str,
 }
 
-/// A port that is served until this is dropped.
+/// A handle that keeps a port served until it is dropped.
 pub(super) struct Open(Option<Runtime>);
 
 impl Port {
-    /// Takes the port.
+    /// Binds the port.
     ///
     /// # Errors
-    /// If another process has it.
+    /// If the address cannot be bound, for example because it is in use.
     pub(super) fn bind(address: SocketAddr, clients: &'static str) -> io::Result<Port> {
         let listener = std::net::TcpListener::bind(address).map_err(|error| {
             let reason = match error.kind() {
@@ -42,7 +41,7 @@ impl Port {
                     "TCP address {address} is in use: stop the other process or choose another \
                      address"
                 ),
-                _ => format!("cannot listen for {clients} at {address}: {error}"),
+                _ => format!("cannot listen for {clients} on {address}: {error}"),
             };
             io::Error::new(error.kind(), reason)
         })?;
@@ -50,11 +49,11 @@ impl Port {
         Ok(Port { listener, clients })
     }
 
-    /// Serves each connection with the future that `door` makes for it, until others need its
-    /// place. One that gets no place from `take` is closed at once.
+    /// Runs `handler` for each connection, until it finishes or the connection is evicted. A
+    /// connection for which `acquire` returns no permit is closed immediately.
     ///
     /// # Errors
-    /// If the system gives no threads.
+    /// If the worker threads cannot be started.
     pub(super) fn serve<F: Future<Output = io::Result<()>> + Send + 'static>(
         &self,
         (name, threads): (&str, usize),
@@ -76,26 +75,26 @@ impl Port {
                 let stream = match listener.accept().await {
                     Ok((stream, _)) => stream,
                     Err(error) => {
-                        tracing::debug!("a connection for {clients} was not accepted: {error}");
-                        // There may be no file left for a connection.
+                        tracing::debug!("cannot accept a connection for {clients}: {error}");
+                        // The process may have run out of file descriptors.
                         sleep(ACCEPT_PAUSE).await;
                         continue;
                     }
                 };
                 let Some(place) = take().map(Arc::new) else { continue };
-                // Otherwise a client that is gone without a word would have its watch by HTTP/1,
-                // and its place, for ever.
+                // Without TCP keep-alive, an HTTP/1 watch whose client has vanished would hold its
+                // connection permit forever.
                 let _ = SockRef::from(&stream).set_tcp_keepalive(&PROBES);
                 let served = door(stream, Arc::clone(&place));
                 task::spawn(async move {
                     let served = tokio::select! {
                         served = served => served,
-                        // Also during a handshake, or those would have no limit.
+                        // Eviction also applies during the handshake, which bounds handshakes.
                         () = place.over() => Ok(()),
                     };
                     if let Err(error) = served {
-                        // Clients end their connections in many ways.
-                        tracing::debug!("a connection for {clients} ended: {error}");
+                        // Debug level only, because unclean disconnects are common.
+                        tracing::debug!("a connection for {clients} was closed: {error}");
                     }
                 });
             }
@@ -107,14 +106,14 @@ impl Port {
 impl Drop for Open {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
-            // Requests that the node has not answered by now never will be.
+            // Do not wait for open requests: the node will never respond to them.
             runtime.shutdown_background();
         }
     }
 }
 
-/// How often the system asks whether a silent client is there, as in etcd.
+/// The TCP keep-alive settings for idle connections, as in etcd.
 const PROBES: TcpKeepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
 const PROBE_EVERY: Duration = Duration::from_secs(30);
-/// The pause after a connection could not be accepted.
+/// The delay after a failed `accept`.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

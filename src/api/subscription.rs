@@ -1,4 +1,4 @@
-//! A watch with a task of its own: the task reads what has changed, and waits for more.
+//! A watch that is driven by one task, which alternates between reading changes and waiting.
 
 use std::sync::Arc;
 
@@ -8,34 +8,34 @@ use crate::proto::client::{Refusal, Watch};
 use crate::server::{Caller, Service, Watching};
 use crate::watch::{Bell, News};
 
-/// A watch; see the module.
+/// A watch together with the notifier that wakes its task.
 pub(super) struct Subscription {
     pub(super) watching: Watching,
     bell: Arc<Bell>,
-    /// The last read has left something.
+    /// Whether the last read left changes unread.
     pub(super) has_more: bool,
 }
 
 impl Subscription {
-    /// Begins a watch.
+    /// Starts a watch.
     ///
     /// # Errors
-    /// The refusal for the answer.
+    /// The rejection to send to the client.
     pub(super) async fn begin(
         service: &Service,
         caller: &Caller,
         watch: &Watch<'_>,
     ) -> Result<Subscription, Refusal> {
         let bell = Arc::<Bell>::default();
-        // On the heap, so that a watch does not keep the memory that only its beginning needs.
+        // Boxed, so that a long-lived watch does not retain the memory of this setup future.
         let watching = Box::pin(service.watch(caller, watch, Arc::clone(&bell), 0)).await?;
         Ok(Subscription { watching, bell, has_more: false })
     }
 
-    /// Makes an answer of the next changes, of which there may be none.
+    /// Reads the next batch of changes, which may be empty, and passes it to the callback.
     ///
     /// # Errors
-    /// If this node hears no leader, or the changes are compacted.
+    /// If this node has no leader, or the changes have been compacted.
     pub(super) fn read<T>(
         &mut self,
         service: &Service,
@@ -48,7 +48,7 @@ impl Subscription {
         Ok(tell(&news))
     }
 
-    /// Waits until there may be something to read. Other tasks come first in any case.
+    /// Waits until there may be changes to read. Yields to other tasks even if some are pending.
     pub(super) async fn changed(&self) {
         if self.has_more {
             yield_now().await;

@@ -1,4 +1,4 @@
-//! The TLS of TCP ports. It follows the node's certificates.
+//! TLS for the TCP ports. New connections always use the node's current certificates.
 
 use std::io;
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use crate::tls::{self, ClientAuth};
 pub(super) struct Acceptors {
     protocols: &'static [&'static [u8]],
     clients: ClientAuth,
-    /// The acceptor that was made last, with its certificates.
+    /// The cached acceptor, and the credentials from which it was built.
     made: Mutex<Option<(Arc<Credentials>, TlsAcceptor)>>,
 }
 
 impl Acceptors {
-    /// For clients that speak one of these protocols.
+    /// Creates acceptors that offer these ALPN protocols.
     pub(super) fn new(protocols: &'static [&'static [u8]], clients: ClientAuth) -> Acceptors {
         Acceptors { protocols, clients, made: Mutex::default() }
     }
 
-    /// Begins TLS on a connection, with these certificates.
+    /// Performs the TLS handshake on a connection, using the given credentials.
     ///
     /// # Errors
-    /// If TLS refuses the client or the certificates, or the client takes too long.
+    /// If the credentials are unusable, or the handshake fails or times out.
     pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
@@ -55,29 +55,29 @@ impl Acceptors {
     }
 }
 
-/// Answers a client that speaks plain HTTP to a port with TLS. Returns whether it was one.
+/// Sends an error to a client that speaks plain HTTP to a TLS port. Returns whether it did.
 ///
 /// # Errors
-/// If the connection ends.
+/// If the connection fails, or the client sends nothing in time.
 pub(super) async fn refuse_plain(stream: &mut TcpStream) -> io::Result<bool> {
     let mut begin = [0; 4];
     let bytes = timeout(HANDSHAKE_PATIENCE, stream.peek(&mut begin)).await??;
     if bytes < begin.len() || !METHODS.contains(&&begin) {
         return Ok(false);
     }
-    let text = "this port speaks TLS: use https://, with the certificates of the cluster\n";
+    let text = "this port requires TLS: use https:// with the cluster's certificates\n";
     let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close";
     let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{text}", text.len());
     stream.write_all(answer.as_bytes()).await?;
     stream.shutdown().await?;
-    // A request that is not read would take the answer back.
+    // Drain the request: closing with unread data resets the connection and loses the response.
     let _ = timeout(REST_PATIENCE, copy(stream, &mut sink())).await;
     Ok(true)
 }
 
-/// The first bytes of requests.
+/// The first four bytes of plain HTTP requests.
 const METHODS: [&[u8; 4]; 7] = [b"GET ", b"HEAD", b"POST", b"PUT ", b"PATC", b"DELE", b"OPTI"];
-/// How long the rest of a refused request is read.
+/// How long to drain the rest of a rejected request.
 const REST_PATIENCE: Duration = Duration::from_secs(1);
 /// How long a TLS handshake may take.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);

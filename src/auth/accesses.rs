@@ -1,4 +1,4 @@
-//! Flattens a write to everything that it touches.
+//! Lists the accesses that each type of request must be authorized for.
 
 use super::{Access, Verb};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
@@ -7,13 +7,13 @@ use crate::proto::inspect::Inspect;
 use crate::proto::lease::LeaseRequest;
 use crate::proto::txn::{NewLease, Select, Step, Txn};
 
-/// The accesses of a command. Those of a transaction are the ones of all its steps, whichever are
-/// done.
+/// Returns the accesses of a command. A transaction requires those of all its steps, whether or not
+/// they are executed.
 pub fn of_command<'a>(command: &Command<'a>) -> Vec<Access<'a>> {
     match command {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => of_op(op),
         Command::OpenSession | Command::CloseSession(_) => vec![Access::all(Verb::Session)],
-        // The cluster's own commands are refused later, whoever sends them.
+        // Internal commands are rejected later, regardless of the sender's permissions.
         _ => vec![Access::all(Verb::Write)],
     }
 }
@@ -32,7 +32,7 @@ fn of_op<'a>(op: &Op<'a>) -> Vec<Access<'a>> {
     }
 }
 
-/// The accesses of a transaction.
+/// Returns the accesses of all steps of a transaction.
 pub fn of_txn<'a>(txn: &Txn<'a>) -> Vec<Access<'a>> {
     let mut accesses = Vec::new();
     for step in &txn.steps {
@@ -56,7 +56,7 @@ pub fn of_txn<'a>(txn: &Txn<'a>) -> Vec<Access<'a>> {
     accesses
 }
 
-/// The access that a request about leases needs.
+/// Returns the access that a lease request requires.
 pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     Access::all(match request {
         LeaseRequest::KeepAlive { .. } => Verb::Session,
@@ -67,7 +67,7 @@ pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     })
 }
 
-/// The access that a question to a node about itself needs.
+/// Returns the access that an `Inspect` request requires.
 pub fn of_inspect(question: &Inspect) -> Access<'static> {
     Access::all(match question {
         Inspect::Health

@@ -1,13 +1,13 @@
-//! Decides rights: one pure function over everything that a request touches, with no second path
-//! around it.
+//! Authorization: one pure function checks everything that a request accesses, and no request
+//! bypasses it.
 //!
-//! **In and out:** a door flattens a request to its [`Access`]es. [`authorise`] compares them with
-//! what the role of the [`Principal`] allows, and with the [`Rights`] of its user if it has one.
+//! A frontend converts a request to a list of [`Access`]es. [`authorize`] checks them against the
+//! role of the [`Principal`], and against the [`Permissions`] of its etcd user if it has one.
 //!
-//! **Always:** what nothing allows is denied. A role allows a kind of access for all keys, and only
-//! users have rights to some of them.
+//! Anything that is not explicitly allowed is denied. A role grants a type of access to all keys;
+//! only etcd users have permissions for key ranges.
 //!
-//! **Left out:** identities, which come from certificates.
+//! Authentication is not done here: identities come from certificates.
 
 pub mod accesses;
 mod rights;
@@ -20,7 +20,7 @@ use crate::proto::range::KeyRange;
 /// The kinds of access to keys or to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Ask for the status of the cluster.
+    /// Read the status of the cluster.
     Look,
     /// Read keys.
     Read,
@@ -28,11 +28,11 @@ pub enum Verb {
     Write,
     /// Use sessions and leases.
     Session,
-    /// Make older revisions unreadable.
+    /// Compact the history.
     Compact,
-    /// Become a member.
+    /// Join the cluster as a member.
     Join,
-    /// Change the members, the leader, or what a node logs.
+    /// Change the membership, the leader, or a node's log level.
     Manage,
 }
 
@@ -41,33 +41,33 @@ pub enum Verb {
 pub struct Access<'a> {
     /// The kind of access.
     pub verb: Verb,
-    /// Its keys; all keys for an access that concerns none.
+    /// The keys that are accessed; all keys if the access does not involve keys.
     pub range: KeyRange<'a>,
 }
 
-/// The owner of rights.
+/// The subject of an authorization check: a role, and optionally an etcd user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal {
-    /// The role, for error messages.
+    /// The name of the role, for error messages.
     pub role: &'static str,
-    /// What the role may do, with any keys.
+    /// The types of access that the role grants, for all keys.
     pub verbs: &'static [Verb],
-    /// The rights of its user, if it acts for one. Each access needs both.
+    /// The etcd user's permissions, if any. Both the role and the user must allow an access.
     pub user: Option<Arc<Rights>>,
 }
 
 /// An access that is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the role {role} does not allow it")]
+#[error("permission denied for role {role}")]
 pub struct Denied {
     /// The role of the principal.
     pub role: &'static str,
 }
 
-/// Whether the principal has all these rights.
+/// Checks that the principal is allowed to perform all these accesses.
 ///
 /// # Errors
-/// [`Denied`] if one of them is missing.
+/// [`Denied`] if any of the accesses is not allowed.
 pub fn authorise(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), Denied> {
     let is_allowed = |access: &Access<'_>| {
         principal.verbs.contains(&access.verb)
@@ -81,7 +81,7 @@ impl<'a> Access<'a> {
         Access { verb, range: KeyRange::key(key) }
     }
 
-    /// An access to all keys, or to none.
+    /// Creates an access to all keys, or one that does not involve keys.
     pub const fn all(verb: Verb) -> Access<'static> {
         Access { verb, range: KeyRange::ALL }
     }
@@ -92,7 +92,7 @@ impl<'a> Access<'a> {
 }
 
 impl Principal {
-    /// Reads and writes all keys, and changes the cluster.
+    /// The role that may read and write all keys and manage the cluster.
     pub const ADMIN: Principal = Principal {
         role: "admin",
         verbs: &[
@@ -106,17 +106,17 @@ impl Principal {
         ],
         user: None,
     };
-    /// Reads and writes all keys.
+    /// The role that may read and write all keys.
     pub const READ_WRITE: Principal = Principal {
         role: "readwrite",
         verbs: &[Verb::Write, Verb::Read, Verb::Session, Verb::Look, Verb::Compact],
         user: None,
     };
-    /// Reads all keys.
+    /// The role that may read all keys.
     pub const READ_ONLY: Principal =
         Principal { role: "readonly", verbs: &[Verb::Read, Verb::Look], user: None };
-    /// A node on the port for clients. It may join, and ask for the status of others. Forwarded
-    /// writes use the port for nodes.
+    /// The role of a node certificate on the native port: it may join and read the cluster status.
+    /// Forwarded writes use the peer port instead.
     pub const NODE: Principal =
         Principal { role: "node", verbs: &[Verb::Look, Verb::Join], user: None };
 }

@@ -1,13 +1,13 @@
-//! The rights of a user of the etcd API, from all its roles together.
+//! The effective permissions of an etcd user: the union of the permissions of all its roles.
 //!
-//! **Always:** a range is allowed if the permissions together cover all of it. A range that they
-//! only overlap is denied. Nobody but `root` changes the cluster, the users or the history.
+//! Access to a range is allowed only if the permissions together cover all of it. Only `root` may
+//! change the membership or the users, or compact the history.
 
 use super::{Access, Verb};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
 
-/// The rights of a user; see the module.
+/// The effective permissions of an etcd user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     is_root: bool,
@@ -16,12 +16,12 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Every right.
+    /// Returns the permissions of `root`, which allow everything.
     pub fn root() -> Rights {
         Rights { is_root: true, ..Rights::default() }
     }
 
-    /// The rights that these permissions give together.
+    /// Computes the union of these permissions.
     pub fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Rights {
         let ranges = |wanted: fn(&Permission) -> bool| {
             Spans::of(permissions.clone().filter(|it| wanted(it)).map(|it| it.keys.range()))
@@ -45,10 +45,10 @@ impl Rights {
     }
 }
 
-/// A first key, and the first one after the span. `None`: it has all keys from the first one on.
+/// A half-open key range: its first key, and its exclusive end (`None` if unbounded).
 type Span = (Vec<u8>, Option<Vec<u8>>);
 
-/// Spans in order that neither overlap nor touch each other.
+/// Sorted key ranges that neither overlap nor adjoin each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Spans(Vec<Span>);
 
@@ -77,7 +77,7 @@ impl Spans {
     }
 }
 
-/// Whether what ends at `to` ends no later than `end`.
+/// Whether the upper bound `to` is at most `end`, where `None` means unbounded.
 fn ends_by(to: Option<&Vec<u8>>, end: &Option<Vec<u8>>) -> bool {
     match (to, end) {
         (_, None) => true,
@@ -87,7 +87,7 @@ fn ends_by(to: Option<&Vec<u8>>, end: &Option<Vec<u8>>) -> bool {
 }
 
 fn span(range: KeyRange<'_>) -> Span {
-    // No key is empty, so the first possible one is a zero byte.
+    // Keys are never empty, so the smallest possible key is a single zero byte.
     let from = if range.from.is_empty() { &[0] } else { range.from };
     let to = match range.to {
         End::One => Some([from, &[0]].concat()),
@@ -120,7 +120,7 @@ mod tests {
         ];
         let rights = Rights::of(all.iter());
         let may = |verb, range| rights.allow(&Access::range(verb, range));
-        assert!(may(Verb::Read, between("b", "k")), "three permissions side by side");
+        assert!(may(Verb::Read, between("b", "k")), "three adjacent permissions");
         assert!(may(Verb::Read, KeyRange::key(b"x")) && may(Verb::Read, between("x", "x\0")));
         assert!(!may(Verb::Read, between("b", "l")) && !may(Verb::Read, between("a", "c")));
         assert!(!may(Verb::Read, between("j", "y")) && !may(Verb::Read, KeyRange::key(b"k")));
@@ -138,7 +138,7 @@ mod tests {
         let from_a = KeyRange::between(b"a", None);
         assert!(!may(&one, from_a) && may(&end, from_a) && may(&all, from_a));
         assert!(!may(&end, KeyRange::ALL) && may(&all, KeyRange::ALL));
-        assert!(may(&all, KeyRange::between(b"\0", None)), "the same keys, as clients name them");
+        assert!(may(&all, KeyRange::between(b"\0", None)), "etcd's notation for all keys");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A request on its way: its caller, its time limit, and what every verb needs of the service.
+//! The context of one etcd request: its caller, its deadline, and helpers that all methods use.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,38 +20,38 @@ use crate::proto::users::{AlarmKind, UsersOp};
 use crate::server::{Caller, Service, patiently};
 use crate::store::{Transacted, Users};
 
-/// A request; see the module.
+/// The context of one etcd request.
 #[derive(Clone)]
 pub(super) struct Call {
     pub(super) shared: Arc<Shared>,
     pub(super) caller: Arc<Caller>,
-    /// The memory of its connection.
+    /// The memory budget of the request's connection.
     pub(super) held: Arc<Held>,
-    /// When the request came.
+    /// The time at which the request arrived.
     pub(super) begun: Instant,
-    /// When it must be answered.
+    /// The deadline for the response.
     pub(super) until: Instant,
-    /// Whether it has many answers.
+    /// Whether the response is a stream of messages.
     pub(super) is_stream: bool,
-    /// Its user, if the cluster needs one; or why it has none.
+    /// The authenticated etcd user (`None` if auth is disabled), or the authentication error.
     pub(super) user: Result<Option<User>>,
-    /// Whether this was decided by all users of the cluster, and not by old ones.
+    /// Whether the request was authenticated against up-to-date auth state.
     pub(super) knows_users: bool,
-    /// Whether the client asked that its stream ends once there is no leader.
+    /// Whether the client asked for its stream to fail when there is no leader (`hasleader`).
     pub(super) wants_leader: bool,
 }
 
-/// The user for whom a request is made.
+/// The etcd user on whose behalf a request is made.
 #[derive(Clone)]
 pub(super) struct User {
     pub(super) name: String,
-    /// The digest of the token by which the user is known.
+    /// The digest of the auth token that identified the user.
     pub(super) token: Option<[u8; 32]>,
-    /// The revision of the users that decided the rights.
+    /// The auth revision from which the user's permissions were computed.
     pub(super) judged_at: u64,
 }
 
-/// A transaction that was applied, and the ticket to read its results.
+/// An applied transaction, and a read view from which to read its results.
 type Done<'a> = (Txn<'a>, Ticket, Transacted);
 
 impl Call {
@@ -70,18 +70,18 @@ impl Call {
         }
     }
 
-    /// A copy that has all its time again, for a call that waits for others.
+    /// Returns a copy with a fresh deadline, for long-running calls such as `Lock`.
     pub(super) fn again(&self) -> Call {
         Call { until: Instant::now() + PATIENCE, ..self.clone() }
     }
 
-    /// Gives the call all its time again, once its request is complete.
+    /// Restarts the request timeout, once the request has been received in full.
     pub(super) fn renew(&mut self) {
         self.until = Instant::now() + PATIENCE;
     }
 
-    /// A copy with the rights of the door itself, for what a client may not do, but the door
-    /// must do to answer it.
+    /// Returns a copy with the frontend's own admin permissions, for internal operations that the
+    /// client is not allowed to perform directly.
     pub(super) fn as_door(&self) -> Call {
         let caller = Arc::clone(&self.shared.door);
         Call { caller, user: Ok(None), knows_users: true, ..self.clone() }
@@ -91,11 +91,11 @@ impl Call {
         &self.shared.service
     }
 
-    /// Permission to read the changes for a stream.
+    /// Returns a read view from which a stream can read key changes.
     ///
     /// # Errors
-    /// If this node has heard no leader for long. Only clients that asked for it get `no leader`,
-    /// because the libraries of etcd do not begin a stream again after that.
+    /// If this node has been without a leader for too long. Only clients that require a leader get
+    /// `no leader`, because etcd client libraries do not reopen a stream after that error.
     pub(super) fn read_changes(&self) -> Result<Ticket> {
         self.service().read_changes().map_err(|_| match self.wants_leader {
             true => errors::NO_LEADER.into(),
@@ -103,7 +103,7 @@ impl Call {
         })
     }
 
-    /// Permission to read. A `serializable` read takes what this node has.
+    /// Authorizes a read and returns its view. A `serializable` read uses the local state.
     pub(super) async fn ticket(
         &self,
         accesses: &[Access<'_>],
@@ -117,13 +117,13 @@ impl Call {
             patiently(self.until, || self.service().read(&self.caller, accesses, consistency));
         let ticket = ticket.await.map_err(errors::of_read)?;
         self.calm().await?;
-        // If this node lagged behind, the state is newer than the users who decided the rights.
+        // If this node was lagging, the view may be newer than the auth state checked so far.
         self.check_by(&ticket.users)?;
         Ok(ticket)
     }
 
-    /// The header of an answer that names no revision of its own. Everything that was acknowledged
-    /// before the call is in it. A leader has that by itself.
+    /// Returns the header for a response that has no revision of its own. Its revision covers every
+    /// write acknowledged before the call; on the leader this needs no quorum read.
     pub(super) async fn header(&self) -> Result<ResponseHeader> {
         if self.service().position().leader == Some(self.service().node_id()) {
             return Ok(self.shared.header_now());
@@ -131,11 +131,11 @@ impl Call {
         Ok(self.shared.header(self.ticket(&[], false).await?.at))
     }
 
-    /// Applies an operation once, and returns when this node's store has it too.
+    /// Applies an operation exactly once, and waits until the local store has applied it.
     pub(super) async fn apply(&self, op: &Op<'_>) -> Result<Outcome> {
         self.confirm().await?;
         if self.check_alarms(op).is_err() {
-            // The alarm may have ended, and this node may not know it yet.
+            // The alarm may have been cleared without this node knowing yet.
             Box::pin(self.catch_up_all()).await?;
             self.check_alarms(op)?;
         }
@@ -147,8 +147,8 @@ impl Call {
         Ok(outcome)
     }
 
-    /// Writes a key, removes one, or ends a lease. Returns the header of the answer, and whether
-    /// there was such a key.
+    /// Applies a put, a delete or a lease revocation. Returns the response header, and whether the
+    /// key existed.
     pub(super) async fn write(&self, op: &Op<'_>) -> Result<(Option<ResponseHeader>, bool)> {
         match self.apply(op).await? {
             Outcome::Written { revision, existed } => {
@@ -158,7 +158,7 @@ impl Call {
         }
     }
 
-    /// Alarms that clients have raised hold up the writes of clients.
+    /// Rejects a client write that an alarm raised through the etcd API forbids.
     fn check_alarms(&self, op: &Op<'_>) -> Result<()> {
         let adds = match op {
             Op::Users(_) => return Ok(()),
@@ -177,12 +177,12 @@ impl Call {
         }
     }
 
-    /// Applies a transaction once, and returns a ticket with which its results can be read.
+    /// Applies a transaction exactly once, and returns a read view for its results.
     pub(super) async fn transact<'a>(&self, txn: Txn<'a>) -> Result<Done<'a>> {
         self.try_transact(txn).await?.map_err(errors::of_outcome)
     }
 
-    /// Applies a transaction once. Returns the outcome if the store has refused it.
+    /// Like `transact`, but returns the outcome if the store rejected the transaction.
     pub(super) async fn try_transact<'a>(&self, txn: Txn<'a>) -> Result<Result<Done<'a>, Outcome>> {
         let op = Op::Transact(txn);
         let outcome = self.apply(&op).await?;
@@ -191,26 +191,26 @@ impl Call {
         };
         let done = Transacted { revision: Revision(revision), has_changed };
         let ticket = self.catch_up(done.revision).await?;
-        // It is too late to refuse the transaction.
+        // The transaction is already applied, so the error must not claim a rejection.
         self.calm().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
-        let Op::Transact(txn) = op else { unreachable!("it was made of a transaction") };
+        let Op::Transact(txn) = op else { unreachable!("op was built from a transaction") };
         Ok(Ok((txn, ticket, done)))
     }
 
-    /// Reads by a transaction that writes nothing.
+    /// Evaluates a read-only transaction.
     pub(super) async fn query(
         &self,
         txn: &Txn<'_>,
         serializable: bool,
     ) -> Result<(Ticket, Transacted)> {
         let ticket = self.ticket(&accesses::of_txn(txn), serializable).await?;
-        // Steps that are left out may name any revision.
+        // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || ticket.reader.choose(txn, ticket.at);
-        // Its comparisons may visit many keys.
+        // The comparisons may visit many keys.
         let taken = long_reads::read(&ticket.reader, long_reads::ranges(txn), choose);
         for place in taken.steps {
             if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[place] {
-                // A negative one of the request.
+                // 0 stands for a negative revision in the request.
                 if at == 0 {
                     return Err(errors::COMPACTED.into());
                 }
@@ -221,24 +221,24 @@ impl Call {
         Ok((ticket, done))
     }
 
-    /// The users, with every change that was acknowledged.
+    /// Returns the auth state, including every acknowledged change.
     pub(super) async fn users(&self) -> Result<Arc<Users>> {
         self.catch_up_all().await?;
         self.service().users().ok_or_else(|| errors::NO_LEADER.into())
     }
 
-    /// Waits until this node has caught up once since its start. Before that, its revision may be
-    /// lower than one that clients have seen here before the start.
+    /// Waits until this node has caught up with a leader once since it started. Until then, its
+    /// revision may be lower than one that clients saw here before the restart.
     ///
     /// # Errors
-    /// If no leader helps in time. The client tries again, or asks another node.
+    /// If no leader responds in time. The client then retries, possibly on another node.
     pub(super) async fn has_begun(&self) -> Result<()> {
         let until = self.until.min(Instant::now() + BEGIN_PATIENCE);
         let caught_up = self.service().catch_up(&self.shared.door, until).await;
         caught_up.map_err(|_| errors::NO_LEADER.into())
     }
 
-    /// Waits until this node has published everything that is acknowledged by now.
+    /// Waits until the local store reflects every write acknowledged so far.
     pub(super) async fn catch_up_all(&self) -> Result<()> {
         let caught_up = self.service().catch_up(&self.shared.door, self.until).await;
         caught_up.map_err(errors::of_read)?;
@@ -246,36 +246,36 @@ impl Call {
         Ok(())
     }
 
-    /// Checks the rights again if they were decided before this node had all users, which is so for
-    /// a while after its start, and after a time without a leader. Whatever the leader is asked for
-    /// begins with this.
+    /// Rechecks the caller's permissions if they came from possibly stale auth state, as happens
+    /// shortly after startup or after a period without a leader. Every operation that involves the
+    /// leader calls this first.
     ///
     /// # Errors
-    /// If the rights are others. The client tries again.
+    /// If the permissions have changed. The client then retries.
     pub(super) async fn confirm(&self) -> Result<()> {
         if self.knows_users {
             return Ok(());
         }
-        // In a box, because each call takes the memory of the rare one that waits here.
+        // Boxed, so that this rarely used future does not enlarge the future of every call.
         Box::pin(self.catch_up_all()).await?;
         self.check_again()
     }
 
-    /// Whether the user of a call still has its rights. Streams go on for long.
+    /// Checks that the user's permissions are unchanged, which matters for long-lived streams.
     ///
     /// # Errors
-    /// If not. The client begins another stream, which is judged by the present rights.
+    /// If they have changed. The client opens a new stream, which is authorized again.
     pub(super) fn check_again(&self) -> Result<()> {
         self.service().users().map_or(Ok(()), |users| self.check_by(&users))
     }
 
-    /// Whether these users still have the rights of the call.
+    /// Checks that the given auth state still grants the permissions that the call started with.
     fn check_by(&self, users: &Users) -> Result<()> {
         let is_same = match &self.user {
             _ if !users.is_enabled => true,
             Ok(Some(user)) if users.revision == user.judged_at => true,
             Ok(Some(User { name, token, .. })) => {
-                // Another password ends the tokens of a user.
+                // Changing a password invalidates the user's tokens.
                 let has_token = token.is_none_or(|it| users.user_of(&it) == Some(&**name));
                 has_token && self.caller.user() == Some(&rights_of(users, name))
             }
@@ -289,7 +289,7 @@ impl Call {
         }
     }
 
-    /// Whether the caller may copy the whole store. Of all users only the root user may.
+    /// Checks that the caller may read the entire store. Among etcd users, only root may.
     pub(super) fn may_copy(&self) -> Result<()> {
         if self.caller.user().is_some_and(|rights| !rights.is_root()) {
             return Err(errors::DENIED.into());
@@ -297,12 +297,12 @@ impl Call {
         self.may(Verb::Read)
     }
 
-    /// Whether the caller may do this with all keys.
+    /// Checks that the caller may perform this action on all keys.
     pub(super) fn may(&self, verb: Verb) -> Result<()> {
         self.caller.may(&[Access::all(verb)]).map_err(errors::of_read)
     }
 
-    /// Changes the users, and returns them once this node has the change too.
+    /// Applies a change to the auth state, and returns the state once this node has the change.
     pub(super) async fn change_users(&self, op: UsersOp) -> Result<Arc<Users>> {
         match self.apply(&Op::Users(op)).await? {
             Outcome::Done => self.users().await,
@@ -310,19 +310,19 @@ impl Call {
         }
     }
 
-    /// Waits until the client has taken its answers, so far that there is room for a long one.
-    /// Short answers need no waiting.
+    /// Waits until the client has read enough responses for a large one to fit in the connection's
+    /// budget. Small responses do not have to wait.
     pub(super) async fn room(&self) -> Result<()> {
         let room = timeout_at(self.until, self.held.replies.room()).await;
         room.map_err(|_| errors::TOO_MANY_REQUESTS.into())
     }
 
-    /// Waits while unread answers fill the memory that all clients have for them.
+    /// Waits while unread responses exhaust the node-wide memory limit for responses.
     async fn calm(&self) -> Result<()> {
         if self.held.replies.is_crowded() { Box::pin(self.room()).await } else { Ok(()) }
     }
 
-    /// Waits until this node's store has a revision that was acknowledged.
+    /// Waits until the local store has reached an acknowledged revision.
     pub(super) async fn catch_up(&self, revision: Revision) -> Result<Ticket> {
         let caught_up = patiently(self.until, || self.service().read_from(&self.caller, revision));
         caught_up.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
@@ -336,7 +336,7 @@ pub(super) fn rights_of(users: &Users, name: &str) -> Rights {
     }
 }
 
-/// The revision at which a request reads; 0 stands for the newest.
+/// Validates the revision that a request wants to read; 0 means the latest.
 pub(super) fn revision(ticket: &Ticket, wanted: i64) -> Result<Revision> {
     match u64::try_from(wanted).unwrap_or(0) {
         0 => Ok(ticket.at),
@@ -346,8 +346,8 @@ pub(super) fn revision(ticket: &Ticket, wanted: i64) -> Result<Revision> {
     }
 }
 
-/// How long a request waits for a leader or a majority, as in etcd.
+/// How long a request waits for a leader or a quorum, as in etcd.
 const PATIENCE: Duration = Duration::from_secs(7);
-/// How long a node that has just started may look for a leader, before its clients are told. Less
-/// than the 5 seconds that `etcdctl` waits.
+/// How long a request waits for a newly started node to find a leader. Shorter than the 5-second
+/// timeout of `etcdctl`, so that the client sees the error.
 const BEGIN_PATIENCE: Duration = Duration::from_secs(3);

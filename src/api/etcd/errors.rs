@@ -1,4 +1,4 @@
-//! Errors with the codes and texts of etcd. Clients compare both.
+//! Errors with etcd's status codes and messages. Clients match on both.
 
 use tonic::{Code, Status};
 
@@ -8,10 +8,10 @@ use crate::proto::command::Outcome;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
 
-/// What most calls end with.
+/// The result of a call, with a gRPC status as its default error.
 pub(super) type Result<T, E = Status> = std::result::Result<T, E>;
 
-/// An error of etcd: its code, and its text behind `etcdserver: `.
+/// An etcd error: its status code, and its message without the `etcdserver: ` prefix.
 pub(super) struct Error(Code, &'static str);
 
 impl From<Error> for Status {
@@ -42,7 +42,7 @@ pub(super) const DOWNGRADE_FORMAT: Error =
 pub(super) const DOWNGRADE_TARGET: Error =
     Error(Code::InvalidArgument, "invalid downgrade target version");
 pub(super) const MEMBER_UNKNOWN: Error = Error(Code::NotFound, "member not found");
-/// etcd gives this one no code.
+/// etcd assigns no status code to this error.
 pub(super) const LAST_VOTER: Error =
     Error(Code::Unknown, "re-configuration failed due to not enough started members");
 pub(super) const NOT_A_LEARNER: Error =
@@ -66,32 +66,32 @@ pub(super) const NO_SPACE: Error = Error(Code::ResourceExhausted, "mvcc: databas
 pub(super) const CORRUPT: Error = Error(Code::DataLoss, "corrupt cluster");
 pub(super) const STOPPED: Error = Error(Code::Unavailable, "server stopped");
 pub(super) const DENIED: Error = Error(Code::PermissionDenied, "permission denied");
-/// The rights have changed under a call with one answer. Libraries of etcd log in and call again.
+/// Permissions changed during a unary call. etcd client libraries reauthenticate and retry.
 pub(super) const OLD_RIGHTS: Error = Error(Code::InvalidArgument, "revision of auth store is old");
-/// The rights have changed under a stream. Libraries of etcd begin it again after this code only.
+/// Permissions changed during a stream. etcd clients reopen a stream only after `Unavailable`.
 pub(super) const RIGHTS_CHANGED: Error =
-    Error(Code::Unavailable, "the rights of the user have changed");
+    Error(Code::Unavailable, "the user's permissions have changed");
 pub(super) const NO_LEADER: Error = Error(Code::Unavailable, "no leader");
 pub(super) const TOO_MANY_REQUESTS: Error = Error(Code::ResourceExhausted, "too many requests");
-/// The rows of a transaction that only reads are too many.
+/// The results of a read-only transaction exceed the response size limit.
 pub(super) const TOO_LONG_ANSWER: Error =
-    Error(Code::ResourceExhausted, "the answer of the transaction is too long");
+    Error(Code::ResourceExhausted, "the transaction's response is too large");
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
 /// The write may or may not have been applied.
 pub(super) const UNKNOWN_OUTCOME: Error =
     Error(Code::Unavailable, "request timed out, possibly due to previous leader failure");
 
-/// The error as a library of etcd writes it. Clients read the code from this text.
+/// Formats an error as etcd's Go library does. Clients parse the status code from this text.
 pub(super) fn as_text(status: &Status) -> String {
     format!("rpc error: code = {} desc = {}", CODES[status.code() as usize], status.message())
 }
 
-/// The error as the services for locks and elections report it.
+/// Replaces the status code with `Unknown`, as etcd's lock and election services do.
 pub(super) fn as_unknown(status: &Status) -> Status {
     Status::new(Code::Unknown, status.message())
 }
 
-/// Of a read that was refused.
+/// Converts the rejection of a read to an etcd error.
 pub(super) fn of_read(refusal: Refusal) -> Status {
     match refusal {
         Refusal::Unknown => TIMED_OUT.into(),
@@ -99,7 +99,7 @@ pub(super) fn of_read(refusal: Refusal) -> Status {
     }
 }
 
-/// Of a write that was refused.
+/// Converts the rejection of a write to an etcd error.
 pub(super) fn of_write(refusal: Refusal) -> Status {
     let error = match refusal {
         Refusal::NotLeader { .. } => TIMED_OUT,
@@ -117,7 +117,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
     error.into()
 }
 
-/// Of an operation that the store refused. All others are answers.
+/// Converts an outcome with which the store rejected an operation to an etcd error.
 pub(super) fn of_outcome(outcome: Outcome) -> Status {
     let error = match outcome {
         Outcome::TooLarge { .. } | Outcome::KeyInvalid => TOO_LARGE,
@@ -140,7 +140,7 @@ pub(super) fn of_outcome(outcome: Outcome) -> Status {
     error.into()
 }
 
-/// Of a change of users and roles.
+/// Converts the rejection of a change to users or roles to an etcd error.
 fn of_users(refusal: UsersRefusal) -> Error {
     let text = match refusal {
         UsersRefusal::Invalid
@@ -163,7 +163,7 @@ fn of_users(refusal: UsersRefusal) -> Error {
     Error(Code::FailedPrecondition, text)
 }
 
-/// Of a transaction that makes no sense.
+/// Converts a transaction validation error to an etcd error.
 pub(super) fn of_txn(error: TxnError) -> Error {
     match error {
         TxnError::TooMany { .. }

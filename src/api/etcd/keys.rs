@@ -1,4 +1,4 @@
-//! Keys and ranges of requests, and rows of answers.
+//! Converts the keys and ranges of etcd requests, and the key-value pairs of responses.
 
 use bytes::Bytes;
 
@@ -8,8 +8,8 @@ use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::{End, KeyRange};
 use crate::store::{Row, Versioned};
 
-/// The keys of a request. No key is longer than [`KEY_BYTES_MAX`]. So all longer bounds with the
-/// same beginning mean the same place, and one such key finds nothing.
+/// Returns the key range of a request. No key exceeds [`KEY_BYTES_MAX`], so longer bounds are
+/// truncated without changing the result, and an oversized single key matches nothing.
 pub(super) fn range<'a>(key: &'a [u8], range_end: &'a [u8]) -> Result<KeyRange<'a>> {
     if key.is_empty() {
         return Err(errors::KEY_MISSING.into());
@@ -27,7 +27,7 @@ fn shorten(bound: &[u8]) -> &[u8] {
     &bound[..bound.len().min(KEY_BYTES_MAX + 1)]
 }
 
-/// The end of a range. None means one key, and a single zero byte all keys from the first one on.
+/// Parses `range_end`: empty means a single key, and one zero byte means no upper bound.
 pub(super) fn end(range_end: &[u8]) -> End<'_> {
     match range_end {
         [] => End::One,
@@ -36,7 +36,7 @@ pub(super) fn end(range_end: &[u8]) -> End<'_> {
     }
 }
 
-/// Whether `key` can be a key.
+/// Checks that `key` is neither empty nor too long.
 pub(super) fn check(key: &[u8]) -> Result<()> {
     match key.len() {
         0 => Err(errors::KEY_MISSING.into()),
@@ -45,12 +45,12 @@ pub(super) fn check(key: &[u8]) -> Result<()> {
     }
 }
 
-/// The row for a client.
+/// Converts a store row to an etcd `KeyValue`.
 pub(super) fn row(row: &Row<'_>) -> KeyValue {
     key_value(Bytes::copy_from_slice(row.key), row.versioned())
 }
 
-/// A version of this key for a client.
+/// Converts one version of a key to an etcd `KeyValue`.
 pub(super) fn key_value(key: Bytes, found: Versioned<'_>) -> KeyValue {
     KeyValue {
         key,

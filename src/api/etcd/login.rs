@@ -1,7 +1,7 @@
-//! Finds the user for whom a request is made, while the cluster needs users.
+//! Authenticates the etcd user of a request while auth is enabled.
 //!
-//! **Always:** a token counts before the certificate of the connection. Without a user the request
-//! has no rights. A user has no more rights than the certificate of its connection.
+//! An auth token takes precedence over the client certificate. A request without a user has no
+//! permissions, and a user never has more permissions than the connection's certificate.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,11 +16,11 @@ use crate::auth::Rights;
 use crate::pki::token_digest;
 use crate::store::Users;
 
-/// Gives the call the rights of its user. If there is none, [`Call::user`] tells why.
+/// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
 pub(super) async fn identify(call: &mut Call, headers: &HeaderMap) {
-    // Before the users are looked at.
+    // The flag must be loaded before the auth state is read.
     call.knows_users = call.service().knows_users.load(Ordering::Acquire);
-    // Few requests wait for the two futures in boxes. Without boxes each would take their memory.
+    // The two rarely awaited futures are boxed, so that they do not enlarge every request.
     let is_started = call.service().activity.phase().is_started();
     let has_started = is_started || Box::pin(has_started(call)).await;
     let users = match call.service().users().filter(|_| has_started) {
@@ -46,7 +46,8 @@ async fn find(
     let name = match token {
         Some((token, digest)) => {
             if users.user_of(&digest).is_none() {
-                // This node may not know yet what another one has told the client.
+                // Another node may have issued the token, and this node may not have applied it
+                // yet.
                 users = call.users().await?;
             }
             let name = users.user_of(&digest);
@@ -61,7 +62,7 @@ async fn find(
     Ok((User { name, token, judged_at: users.revision }, rights))
 }
 
-/// Whether the node has replayed its log, or does so in time. Until then it has old users, or none.
+/// Waits for WAL replay, before which the auth state is stale or missing. False on timeout.
 async fn has_started(call: &Call) -> bool {
     let mut phases = call.service().activity.phases();
     let started = async { phases.wait_for(|phase| phase.is_started()).await.is_ok() };

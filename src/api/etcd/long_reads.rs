@@ -1,7 +1,7 @@
-//! Long reads. While one lasts, another thread takes over the other requests of its thread.
+//! Runs long reads with `block_in_place`, so that other requests move to another thread meanwhile.
 //!
-//! **Always:** this happens for a few reads at a time. Each takes a processor, and memory that is
-//! counted only once its answer is complete.
+//! Only a few long reads run this way at a time, because each occupies a CPU and uses memory that
+//! is not accounted for until its response is complete.
 
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
@@ -14,10 +14,10 @@ use crate::proto::txn::Txn;
 use crate::store::Reader;
 
 static PLACES: Semaphore = Semaphore::const_new(PLACES_MAX);
-/// Not shared with the port of Quicraft's own clients, whose long transactions may queue for long.
+/// Limits full scans. Separate from the native port, whose long transactions may queue for long.
 static WHOLE: Semaphore = Semaphore::const_new(WHOLE_MAX);
 
-/// Does the work, which reads these keys.
+/// Runs `work`, as a long read if the ranges contain many keys.
 pub(super) fn read<'a, T>(
     reader: &Reader,
     ranges: impl IntoIterator<Item = KeyRange<'a>>,
@@ -26,7 +26,7 @@ pub(super) fn read<'a, T>(
     run(reader.has_many(ranges, SHORT_KEYS), work)
 }
 
-/// Does the work. Others wait for it if it is short, or if too much other work is long.
+/// Runs `work`. It blocks the worker's other tasks if it is short or if no permit is free.
 pub(super) fn run<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     if !is_long {
         return work();
@@ -37,7 +37,7 @@ pub(super) fn run<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Does work that reads the whole store, on a thread of its own. Further work waits.
+/// Runs work that reads the entire store on a blocking thread, after waiting for a permit.
 pub(super) async fn whole<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
@@ -45,18 +45,18 @@ pub(super) async fn whole<T: Send + 'static>(
     beside(place, work).await.map_err(|_| errors::STOPPED.into())
 }
 
-/// The ranges of a transaction. It also visits the keys that it compares or removes.
+/// The key ranges that a transaction visits, including those that it compares or deletes.
 pub(super) fn ranges<'a>(txn: &Txn<'a>) -> impl Iterator<Item = KeyRange<'a>> {
     accesses::of_txn(txn).into_iter().map(|access| access.range)
 }
 
-/// Reading so many keys takes less than a millisecond. Handing the requests over takes some
-/// microseconds.
+/// Reading this many keys takes less than a millisecond, whereas moving the other requests to
+/// another thread takes a few microseconds.
 const SHORT_KEYS: usize = 4096;
-/// Reads whose threads are taken over at a time. Without a limit there would be hundreds, and the
-/// node's own thread would get no processor.
+/// The maximum number of concurrent `block_in_place` reads. Without a limit, hundreds of threads
+/// would starve the node's event loop of CPU.
 const PLACES_MAX: usize = 4;
-/// Threads that read the whole store at a time.
+/// The maximum number of concurrent scans of the entire store.
 const WHOLE_MAX: usize = 2;
 
 #[cfg(test)]

@@ -1,21 +1,19 @@
-//! The door for clients of etcd: its v3 API, gRPC over HTTP/2, on one TCP port.
+//! The etcd frontend: the etcd v3 API (gRPC over HTTP/2) on one TCP port.
 //!
-//! **In and out:** [`Port::bind`] takes the port, and `Port::open` serves it on threads of its
-//! own. `endpoint` takes each request and gives it to the file of its verb in `verbs`. A verb
-//! checks the request, calls [`crate::server::Service`], and translates the result. `wire` has the
-//! messages and bytes of connections.
+//! [`Port::bind`] binds the port, and `Port::open` serves it on dedicated threads. `endpoint`
+//! routes each request to its handler in `methods`. A handler validates the request, calls
+//! [`crate::server::Service`], which hides leadership, and converts the result. `wire` handles the
+//! framing and the memory accounting of connections.
 //!
-//! **Always:**
-//! - The revision in an answer to a write is the one that the write made. This node's store has it
-//!   before the answer leaves.
-//! - The revision of a node never goes back, also not by a restart. A node that has not caught up
-//!   with a leader since its start answers nothing but `Health` and
-//!   questions about members.
-//! - An error has the code and the text of etcd, because clients compare both (`errors`).
-//! - A write whose outcome is unknown is answered `Unavailable`.
-//! - Connections, the streams of each, open requests and the memory of each principal are bounded.
+//! # Invariants
 //!
-//! **Left out:** leadership, which the service hides.
+//! - The response to a write carries the revision that the write created. The local store has
+//!   applied that revision before the response is sent.
+//! - A node's revision never decreases, even across a restart. Until it has caught up with a leader
+//!   after startup, a node serves only the `Health` and `Cluster` services.
+//! - Errors have etcd's status codes and messages, because clients match on both (`errors`).
+//! - A write whose outcome is unknown fails with `Unavailable`.
+//! - Connections, streams per connection, open requests and memory per principal are bounded.
 
 mod call;
 mod endpoint;
@@ -41,27 +39,27 @@ pub use endpoint::fuzz;
 use endpoint::routes;
 use shared::Shared;
 
-/// A port that is taken and not served yet.
+/// The etcd port, bound but not yet served.
 pub struct Port {
     port: port::Port,
     settings: Settings,
 }
 
 impl Port {
-    /// Takes the port, if the settings have one.
+    /// Binds the etcd port, if one is configured.
     ///
     /// # Errors
-    /// If another process has it.
+    /// If the address cannot be bound, for example because it is in use.
     pub fn bind(settings: &Settings) -> io::Result<Option<Port>> {
         let Some(address) = settings.etcd.listen else { return Ok(None) };
-        let port = port::Port::bind(address, "clients of etcd")?;
+        let port = port::Port::bind(address, "etcd clients")?;
         Ok(Some(Port { port, settings: settings.clone() }))
     }
 
     /// Serves the port.
     ///
     /// # Errors
-    /// If the system gives no threads.
+    /// If the worker threads cannot be started.
     pub(super) fn open(
         &self,
         service: Arc<Service>,

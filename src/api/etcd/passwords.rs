@@ -1,7 +1,7 @@
-//! Hashes passwords and compares them.
+//! Hashes and verifies passwords with bcrypt.
 //!
-//! **Always:** the work is done on threads of its own, a few at a time, because it takes long by
-//! intention. It takes as long for a user who does not exist.
+//! Because bcrypt is deliberately slow, it runs on blocking threads, a few at a time. Verification
+//! takes equally long for a user who does not exist.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::errors::{self, Result};
 use crate::api::blocking::beside;
 use crate::proto::users::Secret;
 
-/// The places for this work.
+/// Limits the number of running and queued bcrypt computations.
 pub(super) struct Passwords {
     waiting: Semaphore,
     working: Arc<Semaphore>,
@@ -24,16 +24,16 @@ impl Passwords {
         Passwords { waiting, working: Arc::new(working) }
     }
 
-    /// The hash of a new password.
+    /// Hashes a new password.
     pub(super) async fn hash(&self, password: String) -> Result<Secret> {
         let hashed = self.work(move || bcrypt::non_truncating_hash(password, COST)).await?;
         hashed.map(Secret).map_err(|_| {
-            let text = format!("etcdserver: a password has at most {PASSWORD_BYTES_MAX} bytes");
+            let text = format!("etcdserver: password exceeds {PASSWORD_BYTES_MAX} bytes");
             Status::new(Code::InvalidArgument, text)
         })
     }
 
-    /// Whether the password has this hash. `None`: there is no such user.
+    /// Verifies a password against its hash. `hash` is `None` if the user does not exist.
     pub(super) async fn is_right(&self, password: String, hash: Option<Secret>) -> Result<bool> {
         let is_known = hash.is_some();
         let Secret(hash) = hash.unwrap_or_else(|| Secret(HASH_OF_NOBODY.to_owned()));
@@ -52,15 +52,15 @@ impl Passwords {
     }
 }
 
-/// Passwords that are hashed at a time.
+/// The maximum number of passwords that are hashed concurrently.
 const WORKING_MAX: usize = 2;
-/// Requests that wait for it; more are refused.
+/// The maximum number of requests that run or wait for bcrypt; further ones are rejected.
 const WAITING_MAX: usize = 64;
-/// Two to the power of this is the number of rounds, as in etcd.
+/// The bcrypt cost (log2 of the number of rounds), as in etcd.
 const COST: u32 = 10;
-/// More would not count.
+/// The maximum password length. bcrypt would ignore further bytes.
 const PASSWORD_BYTES_MAX: usize = 71;
-/// No password has this hash.
+/// A valid hash that matches no password, verified in place of an unknown user's hash.
 const HASH_OF_NOBODY: &str = "$2b$10$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 #[cfg(test)]
@@ -92,7 +92,10 @@ mod tests {
         assert!(!is_right("Secret", Some(&hash)).await);
         assert!(!is_right("secret", None).await);
         assert!(!is_right("secret", Some(&Secret("no hash".to_owned()))).await);
-        assert!(bcrypt::non_truncating_verify("", HASH_OF_NOBODY).is_ok(), "it takes its time");
+        assert!(
+            bcrypt::non_truncating_verify("", HASH_OF_NOBODY).is_ok(),
+            "the dummy hash is valid"
+        );
         let long = passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await;
         assert_eq!(long.unwrap_err().code(), Code::InvalidArgument);
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX)).await.is_ok());

@@ -1,4 +1,4 @@
-//! What the requests of a port share: service, logins, counters, and the ids in headers.
+//! State shared by all requests on the etcd port: the service, auth tokens, metrics and IDs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,30 +17,30 @@ use crate::quic::Keyring;
 use crate::server::{Caller, EtcdTls, Service, Settings};
 use crate::tls::ClientAuth;
 
-/// What all requests of a port share.
+/// State shared by all requests on the etcd port.
 pub(super) struct Shared {
     pub(super) service: Arc<Service>,
-    /// None if the port is without TLS.
+    /// The TLS acceptors; `None` if TLS is off.
     pub(super) acceptors: Option<Acceptors>,
     pub(super) keyring: Keyring,
-    /// For plain HTTP.
+    /// The state for serving plain HTTP paths.
     pub(super) site: Arc<Site>,
-    /// The calls, in the order of the table of methods.
+    /// Per-method call metrics, in the order of the method table.
     pub(super) calls: Arc<Calls>,
     pub(super) tokens: Tokens,
     pub(super) passwords: Passwords,
-    /// Whether every client shows a certificate.
+    /// Whether every client must present a certificate (mutual TLS).
     pub(super) has_certificates: bool,
-    /// How often a watch without changes tells its revision.
+    /// The interval between progress notifications on an idle watch.
     pub(super) progress: Duration,
-    /// Acts for the door itself.
+    /// The admin caller that the frontend uses for its internal operations.
     pub(super) door: Arc<Caller>,
     cluster_id: u64,
     member_id: u64,
 }
 
 impl Shared {
-    /// `calls` makes the counters.
+    /// Creates the shared state. `calls` creates the call metrics if the service has none yet.
     pub(super) fn new(
         service: Arc<Service>,
         site: Arc<Site>,
@@ -72,18 +72,18 @@ impl Shared {
         }
     }
 
-    /// The id that clients know a node by.
+    /// Returns the etcd member ID of a node.
     pub(super) fn member_id(&self, node: u64) -> u64 {
         member_id(self.cluster_id, node)
     }
 
-    /// The header of an answer that names this revision.
+    /// Builds a response header with the given revision.
     pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
         let revision = revision.0 as i64;
         ResponseHeader { revision, ..self.header_now() }
     }
 
-    /// The header of an answer that needs no certain revision.
+    /// Builds a response header with this node's current revision.
     pub(super) fn header_now(&self) -> ResponseHeader {
         let at = self.service.position();
         ResponseHeader {
@@ -94,15 +94,15 @@ impl Shared {
         }
     }
 
-    /// The longest request.
+    /// The maximum size of a request message.
     pub(super) fn request_bytes_max(&self) -> usize {
         self.service.value_bytes_max + REQUEST_OVERHEAD_BYTES_MAX
     }
 }
 
-/// The name of the door among the owners of writes.
+/// The client name under which the frontend performs its own writes.
 const DOOR: &str = "etcd-door";
-/// Everything in a request beside one value. A transaction has many keys.
+/// The allowance for everything in a request except one value, such as a transaction's keys.
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 512 << 10;
 
 const _: () = assert!(REQUEST_OVERHEAD_BYTES_MAX >= FRAME_OVERHEAD_BYTES_MAX);

@@ -1,8 +1,8 @@
-//! The tokens of users who have logged in.
+//! Generates etcd auth tokens and tracks their expiry.
 //!
-//! **Always:** the cluster keeps a digest of each token, so any node knows it, and nobody can read
-//! it from a log. A token ends a while after its last use. Each node knows only the uses on itself,
-//! so a client that changes nodes may have to log in again.
+//! The cluster replicates only a digest of each token, so every node can verify a token but nobody
+//! can recover it from the Raft log. A token expires a fixed time after its last use. Each node
+//! sees only its own uses, so a client that switches nodes may have to authenticate again.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::lock::Mutex;
 use crate::pki::draw_token;
 use crate::proto::limits::TOKENS_MAX;
 
-/// The tokens as this node saw them used.
+/// The time at which each auth token was last used on this node.
 pub(super) struct Tokens {
     ttl: Duration,
     used: Mutex<BTreeMap<[u8; 32], Instant>>,
@@ -27,7 +27,7 @@ impl Tokens {
         Tokens { ttl, used: Mutex::default() }
     }
 
-    /// Whether the token was used, or made, a short time ago. If so, this is another use.
+    /// Returns whether the token was used or issued within the TTL, and if so records this use.
     pub(super) fn uses(&self, token: &str, digest: [u8; 32]) -> bool {
         self.uses_at(token, digest, Instant::now())
     }
@@ -49,8 +49,8 @@ impl Tokens {
         is_fresh
     }
 
-    /// Another use of the token with this digest, on a stream that began with it. A token that has
-    /// ended stays so.
+    /// Records another use of the token with this digest, by a stream that was authenticated with
+    /// it. An expired token stays expired.
     pub(super) fn uses_again(&self, digest: &[u8; 32]) {
         let mut used = self.used.lock();
         if let Some(last) = used.get_mut(digest).filter(|last| last.elapsed() <= self.ttl) {
@@ -59,10 +59,10 @@ impl Tokens {
     }
 }
 
-/// Makes a token that nobody can guess. It ends with the time of its making.
+/// Generates a random auth token, with its creation time as a suffix.
 pub(super) fn draw() -> Result<String> {
     let letters = draw_token();
-    let letters = letters.ok_or_else(|| Status::internal("the system gives no random numbers"))?;
+    let letters = letters.ok_or_else(|| Status::internal("cannot generate random bytes"))?;
     Ok(format!("{letters}.{}", wall_ms()))
 }
 

@@ -1,8 +1,8 @@
-//! Who may read data.
+//! Authenticates HTTP requests that read data.
 //!
-//! A visitor shows a token of `quicraft ui`, or the certificate of a client on a port with TLS.
-//! There are no cookies. A browser may show its certificate for a page of others, but it gives that
-//! page none of the answers, and nothing here writes.
+//! A client presents a UI token from `quicraft ui`, or a client certificate if the port uses TLS.
+//! Cookies are not used. A browser may present its certificate for a cross-site request, but it
+//! does not expose the response to the other site, and no path modifies anything.
 
 use std::time::Duration;
 
@@ -20,20 +20,20 @@ use crate::pki::Token;
 use crate::server::{Caller, Service};
 use crate::tls;
 
-/// Who asks.
+/// The port on which an HTTP request arrived, and the certificate that its client presented.
 pub(crate) enum Visitor {
-    /// A client on the port for clients of etcd. Its certificate may stand for a user there, who
-    /// has fewer rights. So only a token counts here.
-    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "there is no such port"))]
+    /// A client on the etcd port. Only a UI token is accepted, because on that port a certificate
+    /// may identify an etcd user with fewer permissions than its role.
+    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "this build has no etcd port"))]
     OfEtcd,
-    /// Somebody on the port of this door, perhaps with a certificate.
+    /// A client on the HTTP port, with its certificate chain (empty if it presented none).
     Somebody(Vec<CertificateDer<'static>>),
 }
 
-/// Checks the token or the certificate of a visitor.
+/// Authenticates a request by its UI token or client certificate.
 ///
 /// # Errors
-/// The answer for a visitor without either.
+/// The error response, if the request has no valid credentials or the node is not serving.
 pub(super) fn admit<'a, B>(
     site: &Site,
     visitor: &Visitor,
@@ -49,7 +49,7 @@ pub(super) fn admit<'a, B>(
         (None, Visitor::OfEtcd) => None,
     };
     let Some((caller, until)) = admitted else {
-        return Err(refuse("run `quicraft ui` for a new link\n"));
+        return Err(refuse("not authenticated: run `quicraft ui` to get a new link\n"));
     };
     Ok(Ask { service, caller, until, query: Query::of(request), headers: request.headers() })
 }
@@ -62,7 +62,7 @@ pub(crate) fn may_scrape<B>(site: &Site, request: &Request<B>) -> bool {
         && hosts::are_ours(request, |name| site.is_own_name(name))
 }
 
-/// The answer for somebody without a token.
+/// Builds a 401 response that asks for a bearer token.
 pub(super) fn refuse(advice: &'static str) -> Response<Body> {
     let mut refused = text(StatusCode::UNAUTHORIZED, advice);
     refused.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -74,8 +74,8 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// The owner of a certificate that is still good, and when to look at it again. The connection
-/// may be older than the judgement.
+/// Returns the caller for a certificate that is still valid, and when to check it again. The
+/// certificate may have expired or been revoked since the TLS handshake.
 fn by_certificate(service: &Service, chain: &[CertificateDer<'_>]) -> Option<(Caller, Instant)> {
     let certificate = tls::certificate(chain).ok()?;
     let identity = certificate.identity().ok()?.clone();
@@ -87,5 +87,5 @@ fn by_certificate(service: &Service, chain: &[CertificateDer<'_>]) -> Option<(Ca
     Some((service.caller(identity), Instant::now() + left))
 }
 
-/// After this time a certificate is looked at again.
+/// The interval after which a client certificate is validated again.
 const CERTIFICATE_LOOK: Duration = Duration::from_secs(3600);

@@ -1,4 +1,4 @@
-//! The forms of answers, and the headers that each has.
+//! Builds HTTP responses and adds the security headers that every response carries.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -12,10 +12,10 @@ use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
 use crate::server::Busy;
 
-/// The body of an answer, whole or as a stream.
+/// An HTTP response body, either complete or streamed.
 pub(crate) type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>;
 
-/// An answer on its way. Its request is over once it has left.
+/// A response body that keeps its connection marked as busy until the body has been sent.
 pub(in crate::api) struct Leaving<B> {
     pub(in crate::api) body: B,
     pub(in crate::api) _busy: Busy,
@@ -36,23 +36,23 @@ impl<B: HttpBody + Unpin> HttpBody for Leaving<B> {
         self.body.is_end_stream()
     }
 
-    /// So that clients are told the length of an answer.
+    /// Forwarded, so that responses get a `Content-Length`.
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }
 }
 
-/// Plain text.
+/// Builds a plain-text response.
 pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     whole(status, "text/plain; charset=utf-8", text)
 }
 
-/// JSON that is written already.
+/// Builds a response from serialized JSON.
 pub(super) fn json(status: StatusCode, json: impl Into<Bytes>) -> Response<Body> {
     whole(status, "application/json", json)
 }
 
-/// An answer of this type.
+/// Builds a response with a complete body of the given content type.
 pub(crate) fn whole(
     status: StatusCode,
     kind: &'static str,
@@ -64,8 +64,8 @@ pub(crate) fn whole(
     response
 }
 
-/// Adds the headers by which a browser protects the page and its reader. Those that the answer has
-/// already stay.
+/// Adds the browser security headers to a response. Headers that the response already has are not
+/// overwritten.
 pub(super) fn protect(response: &mut Response<Body>) {
     for (name, value) in &HEADERS {
         let value = HeaderValue::from_static(value);
@@ -73,7 +73,7 @@ pub(super) fn protect(response: &mut Response<Body>) {
     }
 }
 
-/// No script, style or request but the node's own; no frame around the page.
+/// Allows only same-origin scripts, styles and requests, and forbids framing the page.
 static HEADERS: [(HeaderName, &str); 5] = [
     (
         CONTENT_SECURITY_POLICY,

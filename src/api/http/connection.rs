@@ -1,7 +1,7 @@
-//! Connections: each is served as HTTP/1 while it is of use.
+//! Serves a connection on the HTTP port as HTTP/1.
 //!
-//! **Always:** a client that sends its headers slowly, asks nothing for long, or takes nothing of
-//! an answer loses its connection.
+//! A connection is closed if its client sends headers too slowly, stays idle for too long, or stops
+//! reading a response.
 
 use std::convert::Infallible;
 use std::io;
@@ -22,7 +22,7 @@ use super::site::Site;
 use crate::api::tls::refuse_plain;
 use crate::server::Place;
 
-/// Serves a connection until it ends.
+/// Serves a connection until it is closed.
 pub(super) async fn serve(
     mut stream: TcpStream,
     site: Arc<Site>,
@@ -63,9 +63,9 @@ async fn talk<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     http.serve_connection(TokioIo::new(stream), service).await.map_err(io::Error::other)
 }
 
-/// How long the headers of a request may take, also of the next request on a connection.
+/// How long a client may take to send request headers, including idle time between requests.
 const HEADER_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a client may take nothing of an answer.
+/// How long a write may be blocked because the client is not reading.
 const TAKE_PATIENCE: Duration = Duration::from_secs(30);
-/// Bytes of the headers of a request, and of an answer that waits for its client.
+/// The size of a connection's buffers, which limits request headers and unsent response data.
 const BUFFER_BYTES: usize = 16 << 10;

@@ -1,9 +1,9 @@
-//! `/health`: the state of the cluster as this node sees it, in the words of etcd.
+//! `/health`: this node's view of the cluster's health, in etcd's format.
 //!
-//! With `?serializable=true` other nodes do not count. `?exclude=NOSPACE` leaves an alarm out.
+//! `?serializable=true` checks only the local node. `?exclude=NOSPACE` ignores an alarm.
 //!
-//! **Left out:** whether a restart would help: ask `/livez`. A full disk makes this fail, and a
-//! restart does not free it.
+//! This is not a liveness probe (use `/livez`): a full disk makes it fail, and a restart would not
+//! help.
 
 use http::{Response, StatusCode};
 
@@ -21,7 +21,7 @@ pub(super) fn answer(facts: &Facts, query: Query<'_>) -> Response<Body> {
     }
 }
 
-/// The first problem.
+/// Returns etcd's reason string for the first failing check.
 fn problem(facts: &Facts, query: Query<'_>) -> Option<&'static str> {
     let node = &facts.condition;
     let is_local = query.is("serializable", "true");

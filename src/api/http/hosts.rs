@@ -1,16 +1,16 @@
-//! The names by which a browser may reach the port.
+//! Validates the `Host` header, to prevent DNS rebinding.
 //!
-//! A web page can give its own name the address of this machine, and the browser then lets it read
-//! the answers (DNS rebinding). The header `Host` still has the page's name, and such a request is
-//! refused.
+//! A malicious site can point its own domain at this machine's address, and the browser then lets
+//! the site read the responses. Such a request still has the site's domain in `Host`, so it is
+//! rejected.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use http::Request;
 use http::header::HOST;
 
-/// Whether the request names this node by an address, or by one of its own `names`. Only browsers
-/// are misled, and they always send a name.
+/// Whether the request addresses this node by IP address or by one of its own host names. A request
+/// without a host is accepted: only browsers are vulnerable, and they always send one.
 pub(super) fn are_ours<B>(request: &Request<B>, is_own: impl Fn(&str) -> bool) -> bool {
     let headers = request.headers().get_all(HOST).iter();
     let in_headers = headers.map(|host| host.to_str().unwrap_or(NOBODY));
@@ -27,7 +27,7 @@ fn is_ours(host: &str, is_own: impl Fn(&str) -> bool) -> bool {
     name == "localhost" || name.parse::<Ipv4Addr>().is_ok() || is_own(name)
 }
 
-/// Stands for a name that is no text.
+/// Replaces a `Host` value that is not valid text; matches no host name.
 const NOBODY: &str = "";
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
             let request = hosts.iter().fold(request, |request, host| request.header(HOST, *host));
             are_ours(&request.body(()).unwrap(), is_own)
         };
-        assert!(are_ours("/livez", &[]), "a probe of HTTP/1.0 sends none");
+        assert!(are_ours("/livez", &[]), "HTTP/1.0 probes send no Host header");
         assert!(are_ours("/livez", &["localhost"]));
         assert!(!are_ours("http://evil.example/livez", &["localhost"]));
         assert!(!are_ours("/livez", &["localhost", "evil.example"]));

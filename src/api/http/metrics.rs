@@ -1,4 +1,4 @@
-//! `/metrics`: numbers for Prometheus under Quicraft's names; `/metrics/etcd`: under those of etcd.
+//! Serves Prometheus metrics: `/metrics` with Quicraft's names, `/metrics/etcd` with etcd's.
 
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
@@ -8,14 +8,14 @@ use super::site::Site;
 use crate::api::metrics::{self, Page};
 use crate::task;
 
-/// Quicraft's own, in the format that the scraper asks for.
+/// Serves Quicraft's own metrics, in the format that the scraper requests.
 pub(super) async fn own(site: &Site, headers: &HeaderMap) -> Response<Body> {
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).map(str::to_owned);
     let (activity, service) = (site.overview.activity().clone(), site.overview.service());
     answer(move || metrics::own(&activity, service.as_deref()).page(accept.as_deref())).await
 }
 
-/// Those that dashboards and alerts for etcd ask for, in the format of etcd.
+/// Serves the metrics that etcd dashboards and alerts expect, in etcd's format.
 #[cfg(feature = "etcd")]
 pub(super) async fn of_etcd(site: &Site) -> Response<Body> {
     match site.overview.service() {
@@ -27,10 +27,10 @@ pub(super) async fn of_etcd(site: &Site) -> Response<Body> {
     }
 }
 
-/// A disk that hangs may hold up its numbers, and must not hold up the answers to probes.
+/// Renders the metrics on a blocking thread, so that a hung disk cannot delay health probes.
 async fn answer(make: impl FnOnce() -> Page + Send + 'static) -> Response<Body> {
     let Ok(page) = task::spawn_blocking(make).await else {
-        return text(StatusCode::SERVICE_UNAVAILABLE, "the node stops\n");
+        return text(StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down\n");
     };
     whole(StatusCode::OK, page.kind, page.text)
 }

@@ -1,30 +1,28 @@
-//! The door for probes, monitoring and people: HTTP/1 on a port of its own.
+//! The HTTP frontend: health probes, metrics and the status page, over HTTP/1 on a separate port.
 //!
-//! | path | what it tells | who may ask |
+//! | path | reports | access |
 //! |---|---|---|
-//! | `/livez` | does the process go on? Only a restart would help if not | everybody |
-//! | `/readyz`, `/readyz/CHECK` | may clients come here? | everybody |
-//! | `/startupz` | is the recovery over, and how far is it? | everybody |
-//! | `/health` | the same as etcd, in its words | everybody |
-//! | `/version` | the version of this program | everybody |
-//! | `/metrics`, `/metrics/etcd` | numbers for Prometheus, under our names and those of etcd | everybody, unless `metrics_token` is set |
-//! | `/` | the status page | everybody, for it holds no data |
-//! | `/api/v1/…` | what the page shows (`page`) | who has a token or a certificate (`access`) |
-//! | `/api/v1/whoami` | whose rights has the visitor, and for how long? | who has a token or a certificate (`access`) |
+//! | `/livez` | whether the process is making progress; if not, only a restart helps | public |
+//! | `/readyz`, `/readyz/CHECK` | whether the node is ready to serve clients | public |
+//! | `/startupz` | whether recovery has finished, and its progress | public |
+//! | `/health` | the same as etcd's `/health` | public |
+//! | `/version` | the Quicraft version | public |
+//! | `/metrics`, `/metrics/etcd` | Prometheus metrics, under Quicraft's and etcd's names | public, unless `metrics_token` is set |
+//! | `/` | the status page | public, because it contains no data |
+//! | `/api/v1/…` | the data for the status page (`page`) | UI token or certificate (`access`) |
+//! | `/api/v1/whoami` | the authenticated identity, and how long it remains valid | UI token or certificate (`access`) |
 //!
-//! The port for clients of etcd serves them, too. It takes only a token for `/api/v1/`, and no
-//! certificate.
+//! The etcd port serves these paths too, but accepts only a UI token for `/api/v1/`.
 //!
-//! **In and out:** the program makes a [`Site`] before the node begins, and `open` serves it on a
-//! thread of its own. `routes` leads each path to its answer.
+//! A [`Site`] is created before the node starts, and `open` serves it on a dedicated thread.
+//! `routes` maps each path to its handler. No path modifies the cluster.
 //!
-//! **Always:**
-//! - It answers while the node recovers or is repaired, and while the node's thread hangs.
-//! - A web page of others reads nothing here, whatever its name leads to (`hosts`).
-//! - Connections, headers and the time for each step are bounded. Who is not served cannot keep
-//!   others out ([`Places`]).
+//! # Invariants
 //!
-//! **Left out:** writes.
+//! - The port responds during recovery and repair, and while the node's event loop is stuck.
+//! - Other web sites cannot read responses, even through DNS rebinding (`hosts`).
+//! - The number of connections, the header size and the time for each step are bounded. Idle
+//!   connections are evicted, so they cannot lock other clients out ([`Places`]).
 
 mod access;
 mod answer;
@@ -54,14 +52,14 @@ pub use site::Site;
 use super::port::{self, Port};
 use crate::server::{Places, Settings};
 
-/// Takes the port and serves it, if the settings have one.
+/// Binds and serves the HTTP port, if one is configured.
 ///
 /// # Errors
-/// If another process has it, or the system gives no thread.
+/// If the address cannot be bound, or the thread cannot be started.
 pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::Open>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
     let (places, site) = (Places::of_http(), Arc::clone(site));
-    // One thread is enough, and it answers however busy the threads of the other doors are.
+    // One dedicated thread is enough, and it responds however busy the other frontends are.
     let door = move |stream, place| connection::serve(stream, Arc::clone(&site), place);
     Port::bind(address, "HTTP")?.serve(("http", 1), move || places.take(), door).map(Some)
 }

@@ -1,10 +1,10 @@
-//! The paths for probes, in the form of Kubernetes and etcd.
+//! Health probe endpoints, in the format of Kubernetes and etcd.
 //!
-//! A line for each failed check comes with the code 503. With `?verbose` there is a line for each
-//! check. `?exclude=CHECK` leaves one out.
+//! A failure returns status 503 with one line per failed check. `?verbose` lists every check, and
+//! `?exclude=CHECK` skips one.
 //!
-//! **Always:** `/livez` needs the node's signs of life only, so it asks nobody and waits for
-//! nothing.
+//! `/livez` uses only the node's local progress indicators, so it never contacts another node and
+//! never waits.
 
 use http::{Response, StatusCode};
 
@@ -12,29 +12,29 @@ use super::answer::{Body, text};
 use super::query::Query;
 use crate::server::{Activity, Check, Facts};
 
-/// `/livez`: whether the process goes on.
+/// `/livez`: whether the process is making progress.
 pub(super) fn livez(facts: &Facts, query: Query<'_>) -> Response<Body> {
     answer(Check::ALIVE, facts, query)
 }
 
-/// `/readyz`: whether clients may come here. `/readyz/CHECK` has a single check.
+/// `/readyz`: whether the node is ready to serve clients. `/readyz/CHECK` runs a single check.
 pub(super) fn readyz(facts: &Facts, only: Option<&str>, query: Query<'_>) -> Response<Body> {
     let checks = match only {
         None => Check::READY,
         Some(name) => match Check::READY.iter().position(|check| check.name() == name) {
             Some(place) => &Check::READY[place..=place],
-            None => return text(StatusCode::NOT_FOUND, "there is no such check\n"),
+            None => return text(StatusCode::NOT_FOUND, "unknown check\n"),
         },
     };
     answer(checks, facts, query)
 }
 
-/// Whether the node's signs of life answer `/readyz`. No majority is waited for then.
+/// Whether `only` selects a `/readyz` check that needs only local state, and no quorum read.
 pub(super) fn is_own(only: Option<&str>) -> bool {
     only.is_some_and(|name| Check::OWN.iter().any(|check| check.name() == name))
 }
 
-/// `/startupz`: whether the recovery is over, and how far it is.
+/// `/startupz`: whether recovery has finished, and its progress.
 pub(super) fn startupz(activity: &Activity) -> Response<Body> {
     match activity.phase().is_started() {
         true => text(StatusCode::OK, "ok\n"),
@@ -42,7 +42,7 @@ pub(super) fn startupz(activity: &Activity) -> Response<Body> {
     }
 }
 
-/// Answers with the results of these checks.
+/// Evaluates the checks and builds the probe response.
 fn answer(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
     let (mut lines, mut is_good) = (String::new(), true);
     let is_excluded = |check: &Check| query.is("exclude", check.name());
@@ -58,7 +58,7 @@ fn answer(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
         }
     }
     if query.all("exclude").any(|name| checks.iter().all(|check| check.name() != name)) {
-        lines += "warning: exclude names a check that is not here\n";
+        lines += "warning: exclude specifies an unknown check\n";
     }
     if !query.has("verbose") {
         lines = lines.split_inclusive('\n').filter(|line| line.starts_with("[-]")).collect();

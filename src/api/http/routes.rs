@@ -1,4 +1,4 @@
-//! Leads each path to its answer.
+//! Routes each HTTP path to its handler.
 
 use http::header::ALLOW;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -13,7 +13,7 @@ use super::site::Site;
 use super::{health, hosts, metrics, probe};
 use crate::server::Facts;
 
-/// What a path leads to.
+/// The endpoint that a path refers to.
 enum Route<'a> {
     Livez,
     Readyz(Option<&'a str>),
@@ -51,7 +51,7 @@ impl Route<'_> {
     }
 }
 
-/// Answers a request. No path takes a body.
+/// Handles a request. No path takes a body.
 pub(crate) async fn answer<B>(
     site: &Site,
     visitor: &Visitor,
@@ -66,14 +66,14 @@ pub(crate) async fn answer<B>(
     response
 }
 
-/// Whether the request names this node. Balancers reach the port for clients of etcd by any name,
-/// and ask for its health.
+/// Whether the request's `Host` is acceptable. `/health` on the etcd port accepts any host, because
+/// load balancers use arbitrary names.
 fn is_ours<B>(site: &Site, visitor: &Visitor, request: &Request<B>) -> bool {
     let is_for_balancers = matches!(visitor, Visitor::OfEtcd) && request.uri().path() == "/health";
     is_for_balancers || hosts::are_ours(request, |name| site.is_own_name(name))
 }
 
-/// The error is the answer to a request that is refused.
+/// Calls the handler for the request's path. The error is the response to a rejected request.
 async fn find<B>(
     site: &Site,
     visitor: &Visitor,
@@ -99,7 +99,7 @@ async fn find<B>(
             json(StatusCode::OK, concat!("{\"quicraft\":\"", env!("CARGO_PKG_VERSION"), "\"}"))
         }
         Route::Metrics | Route::MetricsOfEtcd if !may_scrape(site, request) => {
-            return Err(refuse("the node's metrics_token is needed\n"));
+            return Err(refuse("the node's metrics_token is required\n"));
         }
         Route::Metrics => metrics::own(site, request.headers()).await,
         #[cfg(feature = "etcd")]
@@ -122,4 +122,4 @@ async fn find<B>(
 }
 
 const NOT_OURS: &str =
-    "this is not a name of the node: use its address, or add the name to http_hosts\n";
+    "unknown host name: use the node's IP address, or add the name to http_hosts\n";

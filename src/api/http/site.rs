@@ -1,4 +1,4 @@
-//! What all requests share.
+//! State shared by all HTTP requests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,33 +10,33 @@ use crate::pki::{self, Credentials, Stamp, Token};
 use crate::server::{HttpPort, Overview, Settings};
 use crate::tls::ClientAuth;
 
-/// What is served: the state of the node, and the settings of the port.
+/// The state that the HTTP frontend serves, and the settings of its port.
 pub struct Site {
     /// The state of the node.
     pub(super) overview: Arc<Overview>,
     pub(super) settings: HttpPort,
-    /// What Prometheus must send for metrics, if anything.
+    /// The bearer token that is required to scrape metrics, if one is configured.
     pub(super) metrics_token: Option<Token>,
-    /// The status of all members.
+    /// The cached status of all members.
     pub(super) board: Arc<Board>,
-    /// None if the port is without TLS.
+    /// The TLS acceptors; `None` if TLS is off.
     pub(super) acceptors: Option<Acceptors>,
     files: Files,
 }
 
-/// The files with the node's certificate, for the time without a service.
+/// Loads the node's certificate from disk while there is no service to provide it.
 struct Files {
     dir: PathBuf,
     name: String,
-    /// What was read last, and the state of the files just before.
+    /// The credentials loaded last, with the state of their files just before loading.
     read: Mutex<Option<(Stamp, Option<Arc<Credentials>>)>>,
 }
 
 impl Site {
-    /// For a node with these settings, whose state these are.
+    /// Creates the HTTP state for a node.
     ///
     /// # Errors
-    /// If the file with a token cannot be used.
+    /// If the metrics token file cannot be loaded.
     pub fn new(settings: &Settings, overview: Arc<Overview>) -> Result<Site, pki::Error> {
         let (dir, name) = (settings.certs.clone(), settings.name.clone());
         let files = Files { dir, name, read: Mutex::default() };
@@ -47,14 +47,14 @@ impl Site {
         Ok(Site { overview, settings, metrics_token, board: Arc::default(), acceptors, files })
     }
 
-    /// Whether the name is one of the node's own, by its certificate or its settings.
+    /// Whether `name` is one of the host names in the node's certificate or in `http_hosts`.
     pub(super) fn is_own_name(&self, name: &str) -> bool {
         let credentials = self.credentials();
         let hosts = credentials.iter().flat_map(|it| &it.certificate().hosts);
         hosts.chain(&self.settings.hosts).any(|own| own.eq_ignore_ascii_case(name))
     }
 
-    /// The node's certificate and key. `None` if they cannot be used, which ends the node.
+    /// Returns the node's certificate and key. `None` if they are unusable, which stops the node.
     pub(super) fn credentials(&self) -> Option<Arc<Credentials>> {
         match self.overview.service() {
             Some(service) => Some(service.credentials()),
@@ -64,8 +64,8 @@ impl Site {
 }
 
 impl Files {
-    /// Reads them again if they have changed. A node may be without a service for long, and more
-    /// than once.
+    /// Returns the credentials, reloading them if the files have changed. A node can be without a
+    /// service repeatedly and for a long time.
     fn credentials(&self) -> Option<Arc<Credentials>> {
         let now = Stamp::of(&self.dir, &self.name);
         let mut read = self.read.lock();

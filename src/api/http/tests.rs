@@ -1,4 +1,4 @@
-//! Which code each path has in which state of a node.
+//! Tests the status code of each probe endpoint in each node state.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use super::query::Query;
 use super::{health, probe};
 use crate::server::{Activity, Alarms, Condition, Facts, Phase};
 
-/// The codes of `/livez`, `/readyz`, `/health` and `/startupz`.
+/// Returns the status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
 fn codes(facts: &Facts) -> [u16; 4] {
     let activity = Activity::default();
     activity.enter(facts.phase);
@@ -35,7 +35,7 @@ fn only_a_process_that_hangs_is_dead_and_only_a_useful_node_is_ready() {
     let corrupt = alarmed(Alarms { corrupt: true, ..alarms });
     let expired = alarmed(Alarms { certificate_expired: true, ..alarms });
     let learner = Condition { is_learner: true, ..good };
-    // A node that hangs knows its leader still, and no majority answers through it.
+    // A stuck node still knows its leader, but cannot complete a quorum read.
     let hung = Condition { reads_newest: false, ..good };
     let none = Condition::default();
     use Phase::{Joining, Reading, Repairing, Replaying, Running, Stopping};
@@ -46,8 +46,8 @@ fn only_a_process_that_hangs_is_dead_and_only_a_useful_node_is_ready() {
         ("full disk", Running, 0, full, [200, 200, 503, 200]),
         ("data differs", Running, 0, corrupt, [200, 503, 503, 200]),
         ("expired certificate", Running, 0, expired, [200, 200, 503, 200]),
-        ("slow turn", Running, 29, hung, [200, 503, 503, 200]),
-        ("hung turn", Running, 30, hung, [503, 503, 503, 200]),
+        ("slow event loop", Running, 29, hung, [200, 503, 503, 200]),
+        ("hung event loop", Running, 30, hung, [503, 503, 503, 200]),
         ("stopping", Stopping, 0, good, [200, 503, 200, 200]),
         ("repair", Repairing, 0, none, [200, 503, 503, 200]),
         ("hung repair", Repairing, 60, none, [503, 503, 503, 200]),

@@ -1,4 +1,4 @@
-//! Reads the frames of a connection, and sends what its requests have written.
+//! Drives an HTTP/2 connection: reads its frames, and sends the bytes that its requests produce.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -22,15 +22,15 @@ use super::receive::Incoming;
 use super::reply;
 use super::streams::{AllEnd, Streams};
 
-/// What every client sends first.
+/// The connection preface that every HTTP/2 client sends first.
 pub(in crate::api) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Serves a connection from behind its preface. `answer` makes the answer to a request, in a task
-/// of its own. Once `stop` is ready, the client is asked to go on elsewhere. The connection ends
-/// after its open requests then.
+/// Serves a connection whose preface has been consumed. Each request runs `handler` in a separate
+/// task. When `stop` completes, the server sends GOAWAY, and closes the connection once the open
+/// requests have finished.
 ///
 /// # Errors
-/// If the stream fails, the client breaks the protocol, or it is silent for too long.
+/// On an I/O error, a protocol violation by the client, or a ping timeout.
 pub(in crate::api) async fn serve<S, A, F, B>(
     mut stream: S,
     answer: A,
@@ -45,7 +45,7 @@ where
     let streams = Arc::new(Streams::default());
     let all_end = AllEnd(Arc::clone(&streams));
     let begin = |id: u64, request: Request<()>| {
-        // It may have ended with the same bytes.
+        // The stream may have been reset by a later frame of the same read.
         if !streams.lock().open.contains_key(&id) {
             return;
         }
@@ -54,7 +54,7 @@ where
         let answering = answer(request.map(|()| body));
         let shared = Arc::clone(&streams);
         let task = tokio::spawn(async move {
-            // Whoever wants no answer needs no word about it.
+            // Ignore the error: the client has reset the stream.
             let _ = reply::send(shared, id, answering.await, is_head).await;
         });
         if let Some(stream) = streams.lock().open.get_mut(&id) {
@@ -83,26 +83,26 @@ where
     });
     let ended = ended.await;
     drop(all_end);
-    // Some clients of TLS take an end without a word for an attack.
+    // Send `close_notify`: without it, some TLS clients report a truncation attack.
     let _ = timeout(END_PATIENCE, stream.shutdown()).await;
     ended
 }
 
 struct Connection<'a, S> {
     stream: &'a mut S,
-    /// Bytes of the client that are no whole frame yet.
+    /// Received bytes that do not form a complete frame yet.
     input: Vec<u8>,
-    /// Bytes on their way. The first `left` of them have left.
+    /// The write buffer. Its first `written` bytes have been sent.
     leaving: Vec<u8>,
     left: usize,
-    /// Whether the other tasks of the moment have their turn, as they may have answers too. Each
-    /// write costs more than an answer.
+    /// Whether the write was deferred so that other ready tasks can add their responses. A write
+    /// system call costs more than producing a response.
     is_delayed: bool,
     frames: Frames,
-    /// When the client last sent anything.
+    /// The time at which the client last sent data.
     heard: Instant,
     silence: Pin<Box<Sleep>>,
-    /// Whether the client was asked for a sign of life.
+    /// Whether a keep-alive PING is outstanding.
     is_asked: bool,
 }
 
@@ -114,7 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     ) -> Poll<io::Result<()>> {
         loop {
             self.poll_silence(context)?;
-            // Whoever takes no answers at all is not read from.
+            // Backpressure: stop reading from a client that does not read its responses.
             let unsent = self.frames.streams.lock().out.len();
             if unsent < 2 * OUT_BYTES_MAX
                 && let Poll::Ready(read) = self.poll_read(context)?
@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Poll::Ready(Ok(()));
             }
             let mut streams = self.frames.streams.lock();
-            // With less to send, the client is read from again.
+            // If the backlog has shrunk below the limit, loop to resume reading.
             let is_read = unsent < 2 * OUT_BYTES_MAX || streams.out.len() >= 2 * OUT_BYTES_MAX;
             if is_read && (streams.out.is_empty() || !is_written) {
                 streams.connection = Some(context.waker().clone());
@@ -146,13 +146,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    /// Sends everything.
+    /// Writes and flushes all pending output.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             if self.left == self.leaving.len() {
                 self.leaving.clear();
                 self.left = 0;
-                // An idle connection keeps little memory for it.
+                // Shrink the buffer, so that an idle connection holds little memory.
                 self.leaving.shrink_to(BURST_BYTES_MAX);
                 let mut streams = self.frames.streams.lock();
                 streams.connection = None;
@@ -172,7 +172,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    /// Takes what the client has sent; false once it sends no more.
+    /// Reads from the socket and processes complete frames. Returns false at the end of the input.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Result<bool, Code>>> {
         let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
         let mut buffer = ReadBuf::uninit(&mut buffer);
@@ -183,7 +183,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
         (self.heard, self.is_asked) = (Instant::now(), false);
         let taken = if self.input.is_empty() {
-            // Most frames come whole, and need no copy.
+            // Most frames arrive in one read and need no copy.
             self.frames.take(read).map(|taken| self.input = read[taken..].to_vec())
         } else {
             self.input.extend_from_slice(read);
@@ -192,7 +192,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Poll::Ready(Ok(taken.map(|()| true)))
     }
 
-    /// Asks a silent client whether it is there.
+    /// Sends a PING to an idle client, and fails if the client does not respond in time.
     fn poll_silence(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while self.silence.as_mut().poll(context).is_ready() {
             let next = self.heard + PING_EVERY;
@@ -209,11 +209,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Ok(())
     }
 
-    /// Ends the connection, and tells the client why.
+    /// Sends GOAWAY with the error code and closes the connection.
     fn fail(&mut self, code: Code, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         frame::go_away(&mut self.frames.streams.lock().out, self.frames.last, code);
-        // If the client takes nothing, it need not know.
+        // Best effort: do not wait for a client that is not reading.
         let _ = self.poll_write(context)?;
-        Poll::Ready(Err(io::Error::other(format!("the client breaks HTTP/2: {code:?}"))))
+        Poll::Ready(Err(io::Error::other(format!(
+            "HTTP/2 protocol violation by the client: {code:?}"
+        ))))
     }
 }

@@ -1,10 +1,10 @@
-//! The frames of HTTP/2: a header of nine bytes, and what follows it.
+//! Encodes and decodes HTTP/2 frames: a nine-byte header followed by a payload.
 
 use bytes::BufMut;
 
-/// Bytes before the payload of each frame.
+/// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
-/// The longest payload that this side takes, and the least that the other one must take.
+/// The largest payload that this server accepts, and the size that every client must accept.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 
 pub(super) const DATA: u8 = 0;
@@ -24,7 +24,7 @@ pub(super) const END_HEADERS: u8 = 0x4;
 pub(super) const PADDED: u8 = 0x8;
 pub(super) const WITH_PRIORITY: u8 = 0x20;
 
-/// Why a stream or a connection ends.
+/// The error code of a RST_STREAM or GOAWAY frame (RFC 9113 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {
     Done = 0,
@@ -44,12 +44,12 @@ pub(super) struct Header {
     pub(super) length: usize,
     pub(super) kind: u8,
     pub(super) flags: u8,
-    /// 0 for the connection itself.
+    /// The stream ID; 0 for frames that apply to the connection.
     pub(super) stream: u32,
 }
 
 impl Header {
-    /// The header at the beginning of these bytes, once it is complete.
+    /// Parses the frame header at the start of `bytes`; `None` if it is incomplete.
     pub(super) fn read(bytes: &[u8]) -> Option<Header> {
         let [a, b, c, kind, flags, stream @ ..] = *bytes.first_chunk::<HEADER_BYTES>()?;
         let length = u32::from_be_bytes([0, a, b, c]) as usize;
@@ -68,28 +68,28 @@ impl Header {
     }
 }
 
-/// A number of 31 bits, whose first bit means nothing.
+/// Decodes a 31-bit integer, ignoring the reserved high bit.
 pub(super) fn number(bytes: [u8; 4]) -> u32 {
     u32::from_be_bytes(bytes) & 0x7fff_ffff
 }
 
-/// Writes a frame whose payload is short.
+/// Appends a frame. The payload must not exceed the maximum frame size.
 pub(super) fn write(out: &mut Vec<u8>, (kind, flags): (u8, u8), stream: u32, payload: &[u8]) {
     Header { length: payload.len(), kind, flags, stream }.write(out);
     out.put_slice(payload);
 }
 
-/// Ends a stream for this reason.
+/// Appends a RST_STREAM frame.
 pub(super) fn reset(out: &mut Vec<u8>, stream: u32, code: Code) {
     write(out, (RESET, 0), stream, &(code as u32).to_be_bytes());
 }
 
-/// Lets the client send so many bytes more.
+/// Appends a WINDOW_UPDATE frame that lets the client send `bytes` more.
 pub(super) fn window(out: &mut Vec<u8>, stream: u32, bytes: usize) {
     write(out, (WINDOW, 0), stream, &(bytes as u32).to_be_bytes());
 }
 
-/// Tells the client that streams above `last` are not answered.
+/// Appends a GOAWAY frame: streams with IDs above `last` will not be processed.
 pub(super) fn go_away(out: &mut Vec<u8>, last: u32, code: Code) {
     let payload = (u64::from(last) << 32) | code as u64;
     write(out, (GO_AWAY, 0), 0, &payload.to_be_bytes());

@@ -1,4 +1,4 @@
-//! What each frame of a client does.
+//! Processes the frames that a client sends.
 
 use std::sync::Arc;
 
@@ -13,17 +13,17 @@ use super::limits::{
 };
 use super::streams::{ROOM_BYTES_MAX, Streams};
 
-/// The reader of a connection's frames.
+/// The state for processing the incoming frames of a connection.
 pub(super) struct Frames {
     pub(super) streams: Arc<Streams>,
-    /// Requests that have begun with the last frames.
+    /// New requests from the frames just processed, whose tasks have yet to be spawned.
     pub(super) begun: Vec<(u64, Request<()>)>,
-    /// The highest stream that the client has used.
+    /// The highest stream ID that the client has used.
     pub(super) last: u32,
     decoder: Decoder,
-    /// A head whose end is yet to come.
+    /// A header block that awaits CONTINUATION frames.
     partial: Option<Partial>,
-    /// Whether the client has told its settings, with which it begins.
+    /// Whether the client has sent its initial SETTINGS frame.
     is_settled: bool,
     ending: Ending,
 }
@@ -34,18 +34,18 @@ struct Partial {
     fields: Vec<u8>,
 }
 
-/// How far the end of the connection is.
+/// The stage of a graceful shutdown (RFC 9113 6.8).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
     No,
-    /// The client may not know it yet.
+    /// The first GOAWAY has been sent, but the client may not have received it yet.
     Announced,
-    /// No request is begun any more.
+    /// The final GOAWAY has been sent, and new streams are ignored.
     Begun,
 }
 
 impl Frames {
-    /// Begins with the settings of this side.
+    /// Creates the state and queues the server's initial SETTINGS frame.
     pub(super) fn new(streams: Arc<Streams>) -> Frames {
         greet(&mut streams.lock().out);
         Frames {
@@ -59,8 +59,8 @@ impl Frames {
         }
     }
 
-    /// Asks the client to make its next requests elsewhere. Those that are on their way are served:
-    /// the answer to a ping comes behind them.
+    /// Starts a graceful shutdown with GOAWAY and PING. Requests in flight are still served,
+    /// because the acknowledgement of the PING arrives after them.
     pub(super) fn announce_end(&mut self) {
         self.ending = Ending::Announced;
         let out = &mut self.streams.lock().out;
@@ -68,16 +68,16 @@ impl Frames {
         frame::write(out, (frame::PING, 0), 0, &LAST_PING);
     }
 
-    /// Whether the connection was to end, and all requests are answered.
+    /// Whether the graceful shutdown is complete: all responses have been written.
     pub(super) fn is_over(&self) -> bool {
         let streams = self.streams.lock();
         self.ending == Ending::Begun && streams.open.is_empty() && streams.out.is_empty()
     }
 
-    /// Takes all whole frames, and returns how many bytes they had.
+    /// Processes all complete frames, and returns the number of bytes consumed.
     ///
     /// # Errors
-    /// If the client breaks the protocol. The connection cannot go on.
+    /// On a connection error, after which the connection must be closed.
     pub(super) fn take(&mut self, input: &[u8]) -> Result<usize, Code> {
         let mut begin = 0;
         while let Some(header) = Header::read(&input[begin..]) {
@@ -152,13 +152,13 @@ impl Frames {
         self.head(stream, is_last, &fields)
     }
 
-    /// Takes the head of a request, or what follows its body.
+    /// Processes a complete header block: the headers of a request, or its trailers.
     fn head(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), Code> {
         let head = head::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
         let head = head.map_err(|_| Code::Compression)?;
         let mut streams = self.streams.lock();
         if id <= self.last {
-            // What follows a body says nothing. The client may not know that the stream is over.
+            // Trailers are ignored. The client may not know yet that the stream is closed.
             return match is_last {
                 true => streams.take(u64::from(id), &[], 0, true),
                 false => Err(Code::Protocol),
@@ -232,7 +232,7 @@ impl Frames {
                 _ => {}
             }
         }
-        // Once, because it concerns all streams.
+        // Apply only the last value, because each change visits every stream.
         first_room.map_or(Ok(()), |room| streams.set_first_room(room))?;
         frame::write(&mut streams.out, (frame::SETTINGS, frame::ACK), 0, &[]);
         Ok(())
@@ -275,7 +275,7 @@ impl Frames {
         }
     }
 
-    /// Whether the client has begun this stream.
+    /// Fails with a protocol error unless the client has opened this stream.
     fn has_begun(&self, stream: u32) -> Result<(), Code> {
         if stream == 0 || stream > self.last { Err(Code::Protocol) } else { Ok(()) }
     }
@@ -296,7 +296,7 @@ fn greet(out: &mut Vec<u8>) {
     frame::window(out, 0, WINDOW_BYTES - FIRST_WINDOW_BYTES);
 }
 
-/// The payload without the bytes that fill it up.
+/// Strips the padding from a frame's payload.
 fn without_padding(header: Header, payload: &[u8]) -> Result<&[u8], Code> {
     if !header.has(frame::PADDED) {
         return Ok(payload);
@@ -312,7 +312,7 @@ const MAX_CONCURRENT_STREAMS: u16 = 3;
 const INITIAL_WINDOW_SIZE: u16 = 4;
 const MAX_FRAME_SIZE: u16 = 5;
 const MAX_HEADER_LIST_SIZE: u16 = 6;
-/// The highest number of a stream.
+/// The highest possible stream ID.
 const STREAM_MAX: u32 = 0x7fff_ffff;
-/// Marks the ping whose answer comes behind the last requests.
+/// The payload of the shutdown PING, whose acknowledgement follows the client's last requests.
 const LAST_PING: [u8; 8] = *b"last one";

@@ -1,4 +1,4 @@
-//! Heads: a request of its fields, and the fields of an answer as bytes.
+//! Header blocks: builds a request from decoded fields, and encodes the fields of a response.
 
 use bytes::{BufMut, Bytes};
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING, UPGRADE};
@@ -7,20 +7,20 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, uri};
 
 use super::hpack::{Decoder, Field, Name, TARGET, Unreadable};
 
-/// What a client sends first of a request.
+/// The result of decoding a request's header block.
 #[derive(Debug)]
 pub(super) enum Head {
     Request(Request<()>),
-    /// Its fields are longer than this side takes.
+    /// The header list exceeds the server's size limit.
     TooLong,
-    /// No request. The connection goes on.
+    /// The request is malformed. Only its stream is reset.
     Malformed,
 }
 
-/// Reads a head whose fields have at most `bytes_max`.
+/// Decodes a request's header block, whose fields may total at most `bytes_max`.
 ///
 /// # Errors
-/// If no later head can be read either.
+/// On an HPACK error, after which no later header block can be decoded.
 pub(super) fn read(
     decoder: &mut Decoder,
     head: &[u8],
@@ -37,7 +37,7 @@ pub(super) fn read(
         let place = match name {
             Name::Target(place) => &mut target[place],
             Name::Header(name) => {
-                // They concern a connection of HTTP/1.
+                // Connection-specific HTTP/1 headers are forbidden (RFC 9113 8.2.2).
                 is_wrong |= [CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
                     || name == TE && value != "trailers";
                 headers.append(name, value);
@@ -54,7 +54,7 @@ pub(super) fn read(
     Ok(request.map_or(Head::Malformed, Head::Request))
 }
 
-/// The values of the fields in [`TARGET`].
+/// The values of the pseudo-header fields, in the order of [`PSEUDO_HEADERS`].
 type Target = [Option<HeaderValue>; TARGET.len()];
 
 fn request([method, scheme, authority, path]: Target, headers: HeaderMap) -> Option<Request<()>> {
@@ -69,7 +69,7 @@ fn request([method, scheme, authority, path]: Target, headers: HeaderMap) -> Opt
     if let Some(authority) = authority {
         match Authority::from_maybe_shared(bytes(&authority)) {
             Ok(authority) => (parts.scheme, parts.authority) = (Some(scheme), Some(authority)),
-            // Some versions of etcd's client send a text that names no host.
+            // Some versions of the etcd client send an `:authority` that is not a valid host.
             Err(_) => drop(request.headers_mut().insert(HOST, authority)),
         }
     }
@@ -77,24 +77,24 @@ fn request([method, scheme, authority, path]: Target, headers: HeaderMap) -> Opt
     Some(request)
 }
 
-/// The length of the body that the headers promise.
+/// Returns the value of the `Content-Length` header.
 pub(super) fn promised(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
-/// Appends the fields of an answer.
+/// Encodes the status and the headers of a response.
 pub(super) fn write(out: &mut Vec<u8>, status: StatusCode, headers: &HeaderMap) {
     if status == StatusCode::OK {
         out.put_u8(0x80 | 8);
     } else {
-        // The name of the field with the number 8.
+        // A literal value for the name at static table index 8 (`:status`).
         out.put_u8(8);
         text(out, status.as_str().as_bytes());
     }
     fields(out, headers);
 }
 
-/// Appends fields by their names. So the client's table of earlier fields stays empty.
+/// Encodes fields as literals without indexing, so the client's dynamic table stays empty.
 pub(super) fn fields(out: &mut Vec<u8>, headers: &HeaderMap) {
     for (name, value) in headers {
         out.put_u8(0);
@@ -144,14 +144,14 @@ mod tests {
     fn a_request_has_its_target_and_its_headers() {
         let long = "x".repeat(500);
         let all = [&POST[..], &[("te", "trailers"), ("a", "1"), ("a", &long)]].concat();
-        let Head::Request(request) = head(&all) else { panic!("it is one") };
+        let Head::Request(request) = head(&all) else { panic!("expected a request") };
         assert_eq!(request.method(), Method::POST);
         assert_eq!(request.uri(), "http://db:2379/a/b?c");
         assert_eq!(request.headers().get_all("a").iter().next_back().unwrap(), &long);
         for authority in [None, Some(":authority")] {
             let field = authority.map(|name| (name, "#initially=[http://db:2379]"));
             let fields: Vec<_> = POST[..3].iter().copied().chain(field).collect();
-            let Head::Request(request) = head(&fields) else { panic!("it is one") };
+            let Head::Request(request) = head(&fields) else { panic!("expected a request") };
             assert_eq!(request.uri(), "/a/b?c");
         }
     }

@@ -1,8 +1,8 @@
-//! Reads compressed heads (HPACK, RFC 7541). A field may be a number that stands for an earlier one
-//! of the same connection.
+//! Decodes HPACK header blocks (RFC 7541). A field may be an index into the connection's dynamic
+//! table.
 //!
-//! **Always:** the table of earlier fields follows the client's, also through heads that are
-//! refused. Once it cannot, the connection ends.
+//! The dynamic table must stay in sync with the client's, so the header blocks of rejected requests
+//! are decoded too. A decoding error closes the connection.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -12,35 +12,35 @@ use http::{HeaderName, HeaderValue};
 
 use super::huffman;
 
-/// A field of a head.
+/// A decoded header field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
     pub(super) name: Name,
     pub(super) value: HeaderValue,
 }
 
-/// What a field tells.
+/// The name of a header field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
-    /// A part of the request's target, by its place in [`TARGET`].
+    /// A pseudo-header, identified by its index in [`PSEUDO_HEADERS`].
     Target(usize),
     Header(HeaderName),
 }
 
-/// The fields of a request that are no headers.
+/// The pseudo-header fields of a request.
 pub(super) const TARGET: [&str; 4] = [":method", ":scheme", ":authority", ":path"];
 
-/// A head that cannot be read. The table may differ from the client's then.
+/// An HPACK decoding error, after which the dynamic table may differ from the client's.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unreadable;
 
-/// The reader of all heads of a connection.
+/// The HPACK decoder of one connection.
 #[derive(Debug)]
 pub(super) struct Decoder {
-    /// Earlier fields, the last one first.
+    /// The dynamic table, newest entry first.
     table: VecDeque<Field>,
     bytes: usize,
-    /// As the client has chosen.
+    /// The maximum size of the dynamic table, as set by the client.
     bytes_max: usize,
 }
 
@@ -51,10 +51,10 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Gives each field of a head to `take`.
+    /// Decodes a header block and passes each field to the callback.
     ///
     /// # Errors
-    /// If the head cannot be read.
+    /// If the header block is not valid HPACK.
     pub(super) fn read(
         &mut self,
         head: &[u8],
@@ -113,7 +113,7 @@ impl Decoder {
         }
     }
 
-    /// Forgets the oldest fields until there is room for so many bytes.
+    /// Evicts the oldest entries until the dynamic table has space for `needed` more bytes.
     fn shrink(&mut self, room: usize) {
         while self.bytes + room > self.bytes_max
             && let Some(oldest) = self.table.pop_back()
@@ -124,7 +124,7 @@ impl Decoder {
 }
 
 impl Field {
-    /// Its size, as the specification counts it.
+    /// The size of the field as a table entry (RFC 7541 4.1).
     pub(super) fn bytes(&self) -> usize {
         let name = match &self.name {
             Name::Target(place) => TARGET[*place].len(),
@@ -141,7 +141,7 @@ fn name(text: &[u8]) -> Result<Name, Unreadable> {
     }
 }
 
-/// A number that begins with the last `bits` of the first byte.
+/// Decodes an integer with a prefix of `bits` bits (RFC 7541 5.1).
 fn number(rest: &mut &[u8], bits: u32) -> Result<usize, Unreadable> {
     let mut next = || {
         let (&first, behind) = rest.split_first().ok_or(Unreadable)?;
@@ -174,7 +174,7 @@ fn text(rest: &mut &[u8]) -> Result<Bytes, Unreadable> {
     }
 }
 
-/// Fields that each client may name by number. None for those of answers.
+/// The static table. Entries that are valid only in responses (`:status`) are `None`.
 static FIXED: LazyLock<Vec<Option<Field>>> = LazyLock::new(|| {
     let fields = FIXED_FIELDS.iter().map(|&(text, value)| {
         let name = name(text.as_bytes()).ok()?;
@@ -183,10 +183,10 @@ static FIXED: LazyLock<Vec<Option<Field>>> = LazyLock::new(|| {
     fields.collect()
 });
 
-/// As many bytes as clients expect without a word about it.
+/// The maximum size of the dynamic table: the default of `SETTINGS_HEADER_TABLE_SIZE`.
 const TABLE_BYTES_MAX: usize = 4096;
 
-/// RFC 7541, appendix A.
+/// The entries of the static table (RFC 7541, appendix A).
 const FIXED_FIELDS: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
@@ -264,7 +264,7 @@ mod tests {
                 Name::Header(name) => name.to_string(),
                 Name::Target(place) => TARGET[place].to_owned(),
             };
-            fields.push((name, field.value.to_str().unwrap_or("no text").to_owned()));
+            fields.push((name, field.value.to_str().unwrap_or("not text").to_owned()));
         })?;
         Ok(fields)
     }
@@ -306,7 +306,7 @@ mod tests {
             read(decoder, &field).unwrap();
         }
         assert_eq!((decoder.table.len(), decoder.bytes), (24, 24 * 169));
-        // The client makes its table smaller, and then forgets all of it.
+        // The client shrinks the dynamic table, and then clears it.
         read(decoder, &[0x3f, 0xe1, 0x02]).unwrap();
         assert_eq!((decoder.bytes_max, decoder.table.len()), (384, 2));
         assert_eq!(read(decoder, &[0x20, 0xbe]), Err(Unreadable));
@@ -315,15 +315,15 @@ mod tests {
     #[test]
     fn what_no_client_may_send_is_refused() {
         for head in [
-            &b"\x80"[..],                    // The number 0.
-            b"\x88",                         // The status of an answer.
-            b"\xbe",                         // An earlier field that was never sent.
-            b"\x40\x01A\x01b",               // A name with capitals.
-            b"\x40\x01a\x01\n",              // A value with the end of a line.
-            b"\x40\x05a",                    // A name that is cut.
-            b"\x82\x20",                     // A new size of the table in the middle.
-            b"\x3f\xe2\x1f",                 // A table that is too large.
-            b"\xff\xff\xff\xff\xff\xff\x01", // A number that is too large.
+            &b"\x80"[..],                    // Index 0.
+            b"\x88",                         // `:status`, which only responses have.
+            b"\xbe",                         // An index beyond the dynamic table.
+            b"\x40\x01A\x01b",               // An uppercase name.
+            b"\x40\x01a\x01\n",              // A value with a line break.
+            b"\x40\x05a",                    // A truncated name.
+            b"\x82\x20",                     // A table size update after a field.
+            b"\x3f\xe2\x1f",                 // A table size above the limit.
+            b"\xff\xff\xff\xff\xff\xff\x01", // An integer that is too large.
         ] {
             assert_eq!(read(&mut Decoder::default(), head), Err(Unreadable), "{head:x?}");
         }

@@ -1,11 +1,11 @@
-//! The Huffman code of HPACK (RFC 7541, appendix B).
+//! Decodes the Huffman code of HPACK (RFC 7541, appendix B).
 //!
-//! The code is canonical: its words ascend with their length, and then with their byte. So the
-//! lengths alone tell all words.
+//! The code is canonical: codewords are ordered by length and then by symbol, so the lengths alone
+//! determine all codewords.
 
 use std::sync::LazyLock;
 
-/// The length of the word of each byte, and of the one that ends a text.
+/// The codeword length of each byte value, and of the EOS symbol.
 #[rustfmt::skip]
 const LENGTHS: [u8; 257] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
@@ -20,20 +20,20 @@ const LENGTHS: [u8; 257] = [
     22, 25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
 
-/// The words of one length.
+/// The codewords of one length.
 #[derive(Clone, Copy, Default)]
 struct Words {
-    /// The first of them.
+    /// The first codeword of this length.
     first: u32,
-    /// The bits of the first longer word.
+    /// The exclusive upper bound of these codewords, left-aligned to `LENGTH_MAX` bits.
     end: u64,
-    /// The place of the first one's byte in [`Code::bytes`].
+    /// The index in [`Code::bytes`] of the first codeword's symbol.
     place: u32,
 }
 
 struct Code {
     words: [Words; LENGTH_MAX + 1],
-    /// All bytes in the order of their words.
+    /// All symbols, in codeword order.
     bytes: Vec<u16>,
 }
 
@@ -51,12 +51,12 @@ static CODE: LazyLock<Code> = LazyLock::new(|| {
     Code { words, bytes }
 });
 
-/// The text behind these bits; `None` if they are no text.
+/// Decodes a Huffman-coded string; `None` if the encoding is invalid.
 pub(super) fn decode(bits: &[u8]) -> Option<Vec<u8>> {
     let code = &*CODE;
     let mut text = Vec::with_capacity(bits.len() * 8 / 5);
     let mut rest = bits.iter();
-    // The next bits, and how many there are.
+    // The bit buffer, and the number of bits in it.
     let (mut next, mut count) = (0_u64, 0_usize);
     loop {
         while count < LENGTH_MAX
@@ -64,13 +64,13 @@ pub(super) fn decode(bits: &[u8]) -> Option<Vec<u8>> {
         {
             (next, count) = ((next << 8) | u64::from(*byte), count + 8);
         }
-        // As many as the longest word has, with ones behind the last.
+        // Look ahead by the longest codeword length, padding with ones at the end of the input.
         let missing = LENGTH_MAX.saturating_sub(count);
         let ahead = (((next + 1) << missing) - 1) >> (count + missing - LENGTH_MAX);
         let ahead = ahead & ((1 << LENGTH_MAX) - 1);
         let length = code.words.iter().position(|words| ahead < words.end)?;
         if length > count {
-            // The last byte is filled with ones.
+            // The last byte must be padded with ones.
             let filling = (1 << count) - 1;
             return (count < 8 && next & filling == filling).then_some(text);
         }
@@ -82,7 +82,7 @@ pub(super) fn decode(bits: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// Stands for the end of a text in the table.
+/// The end-of-string symbol, which is invalid inside a string.
 const END: u16 = 256;
 const LENGTH_MAX: usize = 30;
 
@@ -101,10 +101,10 @@ mod tests {
 
     #[test]
     fn a_text_ends_with_less_than_a_byte_of_ones() {
-        // `a` has five bits.
+        // The codeword for `a` has five bits.
         assert_eq!(decode(&[0b0001_1111]), Some(b"a".to_vec()));
         assert_eq!(decode(&[0b0001_1110]), None);
         assert_eq!(decode(&[0b0001_1111, 0xff]), None);
-        assert_eq!(decode(&[0xff; 4]), None, "the word for the end of a text");
+        assert_eq!(decode(&[0xff; 4]), None, "the EOS symbol");
     }
 }

@@ -1,31 +1,31 @@
-//! What a connection may hold.
+//! Resource limits and timeouts of an HTTP/2 connection.
 
 use std::time::Duration;
 
-/// Open requests. One whose answer cannot leave counts too. Without a limit the refusals for a
-/// client that reads nothing would fill the memory. A principal may have fewer watches. So a client
-/// with a stream for each watch is refused the next watch, while its other calls go on.
+/// The maximum number of open streams, including those with a blocked response: otherwise the error
+/// responses to a client that never reads would exhaust memory. It exceeds the watch limit per
+/// principal, so a client with one stream per watch hits that limit first and can still make calls.
 pub(super) const STREAMS_MAX: usize = 20_480;
-/// Bytes of the head of a request.
+/// The maximum size of a request's header list.
 pub(super) const HEADER_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a request that may come before they are read.
+/// The receive window of a stream: request bytes that may arrive before they are read.
 pub(super) const STREAM_WINDOW_BYTES: usize = 1 << 20;
-/// The same of all requests of a connection.
+/// The receive window of the connection, shared by all its streams.
 pub(super) const WINDOW_BYTES: usize = 8 << 20;
-/// As much as a client may send before it has read our settings.
+/// The protocol's initial window, which applies until the client has read the server's settings.
 pub(super) const FIRST_WINDOW_BYTES: usize = (64 << 10) - 1;
-/// Bytes that may wait for the connection. Answers behind them wait in their tasks.
+/// The size of the output buffer. When it is full, responses wait in their tasks.
 pub(super) const OUT_BYTES_MAX: usize = 64 << 10;
-/// Fewer bytes wait until the other tasks of the moment have run. As many fit in a record of TLS.
+/// Writes below this size (one TLS record) are deferred until the other ready tasks have run.
 pub(super) const BURST_BYTES_MAX: usize = 16 << 10;
-/// Tasks of a connection. Those that were cancelled take a moment to end.
+/// The maximum number of tasks per connection, including cancelled ones that have yet to exit.
 pub(super) const TASKS_MAX: usize = 4 * STREAMS_MAX;
-/// Bytes that are read at once.
+/// The maximum number of bytes per read from the socket.
 pub(super) const READ_BYTES: usize = 16 << 10;
-/// How often a silent client is asked whether it is there.
+/// How long a client may be idle before it is sent a keep-alive PING.
 pub(super) const PING_EVERY: Duration = Duration::from_secs(60);
-/// How long it may take to answer. The question comes behind answers that are on their way: some
-/// megabytes for clients with large windows, which a slow line carries for long.
+/// How long a client may take to acknowledge a PING. The PING queues behind responses in flight,
+/// which can be several megabytes for a client with large windows on a slow link.
 pub(super) const PING_PATIENCE: Duration = Duration::from_secs(60);
-/// How long it may take for the rest of what was sent, once its connection ends.
+/// How long a closing connection waits for its remaining data to be sent.
 pub(super) const END_PATIENCE: Duration = Duration::from_secs(60);

@@ -1,17 +1,17 @@
-//! A server of HTTP/2 (RFC 9113) for short requests in great numbers.
+//! An HTTP/2 server (RFC 9113), optimized for large numbers of small requests.
 //!
-//! **In and out:** [`serve`] takes the stream of a connection and a function that answers requests.
-//! The body of a request is an [`Incoming`].
+//! [`serve`] takes a connection's stream and a request handler. A request body is an [`Incoming`].
+//! Stream priorities, which clients have abandoned, and server push are not supported.
 //!
-//! `connection` reads the client's bytes, and `frames` does what each frame says. `hpack` and
-//! `head` make a request of the first ones. Each request has a task, in which `reply` writes the
-//! answer to the bytes that all tasks share in `streams`. The connection sends these together.
+//! `connection` reads from the socket, and `frames` processes each frame. `hpack` and
+//! `header_block` decode the request headers. Each request runs in a task, in which `reply` appends
+//! the response to the shared output buffer in `streams`. The connection sends that buffer in
+//! batches.
 //!
-//! **Always:**
-//! - A client that takes nothing is not read from. So what waits for it is bounded.
-//! - A request ends with its stream: its task is dropped when the client cancels it or is gone.
+//! # Invariants
 //!
-//! **Left out:** priorities, which clients have given up, and pushed answers.
+//! - The server stops reading from a client that does not read, so pending output is bounded.
+//! - A request's task is dropped when the client resets the stream or disconnects.
 
 mod connection;
 mod frame;

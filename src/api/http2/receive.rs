@@ -1,4 +1,4 @@
-//! The bodies of requests on their way from the connection to whoever reads them.
+//! Delivers request bodies from the connection to their handlers, with receive flow control.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use super::frame::{self, Code};
 use super::limits::{STREAM_WINDOW_BYTES, WINDOW_BYTES};
 use super::streams::{State, Streams};
 
-/// The body of a request. What it has given makes room for more of the client's bytes.
+/// The body of a request. Reading from it replenishes the client's flow-control window.
 pub(in crate::api) struct Incoming {
     pub(super) streams: Arc<Streams>,
     pub(super) id: u64,
@@ -49,7 +49,7 @@ impl Drop for Incoming {
 }
 
 impl State {
-    /// Takes bytes of a body. `length` includes what fills up the frame.
+    /// Buffers the payload of a DATA frame. `length` includes the padding.
     pub(super) fn take(
         &mut self,
         id: u64,
@@ -59,7 +59,7 @@ impl State {
     ) -> Result<(), Code> {
         self.window = self.window.checked_sub(length).ok_or(Code::FlowControl)?;
         let Some(stream) = self.open.get_mut(&id).filter(|stream| !stream.is_whole) else {
-            // The client may not know yet that the stream is over.
+            // The client may not know yet that the stream is closed.
             self.give_back(length);
             frame::reset(&mut self.out, id as u32, Code::StreamClosed);
             return Ok(());
@@ -90,7 +90,7 @@ impl State {
         Ok(())
     }
 
-    /// The next bytes of a body; `None` at its end.
+    /// Polls for the next bytes of a request body; `None` at its end.
     pub(super) fn poll_data(
         &mut self,
         id: u64,
@@ -110,7 +110,7 @@ impl State {
             return Poll::Pending;
         }
         let data = std::mem::take(&mut stream.data).freeze();
-        // A client that has sent everything needs no more room on its stream.
+        // A stream on which the client has finished sending needs no window update.
         let used = STREAM_WINDOW_BYTES - stream.window;
         if !stream.is_whole && used >= STREAM_WINDOW_BYTES / 2 {
             stream.window = STREAM_WINDOW_BYTES;
@@ -121,7 +121,7 @@ impl State {
         Poll::Ready(Some(Ok(data)))
     }
 
-    /// Nobody reads the rest of a body.
+    /// Discards the rest of a request body that the handler has dropped.
     pub(super) fn ignore(&mut self, id: u64) {
         let Some(stream) = self.open.get_mut(&id) else { return };
         stream.is_ignored = true;
@@ -129,7 +129,7 @@ impl State {
         self.give_back(unread);
     }
 
-    /// Lets the client send as much again, once that is worth a frame.
+    /// Returns bytes to the connection's receive window. WINDOW_UPDATE frames are batched.
     pub(super) fn give_back(&mut self, bytes: usize) {
         self.owed += bytes;
         if self.owed >= WINDOW_BYTES / 2 {

@@ -1,4 +1,4 @@
-//! Sends the answer to a request.
+//! Sends the response to a request.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -14,10 +14,10 @@ use super::frame::{self, Code};
 use super::head;
 use super::streams::{Gone, Streams};
 
-/// Sends an answer as the client has room for it. One to `HEAD` has no body.
+/// Sends a response as flow control allows. The response to a `HEAD` request has no body.
 ///
 /// # Errors
-/// If the client wants the answer no more.
+/// If the client has reset the stream or disconnected.
 pub(super) async fn send<B>(
     streams: Arc<Streams>,
     id: u64,
@@ -50,7 +50,7 @@ where
                 }
             },
             Some(Err(error)) => {
-                tracing::debug!("an answer broke off: {}", error.into());
+                tracing::debug!("a response body failed: {}", error.into());
                 let mut streams = streams.lock();
                 frame::reset(&mut streams.out, id as u32, Code::Internal);
                 streams.cancel(id);

@@ -1,8 +1,8 @@
-//! Writes answers into the bytes that leave next.
+//! Appends response frames to the connection's output buffer, with send flow control.
 //!
-//! **Always:**
-//! - No more leaves than the client has made room for, on its stream and in all.
-//! - Answers that wait for room in all are served in turn. Whoever has used room wakes the next.
+//! Data never exceeds the client's stream window or connection window. Responses that are blocked
+//! on the connection window or on the output buffer are served in FIFO order: each one wakes the
+//! next after it has written.
 
 use std::task::{Context, Poll};
 
@@ -13,7 +13,7 @@ use super::limits::OUT_BYTES_MAX;
 use super::streams::{Gone, ROOM_BYTES_MAX, State, Turn};
 
 impl State {
-    /// Appends the head of an answer. `write` appends its fields.
+    /// Appends a HEADERS frame for a response or its trailers. `write` encodes the fields.
     pub(super) fn send_head(
         &mut self,
         id: u64,
@@ -50,7 +50,7 @@ impl State {
         Ok(())
     }
 
-    /// Appends fields that are too long for one frame.
+    /// Splits an oversized header block into HEADERS and CONTINUATION frames.
     fn divide(&mut self, stream: u32, fields: &[u8], flags: u8) {
         let (mut kind, mut flags) = (frame::HEADERS, flags);
         let mut parts = fields.chunks(frame::PAYLOAD_BYTES_MAX).peekable();
@@ -63,8 +63,8 @@ impl State {
         }
     }
 
-    /// Appends as much of the data as there is room for. With `is_last` its end is that of the
-    /// answer.
+    /// Appends one DATA frame with as much of `data` as flow control allows. `is_last` means that
+    /// the response ends with `data`.
     pub(super) fn poll_send(
         &mut self,
         id: u64,
@@ -105,7 +105,7 @@ impl State {
         Poll::Ready(Ok(()))
     }
 
-    /// The next answer may use the room that there is.
+    /// Wakes the next blocked response, if the connection window and the buffer have space.
     pub(super) fn wake_next(&mut self) {
         while self.room > 0
             && self.out.len() < OUT_BYTES_MAX
@@ -120,7 +120,7 @@ impl State {
         }
     }
 
-    /// The client has room for more, on a stream or in all.
+    /// Applies a WINDOW_UPDATE to a stream, or to the connection if `stream` is 0.
     pub(super) fn widen(&mut self, stream: u64, bytes: u32) -> Result<(), Code> {
         let room = match self.open.get_mut(&stream) {
             _ if stream == 0 => &mut self.room,
@@ -138,7 +138,7 @@ impl State {
         Ok(())
     }
 
-    /// The client changes the room on all streams.
+    /// Applies a new `SETTINGS_INITIAL_WINDOW_SIZE`, which adjusts the send window of every stream.
     pub(super) fn set_first_room(&mut self, bytes: u32) -> Result<(), Code> {
         let more = i64::from(bytes) - self.first_room;
         self.first_room = i64::from(bytes);

@@ -1,5 +1,5 @@
-//! The open requests of a connection, and the bytes that leave next. `receive` and `send` do the
-//! rest with them.
+//! The shared state of a connection: its open streams and its output buffer. `receive` and `send`
+//! implement flow control on this state.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
@@ -13,63 +13,63 @@ use super::limits::{FIRST_WINDOW_BYTES, STREAM_WINDOW_BYTES, WINDOW_BYTES};
 use crate::lock::Mutex;
 use crate::quic::IdMap;
 
-/// What the tasks of a connection share.
+/// The connection state that is shared between the connection and its request tasks.
 #[derive(Default)]
 pub(super) struct Streams(Mutex<State>);
 
 pub(super) struct State {
-    /// Bytes that leave next.
+    /// The output buffer: encoded frames that have yet to be sent.
     pub(super) out: Vec<u8>,
-    /// Wakes the connection, which sends them.
+    /// The waker of the connection task, which sends the output buffer.
     pub(super) connection: Option<Waker>,
-    /// Whether the client has changed the size of its table of earlier fields. The next head must
-    /// begin with an answer to that: nothing is kept in it.
+    /// Whether the client has changed its HPACK table size. The next header block must then start
+    /// with a dynamic table size update, which sets the size to 0.
     pub(super) forgets_fields: bool,
     pub(super) open: IdMap<Stream>,
-    /// Bytes that the client has room for, in all.
+    /// The connection's send window.
     pub(super) room: i64,
-    /// And on a new stream.
+    /// The send window of a new stream.
     pub(super) first_room: i64,
-    /// Answers that wait for room in all.
+    /// The streams whose responses are blocked on the connection window or the output buffer.
     pub(super) waiting: VecDeque<u64>,
-    /// Bytes of requests that the client may send.
+    /// The connection's receive window.
     pub(super) window: usize,
-    /// Bytes that were read, and that it may send again once it is told.
+    /// Consumed request bytes that have not yet been returned to the client by a WINDOW_UPDATE.
     pub(super) owed: usize,
 }
 
-/// An open request.
+/// The state of an open stream.
 pub(super) struct Stream {
-    /// Bytes that the client has room for. It may take room back.
+    /// The stream's send window. A settings change can make it negative.
     pub(super) room: i64,
-    /// The task that answers, while it waits for room.
+    /// The waker of the response task while it is blocked by flow control.
     pub(super) answer: Option<Waker>,
     pub(super) turn: Turn,
     pub(super) task: Option<AbortHandle>,
-    /// What has come of the body, and was not read yet.
+    /// Request body bytes that have been received but not yet read.
     pub(super) data: BytesMut,
-    /// The task that reads the body, while there is nothing new.
+    /// The waker of the task that is waiting for more of the request body.
     pub(super) reader: Option<Waker>,
-    /// Whether the client has sent everything.
+    /// Whether the client has sent the entire request (END_STREAM).
     pub(super) is_whole: bool,
-    /// Whether nobody reads the rest.
+    /// Whether the handler has dropped the request body, so that further data is discarded.
     pub(super) is_ignored: bool,
-    /// Bytes that the client may send.
+    /// The stream's receive window.
     pub(super) window: usize,
-    /// Bytes of the body that are missing, if the client has told its length.
+    /// The number of body bytes still expected, if the request has a `Content-Length`.
     pub(super) missing: Option<u64>,
 }
 
-/// The place of an answer among those that wait for room in all.
+/// The state of a stream in the queue of blocked responses.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
     None,
     Waits,
-    /// It was woken, and comes first if others were faster.
+    /// The stream was woken. If it is blocked again, it returns to the front of the queue.
     Next,
 }
 
-/// The stream is over: the client has cancelled it, or is gone.
+/// The stream is closed: the client has reset it or has disconnected.
 #[derive(Debug)]
 pub(super) struct Gone;
 
@@ -96,7 +96,7 @@ impl Streams {
 }
 
 impl State {
-    /// Begins a stream.
+    /// Registers a new stream.
     pub(super) fn begin(&mut self, id: u64, is_whole: bool, missing: Option<u64>) {
         let stream = Stream {
             room: self.first_room,
@@ -113,7 +113,7 @@ impl State {
         self.open.insert(id, stream);
     }
 
-    /// Ends a stream, and the task that answers it.
+    /// Closes a stream and aborts its task.
     pub(super) fn cancel(&mut self, id: u64) {
         if let Some(task) = self.end(id).and_then(|stream| stream.task) {
             task.abort();
@@ -130,19 +130,19 @@ impl State {
             reader.wake_by_ref();
         }
         self.wake();
-        // It may have been woken for room that it does not use.
+        // The stream may have been woken to send, so pass the wakeup on.
         self.wake_next();
         Some(stream)
     }
 
-    /// Ends a stream for which this was the last frame.
+    /// Closes a stream after its last response frame, and resets it if the request is unfinished.
     pub(super) fn finish(&mut self, id: u64) {
         if self.end(id).is_some_and(|stream| !stream.is_whole) {
             frame::reset(&mut self.out, id as u32, Code::Done);
         }
     }
 
-    /// Has the connection send what is there.
+    /// Wakes the connection task to send the output buffer.
     pub(super) fn wake(&mut self) {
         if let Some(connection) = self.connection.take() {
             connection.wake();
@@ -150,7 +150,7 @@ impl State {
     }
 }
 
-/// Ends all requests with their connection.
+/// Aborts all request tasks of a connection when dropped.
 pub(super) struct AllEnd(pub(super) Arc<Streams>);
 
 impl Drop for AllEnd {
@@ -167,6 +167,6 @@ impl Drop for AllEnd {
     }
 }
 
-/// Room that each client has at first.
+/// The initial send window of a connection and of its streams.
 const ROOM_BYTES: i64 = FIRST_WINDOW_BYTES as i64;
 pub(super) const ROOM_BYTES_MAX: u32 = 0x7fff_ffff;

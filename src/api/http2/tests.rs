@@ -1,4 +1,4 @@
-//! Whole connections, with a library's client and by single frames.
+//! End-to-end tests of a connection, using hyper's client and hand-written frames.
 
 use std::convert::Infallible;
 use std::future::pending;
@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 type Answer = Response<BoxBody<Bytes, Infallible>>;
 
-/// Answers with the body of the request, which it waits for, and with trailers.
+/// A handler that echoes the complete request body and adds trailers.
 async fn echo(request: Request<Incoming>) -> Answer {
     match request.uri().path() {
         "/never" => pending().await,
@@ -40,7 +40,7 @@ async fn echo(request: Request<Incoming>) -> Answer {
     Response::builder().status(status).header("a", "b").body(body.boxed()).unwrap()
 }
 
-/// A served connection, from behind the client's preface.
+/// Spawns a server that consumes the client's preface and serves the connection.
 fn server(
     mut stream: DuplexStream,
     stop: impl Future<Output = ()> + Send + 'static,
@@ -73,7 +73,7 @@ async fn ask(mut client: SendRequest<Full<Bytes>>, path: &str, body: Bytes) -> (
         assert_eq!(body.len().to_string(), bytes);
         (status, body)
     };
-    timeout(PATIENCE, answered).await.expect("an answer in time")
+    timeout(PATIENCE, answered).await.expect("timed out waiting for the response")
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn requests_of_any_length_are_answered_side_by_side() {
         assert_eq!(ask(client.clone(), "/none", Bytes::new()).await, (404, Bytes::new()));
         let mut asked = JoinSet::new();
         for number in 0..60_usize {
-            // More than a window, and more than a frame.
+            // Some bodies exceed the window and the maximum frame size.
             let length =
                 [0, 1, 1000, 16_384, 40_000][number % 5] * if window < 100 { 1 } else { 3 };
             let (client, body) = (client.clone(), Bytes::from(vec![number as u8; length]));
@@ -120,8 +120,8 @@ async fn a_connection_that_is_to_end_answers_its_open_requests() {
     ask(client.clone(), "/", Bytes::new()).await;
     drop(stop);
     assert_eq!(open.await.unwrap(), (200, Bytes::from("a")));
-    // The client may end the connection first.
-    let _ = timeout(PATIENCE, server).await.expect("an end in time").unwrap();
+    // The client may close the connection first.
+    let _ = timeout(PATIENCE, server).await.expect("the server did not stop in time").unwrap();
     let request = Request::post("http://a/").body(Full::default()).unwrap();
     assert!(client.send_request(request).await.is_err());
 }
@@ -144,7 +144,7 @@ async fn a_client_that_reads_slowly_is_heard_and_its_short_answers_do_not_wait_f
     }
 }
 
-/// A client that sends single frames.
+/// A client that sends raw frames.
 struct Frames(DuplexStream);
 
 impl Frames {
@@ -160,11 +160,11 @@ impl Frames {
     async fn send(&mut self, kind: (u8, u8), stream: u32, payload: &[u8]) {
         let mut out = Vec::new();
         frame::write(&mut out, kind, stream, payload);
-        // The server may have ended the connection.
+        // The server may have closed the connection.
         let _ = self.0.write_all(&out).await;
     }
 
-    /// The next frame of this kind.
+    /// Reads frames until one of this type arrives, and returns it.
     async fn next(&mut self, kind: u8) -> (Header, Vec<u8>) {
         let next = async {
             loop {
@@ -178,7 +178,7 @@ impl Frames {
                 }
             }
         };
-        timeout(PATIENCE, next).await.expect("a frame in time")
+        timeout(PATIENCE, next).await.expect("timed out waiting for a frame")
     }
 
     async fn code(&mut self, kind: u8) -> u8 {
@@ -186,7 +186,7 @@ impl Frames {
     }
 }
 
-/// `POST /`, `POST /never`.
+/// The header blocks of `POST /` and `POST /never`.
 const POST: &[u8] = b"\x83\x86\x84";
 const NEVER: &[u8] = b"\x83\x86\x04\x06/never";
 const WHOLE: u8 = frame::END_STREAM | frame::END_HEADERS;
@@ -223,17 +223,17 @@ async fn a_stream_that_cannot_be_ends_alone() {
     let (mut client, _server) = Frames::begin().await;
     client.send((frame::HEADERS, WHOLE), 1, &POST[1..]).await;
     assert_eq!(client.code(frame::RESET).await, Code::Protocol as u8);
-    // Both ends are over.
+    // DATA on a stream that both sides have closed.
     client.send((frame::HEADERS, WHOLE), 3, POST).await;
     client.next(frame::HEADERS).await;
     client.send((frame::DATA, 0), 3, b"a").await;
     assert_eq!(client.code(frame::RESET).await, Code::StreamClosed as u8);
-    // The length that it promises is another.
+    // A body that does not match its `Content-Length`.
     let fields = [POST, b"\x0f\x0d\x013"].concat();
     client.send((frame::HEADERS, frame::END_HEADERS), 5, &fields).await;
     client.send((frame::DATA, frame::END_STREAM), 5, b"ab").await;
     assert_eq!(client.code(frame::RESET).await, Code::Protocol as u8);
-    // In two frames, with padding.
+    // A padded header block that is split across two frames.
     client.send((frame::HEADERS, frame::END_STREAM | frame::PADDED), 7, b"\x02\x83\x86ab").await;
     client.send((frame::CONTINUATION, frame::END_HEADERS), 7, &POST[2..]).await;
     assert_eq!(client.next(frame::HEADERS).await.0.stream, 7);
@@ -242,7 +242,7 @@ async fn a_stream_that_cannot_be_ends_alone() {
 #[tokio::test]
 async fn the_task_of_a_request_that_is_cancelled_ends() {
     let (mut client, _server) = Frames::begin().await;
-    // More than may be open at a time.
+    // More requests than the limit on concurrent streams.
     for number in 0..30_000 {
         client.send((frame::HEADERS, WHOLE), 2 * number + 1, NEVER).await;
         client.send((frame::RESET, 0), 2 * number + 1, &[0; 4]).await;
@@ -252,7 +252,7 @@ async fn the_task_of_a_request_that_is_cancelled_ends() {
     assert_eq!(header.stream, 60_001);
 }
 
-/// Heads do not wait for room, so a client that takes none fills the buffer with them.
+/// HEADERS frames bypass flow control, so they fill the buffer if the client does not read.
 #[tokio::test(start_paused = true)]
 async fn a_client_that_takes_its_answers_late_is_heard_again() {
     let (near, far) = duplex(1000);
@@ -269,7 +269,7 @@ async fn a_client_that_takes_its_answers_late_is_heard_again() {
         to
     });
     sleep(Duration::from_millis(300)).await;
-    assert!(!asking.is_finished(), "it is not read from");
+    assert!(!asking.is_finished(), "the server did not stop reading");
     let reading = tokio::spawn(async move {
         let (mut whole, mut end) = (Vec::new(), [0; 8]);
         while end != *b"the last" {
@@ -280,18 +280,19 @@ async fn a_client_that_takes_its_answers_late_is_heard_again() {
             end = whole.first_chunk().copied().unwrap_or_default();
         }
     });
-    let mut to = timeout(PATIENCE, asking).await.expect("it is read from").unwrap();
-    // The server has nothing to send by now, and must hear this.
+    let mut to =
+        timeout(PATIENCE, asking).await.expect("the server did not resume reading").unwrap();
+    // The server has nothing left to send by now, and must still read this PING.
     sleep(Duration::from_millis(300)).await;
     let mut ping = Vec::new();
     frame::write(&mut ping, (frame::PING, 0), 0, b"the last");
     to.write_all(&ping).await.unwrap();
-    timeout(PATIENCE, reading).await.expect("an answer in time").unwrap();
+    timeout(PATIENCE, reading).await.expect("timed out waiting for the PING response").unwrap();
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
-    /// Whatever comes, a connection answers the next client's request or ends.
+    /// Arbitrary frames never make the server panic or hang.
     #[test]
     fn any_frames_are_taken_or_refused(
         frames in prop::collection::vec((0..11_u8, any::<u8>(), 0..8_u32, any::<Vec<u8>>()), 0..20),
@@ -310,8 +311,8 @@ proptest! {
             client.0.shutdown().await.unwrap();
             let mut answer = Vec::new();
             client.0.read_to_end(&mut answer).await.unwrap();
-            let ended = timeout(PATIENCE, server).await.expect("an end in time");
-            assert!(ended.is_ok(), "it did not panic");
+            let ended = timeout(PATIENCE, server).await.expect("the server did not stop in time");
+            assert!(ended.is_ok(), "the server panicked");
         });
     }
 }

@@ -1,4 +1,4 @@
-//! Clients: their requests, connections, watches and certificates.
+//! Metrics for client requests, connections, watches and certificates.
 
 use super::Families;
 use crate::proto::client::Status;
@@ -65,7 +65,7 @@ fn add_connections(families: &mut Families, service: &Service, status: &Status) 
         .set(["requests"], doors.half_frame_bytes);
 }
 
-/// `delete_range` for `DeleteRange`, `ok` for `OK`.
+/// Converts a name to snake case: `DeleteRange` to `delete_range`, and `OK` to `ok`.
 fn words(name: &str) -> String {
     let mut words = String::new();
     let mut is_after_small = false;

@@ -1,8 +1,8 @@
-//! The metrics of etcd that its dashboards and alerts ask for, with the types and labels that they
-//! expect.
+//! The metrics that etcd dashboards and alerts query, with the types and labels that etcd uses for
+//! them.
 //!
-//! **Always:** a value means what it means in etcd, as far as this store has the same thing. Where
-//! it has not, the help says so.
+//! Each value has the same meaning as in etcd where Quicraft has an equivalent. Otherwise the help
+//! text describes the difference.
 
 use super::Families;
 use super::family::Value;
@@ -38,7 +38,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     families.set("etcd_server_is_learner", is_learner);
     families
         .set("etcd_server_leader_changes_seen_total", service.metrics.turns.events.leaders.get());
-    // Gauges in etcd too, in spite of their names.
+    // These are gauges in etcd too, despite the `_total` suffix.
     families.set("etcd_server_proposals_committed_total", status.commit_index);
     families.set("etcd_server_proposals_applied_total", status.applied_index);
     let Numbers { outcomes: Outcomes { refused, unknown, .. }, writes_open, .. } =
@@ -62,7 +62,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("etcd_server_quota_backend_bytes", service.store_bytes_max);
     families.set("etcd_mvcc_db_total_size_in_bytes", status.store_bytes);
-    // Dead memory is freed by itself: an alert to defragment would have nothing to ask for.
+    // Report no fragmentation: memory is reclaimed automatically, so defrag alerts must not fire.
     families.set("etcd_mvcc_db_total_size_in_use_in_bytes", status.store_bytes);
     families.set("etcd_debugging_mvcc_keys_total", status.keys);
     families.set("etcd_debugging_mvcc_watcher_total", status.watches);
@@ -72,7 +72,7 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("etcd_disk_backend_commit_duration_seconds", &service.metrics.turns.apply);
 }
 
-/// Labels name the members as `etcdctl member list` does.
+/// Adds the peer metrics, labelled with the member IDs that `etcdctl member list` shows.
 fn add_peers(families: &mut Families, service: &Service, status: &Status) {
     let (cluster, peers) = (cluster_id(&status.cluster), service.traffic.read());
     let mut add = |family, value: fn(&PeerTraffic) -> Value| {
@@ -85,7 +85,7 @@ fn add_peers(families: &mut Families, service: &Service, status: &Status) {
     add("etcd_network_peer_received_bytes_total", |peer| peer.passed.received_bytes.into());
 }
 
-/// Only with an open port for clients of etcd.
+/// Adds the gRPC metrics, which exist only if the etcd port is enabled.
 fn add_calls(families: &mut Families, calls: &Calls) {
     families.set("etcd_network_client_grpc_received_bytes_total", calls.received.get());
     families.set("etcd_network_client_grpc_sent_bytes_total", calls.sent.get());
@@ -106,7 +106,7 @@ fn add_calls(families: &mut Families, calls: &Calls) {
         }
     }
     let took = families.add("grpc_server_handling_seconds");
-    // Each has twenty lines, and most methods are never called.
+    // Skip methods that were never called: each histogram takes about twenty lines.
     for method in calls.methods.iter().filter(|method| method.started.get() > 0) {
         took.set(labels(method), &method.took);
     }

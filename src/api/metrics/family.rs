@@ -1,4 +1,4 @@
-//! Families of series, and their text in the two formats that Prometheus reads.
+//! Metric families, and their encoding in the Prometheus text and OpenMetrics formats.
 
 use std::fmt;
 use std::time::Duration;
@@ -13,63 +13,63 @@ use prometheus_client::registry::Registry;
 
 use crate::metrics::{BUCKETS, Histogram, Sizes, bound};
 
-/// Families in the order in which they are written.
+/// Metric families, in output order.
 #[derive(Debug, Default)]
 pub struct Families(pub Vec<Family>);
 
-/// All series of one name.
+/// A metric family: all series that share a name.
 #[derive(Debug)]
 pub struct Family {
-    /// The whole name. A counter ends with `_total`, an info with `_info`.
+    /// The full metric name, including the `_total` of a counter or the `_info` of an info metric.
     pub name: &'static str,
     pub kind: MetricType,
-    /// The names of the labels of each series.
+    /// The label names, which all series of the family share.
     pub labels: Vec<&'static str>,
-    /// The meaning, and what to do when the value is high.
+    /// The help text: what the metric means, and what to do when it is high.
     pub help: &'static str,
-    /// The values of the labels, and the value.
+    /// The label values and the value of each series.
     pub series: Vec<(Vec<String>, Value)>,
 }
 
 /// The value of a series.
 #[derive(Clone, Copy, Debug)]
 pub enum Value {
-    /// A whole number.
+    /// An integer.
     Whole(u64),
-    /// Another one.
+    /// A floating-point number.
     Real(f64),
-    /// The numbers in the buckets of a histogram, the sum, and the upper bound of each bucket but
-    /// the last.
+    /// A histogram: the bucket counts, the sum, and a function that returns the upper bound of each
+    /// bucket except the last.
     Histogram([u64; BUCKETS + 1], f64, fn(usize) -> f64),
 }
 
-/// An answer to a scrape.
+/// The response to a scrape.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
-    /// The content type of HTTP.
+    /// The HTTP content type.
     pub kind: &'static str,
     pub text: String,
 }
 
 impl Families {
-    /// Adds a family that the document lists. The caller adds its series.
+    /// Adds an empty family with the type, labels and help from its row in `docs/metrics.md`.
     pub(super) fn add(&mut self, name: &'static str) -> &mut Family {
         let row = DOCUMENT.lines().find_map(|line| {
             line.strip_prefix("| `")?.strip_prefix(name)?.strip_prefix("` | ")?.strip_suffix(" |")
         });
-        let mut cells = row.expect("the document lists all families").splitn(3, " | ");
+        let mut cells = row.expect("docs/metrics.md lists every metric").splitn(3, " | ");
         let mut cell = || cells.next().expect("each row has four cells");
         let kind = match cell() {
             "counter" => MetricType::Counter,
             "histogram" => MetricType::Histogram,
             "info" => MetricType::Info,
             "gauge" => MetricType::Gauge,
-            other => panic!("the document calls {name} a {other}"),
+            other => panic!("docs/metrics.md gives {name} the unknown type {other}"),
         };
         let labels = cell().split(", ").map(|label| label.trim_matches('`'));
         let labels = labels.filter(|label| !label.is_empty()).collect();
         self.0.push(Family { name, kind, labels, help: cell(), series: Vec::new() });
-        self.0.last_mut().expect("it was just added")
+        self.0.last_mut().expect("a family was just added")
     }
 
     /// Adds a family that has one series without labels.
@@ -77,7 +77,7 @@ impl Families {
         self.add(name).set([], value);
     }
 
-    /// The same for a value that is not always known. Without it the family has no series.
+    /// Like `set`, for a value that may be unknown. With `None`, the family has no series.
     pub(super) fn set_known(&mut self, name: &'static str, value: Option<impl Into<Value>>) {
         let family = self.add(name);
         if let Some(value) = value {
@@ -85,8 +85,8 @@ impl Families {
         }
     }
 
-    /// The text in the format that the scraper prefers, by its header `Accept`: OpenMetrics 1.0.0,
-    /// or the text format 0.0.4.
+    /// Renders the metrics in the format that the scraper's `Accept` header requests: OpenMetrics
+    /// 1.0.0, or else the Prometheus text format 0.0.4.
     pub fn page(self, accept: Option<&str>) -> Page {
         let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
         let mut registry = Registry::default();
@@ -103,19 +103,19 @@ impl Families {
 }
 
 impl Family {
-    /// Adds a series with these values of the labels.
+    /// Adds a series with these label values.
     pub(super) fn set<const N: usize>(
         &mut self,
         labels: [&str; N],
         value: impl Into<Value>,
     ) -> &mut Family {
-        assert_eq!(N, self.labels.len(), "{} has other labels", self.name);
+        assert_eq!(N, self.labels.len(), "wrong number of labels for {}", self.name);
         self.series.push((labels.map(str::to_owned).to_vec(), value.into()));
         self
     }
 
     fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        // The encoder adds these endings itself.
+        // The encoder appends these suffixes itself.
         let name = match self.kind {
             MetricType::Counter => self.name.strip_suffix("_total"),
             MetricType::Info => self.name.strip_suffix("_info"),
@@ -142,7 +142,7 @@ impl Collector for Families {
 }
 
 impl Value {
-    /// A histogram of times.
+    /// Creates a histogram of durations.
     pub(super) fn times(counts: [u64; BUCKETS + 1], sum: Duration) -> Value {
         Value::Histogram(counts, sum.as_secs_f64(), |place| bound(place).as_secs_f64())
     }
@@ -209,6 +209,6 @@ impl From<&Sizes> for Value {
     }
 }
 
-/// Has the type, the labels and the help of each family, in a row of a table.
+/// The metrics reference, whose table rows define the type, labels and help of each family.
 pub(super) const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

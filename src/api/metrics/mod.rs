@@ -1,14 +1,13 @@
-//! The metrics of a node for Prometheus.
+//! Exports a node's metrics to Prometheus. The values are recorded elsewhere ([`crate::metrics`]).
 //!
-//! **In and out:** [`own`] gives the metrics under Quicraft's names, and [`of_etcd`] those that
-//! dashboards and alerts for etcd ask for, under the names of etcd. [`Families::page`] writes
-//! either as text.
+//! [`native`] collects the metrics under Quicraft's names, and [`of_etcd`] those that etcd
+//! dashboards and alerts query, under etcd's names. [`Families::render`] encodes either as text.
 //!
-//! **Always:** a scrape asks the node's thread nothing, so it is answered while that thread hangs.
-//! `docs/metrics.md` is the only place of a family's type, labels and help. The help tells what to
-//! do when the value is high.
+//! # Invariants
 //!
-//! **Left out:** counting, which happens where the work is done ([`crate::metrics`]).
+//! - A scrape never queries the node's event loop, so it succeeds while that loop is stuck.
+//! - `docs/metrics.md` is the only source of a family's type, labels and help. The help says what
+//!   to do when the value is high.
 
 mod clients;
 #[cfg(feature = "etcd")]
@@ -25,7 +24,7 @@ pub use family::{Families, Page};
 
 use crate::server::{Activity, Service};
 
-/// All metrics of the node. There are few while it reads its data, and has no service.
+/// Collects all native metrics. Only a few exist during recovery, when there is no service yet.
 pub fn own(activity: &Activity, service: Option<&Service>) -> Families {
     let mut families = Families::default();
     node::add_state(&mut families, activity, service);
@@ -41,7 +40,7 @@ pub fn own(activity: &Activity, service: Option<&Service>) -> Families {
     families
 }
 
-/// The metrics that dashboards and alerts for etcd ask for.
+/// Collects the metrics that etcd dashboards and alerts query.
 #[cfg(feature = "etcd")]
 pub fn of_etcd(service: &Service) -> Families {
     let mut families = etcd::families(service, &service.status());

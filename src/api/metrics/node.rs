@@ -1,4 +1,4 @@
-//! The node's part in the cluster, its log, and the times of its work.
+//! Metrics for the node's Raft role, its Raft log, and its latencies.
 
 use super::Families;
 use crate::health::Name;
@@ -15,7 +15,7 @@ pub(super) fn add(families: &mut Families, service: &Service, status: &Status) {
     add_times(families, service);
 }
 
-/// What the node does, also while it has no service.
+/// Adds the node's state, which is available even while the node has no service.
 pub(super) fn add_state(families: &mut Families, activity: &Activity, service: Option<&Service>) {
     let present = match activity.phase() {
         Phase::Joining => "joining",
@@ -35,7 +35,7 @@ pub(super) fn add_state(families: &mut Families, activity: &Activity, service: O
     families.set("quicraft_repairs_total", activity.repairs.get());
 }
 
-/// The log lines of the process.
+/// Adds the counters of the process's log messages.
 pub(super) fn add_lines(families: &mut Families) {
     let lines = families.add("quicraft_log_messages_total");
     for (level, count) in ["error", "warn", "info", "debug"].into_iter().zip(&LOG_LINES) {

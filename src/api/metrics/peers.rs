@@ -1,4 +1,4 @@
-//! The connections with the other nodes, and how far these are.
+//! Metrics for peer connections and replication lag.
 
 use super::Families;
 use super::family::Value;
@@ -23,7 +23,7 @@ pub(super) fn add(families: &mut Families, service: &Service, status: &Status) {
     add("quicraft_peer_lost_packets_total", |peer| peer.passed.lost_packets.into());
     add("quicraft_peer_congestion_window_bytes", |peer| peer.window_bytes.into());
     let lag = families.add("quicraft_peer_lag_entries");
-    // A new leader does not know yet where the others are.
+    // Skip peers whose match index a new leader has not learned yet.
     for peer in status.peers.iter().filter(|peer| peer.match_index > 0) {
         lag.set([&name(peer.id)], status.commit_index.saturating_sub(peer.match_index));
     }

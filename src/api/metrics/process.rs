@@ -1,9 +1,9 @@
-//! What the process takes, under the names that all programs use.
+//! The standard Prometheus `process_*` metrics.
 
 use super::Families;
 use crate::server::process_usage;
 
-/// Adds nothing if the system does not tell.
+/// Adds the process metrics, if the operating system provides them.
 pub(super) fn add(families: &mut Families) {
     let Some(usage) = process_usage() else { return };
     families.set("process_cpu_seconds_total", usage.load.cpu.as_secs_f64());

@@ -1,4 +1,4 @@
-//! The data: store, log files, snapshots, disk.
+//! Metrics for the store, the WAL, snapshots and disk space.
 
 use std::time::Duration;
 

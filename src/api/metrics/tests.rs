@@ -1,4 +1,4 @@
-//! The families against their document, and their text in both formats.
+//! Checks the metric families against `docs/metrics.md`, and tests both output formats.
 
 use super::family::DOCUMENT;
 use super::{Families, own};
@@ -6,7 +6,7 @@ use crate::pki::{Authority, Credentials, Issue};
 use crate::quic::Keyring;
 use crate::server::{Activity, Service};
 
-/// A node that has done nothing.
+/// Returns the service of a node that has not handled any requests.
 fn service() -> Service {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::create(dir.path(), "demo").unwrap();
@@ -19,7 +19,7 @@ fn families() -> Families {
     own(&Activity::default(), Some(&service()))
 }
 
-/// The families in the tables below a title of the document.
+/// Returns the metric names in the tables under a heading of `docs/metrics.md`.
 fn listed(title: &str) -> Vec<&'static str> {
     let (_, part) = DOCUMENT.split_once(title).unwrap();
     let part = part.split("\n## ").next().unwrap();
@@ -42,7 +42,7 @@ fn the_document_lists_the_metrics_for_etcd_in_their_order() {
     service.metrics.calls.get_or_init(Default::default);
     let mut names = names(&super::of_etcd(&service));
     names.retain(|name| !name.starts_with("process_"));
-    assert_eq!(names, listed("\n## Metrics for dashboards of etcd\n"));
+    assert_eq!(names, listed("\n## etcd-compatible metrics\n"));
 }
 
 #[test]

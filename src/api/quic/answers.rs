@@ -1,5 +1,5 @@
-//! The task that answers on a stream: it takes the node's answers of a turn together, and queues
-//! them in one push.
+//! The reply task of a stream. It collects the node's responses from one event-loop iteration and
+//! queues them in a single write.
 
 use super::gets::reply;
 use super::metric_labels::end;
@@ -9,7 +9,7 @@ use crate::node::Answer;
 use crate::proto::client::Reply;
 use crate::raft::NodeId;
 
-/// Answers until the stream ends.
+/// Sends replies until the stream has finished.
 pub(super) async fn run(stream: &Stream) {
     let mut mail = Vec::new();
     while !stream.is_over() {
@@ -29,7 +29,7 @@ pub(super) async fn run(stream: &Stream) {
     }
 }
 
-/// Sends the node's answers, and reads the values for which there are tickets now.
+/// Sends the node's responses, and reads the values of gets that have been granted a read view.
 fn answer(stream: &Stream, mail: &mut Vec<(u64, Answer)>) {
     let is_short =
         |(_, answer): &&(u64, Answer)| matches!(answer, Answer::Applied(_) | Answer::Managed(_));
@@ -37,7 +37,7 @@ fn answer(stream: &Stream, mail: &mut Vec<(u64, Answer)>) {
     let requests = &stream.service.metrics.requests;
     if told > 0 {
         requests.count(Op::Write, End::Ok, told);
-        // The client may be gone.
+        // Ignore the error: the client has disconnected.
         let _ = stream.push(|buffer| {
             for (number, answer) in &*mail {
                 match *answer {
@@ -52,7 +52,7 @@ fn answer(stream: &Stream, mail: &mut Vec<(u64, Answer)>) {
     for (number, answer) in mail.drain(..) {
         match answer {
             Answer::Applied(_) | Answer::Managed(_) => {}
-            // Only tasks that wait for a single answer ask for these.
+            // These responses go only to tasks that await them directly, never to a mailbox.
             Answer::Snapshot(_) | Answer::Fetched(_) => {}
             Answer::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
             Answer::Ticket(ticket) => match stream.take_waiting(number) {

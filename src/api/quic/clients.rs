@@ -1,4 +1,4 @@
-//! Connections of clients, each with its streams.
+//! Accepts native client connections and their streams.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::quic::{self, FrameReader, FrameWriter, HalfFrames, Keyring};
 use crate::server::{Caller, Connected, Window};
 use crate::task;
 
-/// Accepts clients for as long as the endpoint lives.
+/// Accepts clients until the endpoint is closed.
 pub(super) async fn accept(streams: Arc<Streams>, endpoint: Endpoint, keyring: Keyring) {
     while let Some(incoming) = endpoint.accept().await {
         let Some(admitted) = streams.service.gates.client.admit(incoming) else { continue };
@@ -37,12 +37,12 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     let _connected = Connected::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());
     let half_frames = HalfFrames::new(Arc::clone(&caller.account.halves));
-    // Readers that wait for room would never see the end of their connection, and keep their bytes.
+    // Wake readers that wait for memory, or they would miss the close and keep their buffers.
     let _end = scopeguard::guard(Arc::clone(&half_frames), |half_frames| half_frames.end());
     let frame_bytes_max = service.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = Window::new(Arc::clone(&caller.account));
     widen(&mut window, &connection);
-    // Requests share the first stream. Large ones and scans use the others, at a lower priority.
+    // Small requests share the first stream. Large ones and scans use others, at lower priority.
     let mut is_shared = true;
     let mut fenced = std::pin::pin!(service.membership.fenced(&caller.identity.who));
     loop {
@@ -69,12 +69,12 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     }
 }
 
-/// Ends a connection whose client does not keep to the protocol.
+/// Handles a stream error, and closes the connection unless the client merely reset the stream.
 fn end(connection: &Connection, stream: &Stream, error: &quic::Error) {
     let (client, refusals) = (&stream.caller.identity, &stream.service.gates.client.refusals);
-    let cut_off = format!("{client} is cut off: {error}");
+    let cut_off = format!("disconnecting {client}: {error}");
     match error {
-        // The client has given up this stream; the others go on.
+        // The client has reset this stream; its other streams are unaffected.
         quic::Error::StreamEnded { .. } => return,
         quic::Error::OtherVersions(theirs) => {
             let text = format!("refused: {}", theirs.disagreement(client.name(), "this node"));
@@ -89,7 +89,7 @@ fn end(connection: &Connection, stream: &Stream, error: &quic::Error) {
     connection.close(Closing::Malformed.into(), b"malformed frame");
 }
 
-/// Begins to answer on a stream.
+/// Registers a stream and spawns its writer and reply tasks.
 fn begin(
     streams: &Arc<Streams>,
     send: SendStream,
@@ -99,7 +99,7 @@ fn begin(
 ) -> Arc<Stream> {
     let limit_bytes = REPLY_BYTES_MAX + streams.service.value_bytes_max;
     let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(&caller.account.replies));
-    // Its error is the end of the stream, which the reader sees as well.
+    // Ignore the driver's error: the stream is closed, which the reader detects as well.
     task::spawn(driver.drive(send));
     let stream = streams.open(writer, is_shared, Arc::clone(caller), Arc::clone(limits));
     let (streams, answering) = (Arc::clone(streams), Arc::clone(&stream));
@@ -110,7 +110,7 @@ fn begin(
     stream
 }
 
-/// Widens a connection's window as far as the limits allow.
+/// Grows a connection's flow-control windows as far as the memory limits allow.
 fn widen(window: &mut Window, connection: &Connection) {
     if window.widen() {
         connection.set_receive_window(window.bytes().into());
@@ -118,5 +118,5 @@ fn widen(window: &mut Window, connection: &Connection) {
     }
 }
 
-/// Answers that wait for one stream's client, beside one value of the greatest length.
+/// The limit on unread replies per stream, in addition to one value of the maximum size.
 const REPLY_BYTES_MAX: usize = 16 << 20;

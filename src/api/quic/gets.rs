@@ -1,4 +1,4 @@
-//! Gets that arrived together: they share one ticket and are read together.
+//! Batches the gets that arrive together, so that they share one read view.
 
 use super::rows;
 use crate::node::Ticket;
@@ -9,16 +9,16 @@ use crate::proto::limits::LARGE_BYTES;
 use crate::quic::Weight;
 use crate::server::Account;
 
-/// Gets that share a ticket; see the module.
+/// A batch of gets that share a read view.
 #[derive(Default)]
 pub(super) struct Gets {
-    /// The keys, one after the other. They are copied, so that no buffer of the network is kept
+    /// The concatenated keys. They are copied, so that the batch does not keep a network buffer
     /// alive.
     keys: Vec<u8>,
     asked: Vec<Asked>,
-    /// The number of answered ones.
+    /// The number of gets that have been replied to.
     answered: usize,
-    /// Their memory, which counts for the principal until they are dropped.
+    /// The batch's memory charge against the principal, released on drop.
     weight: Option<Weight>,
 }
 
@@ -35,18 +35,18 @@ impl Gets {
         self.asked.push(Asked { request_id, key_end, revision });
     }
 
-    /// Counts their memory until they are dropped.
+    /// Charges the batch's memory to the account until the batch is dropped.
     pub(super) fn count_for(&mut self, account: &Account) {
         let bytes = self.keys.len() + self.asked.len() * size_of::<Asked>();
         self.weight = Some(account.held.weigh(bytes));
     }
 
-    /// The name of the group: the number of the first request.
+    /// The ID of the batch: the request ID of its first get.
     pub(super) fn name(&self) -> Option<u64> {
         self.asked.first().map(|first| first.request_id)
     }
 
-    /// The number of unanswered ones.
+    /// The number of gets that have not been replied to.
     pub(super) fn left(&self) -> usize {
         self.asked.len() - self.answered
     }
@@ -58,8 +58,8 @@ impl Gets {
         self.answered = self.asked.len();
     }
 
-    /// Reads one after the other, until the answers take `room` bytes. One answer may exceed that.
-    /// Long values are not sent on a shared stream.
+    /// Reads values in order until the replies take `capacity` bytes; the last one may exceed it.
+    /// On a shared stream, a large value is replaced by [`Reply::Large`].
     pub(super) fn read(
         &mut self,
         ticket: &Ticket,
@@ -102,7 +102,7 @@ impl Gets {
     }
 }
 
-/// Appends the answer to one request.
+/// Appends the reply frame for one request.
 pub(super) fn reply(buffer: &mut Vec<u8>, request_id: u64, reply: &Reply<'_>) {
     encode_frame(buffer, FrameKind::Reply, request_id, |body| proto::encode(reply, body));
 }

@@ -1,4 +1,4 @@
-//! Questions to this node about itself, and requests about certificates.
+//! Handles `Inspect` requests: node diagnostics, tokens and certificate operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::proto::report::Question;
 use crate::server::{Check, Facts, check_joining};
 use crate::task;
 
-/// Answers a question, perhaps later.
+/// Handles an `Inspect` request. The reply may be sent later by a spawned task.
 ///
 /// # Errors
-/// The refusal for the answer.
+/// The rejection to send to the client.
 pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
     let (caller, service) = (Arc::clone(&stream.caller), Arc::clone(&stream.service));
     caller.may(&[accesses::of_inspect(&question)])?;
@@ -35,7 +35,7 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
         }),
         Inspect::LogLevel { target, level, for_ms } => {
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
-            let level = level.to_string().parse().expect("tracing has the same names");
+            let level = level.to_string().parse().expect("tracing uses the same level names");
             let changed = own()?.set_level(caller.identity.name(), target.as_deref(), level, time);
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
             stream.answer_alone(number, &done);
@@ -86,7 +86,7 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
     Ok(())
 }
 
-/// Answers once the reply is known.
+/// Spawns a task that awaits the reply and sends it.
 fn reply_later(
     number: u64,
     stream: &Arc<Stream>,
@@ -98,7 +98,7 @@ fn reply_later(
     });
 }
 
-/// Answers with files once they are made.
+/// Spawns a task that awaits the files and sends them as a report.
 fn send_later(
     number: u64,
     stream: &Arc<Stream>,
@@ -119,17 +119,17 @@ fn file(File { name, content }: &File) -> ReportFile<'_> {
     ReportFile { name, content }
 }
 
-/// Does work for which a disk may be needed beside the node's turns.
+/// Runs work that may block on disk I/O on a blocking thread, off the node's event loop.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
 ) -> Result<T, Refusal> {
-    // It fails only while the node stops.
+    // Joining the thread fails only while the node is shutting down.
     task::spawn_blocking(work).await.unwrap_or(Err(Refusal::BUSY))
 }
 
 fn json(name: &'static str, content: &impl Serialize) -> File {
     let written = serde_json::to_vec(content);
-    File { name, content: written.expect("a Vec takes any length, and the keys are texts") }
+    File { name, content: written.expect("the content serializes to JSON") }
 }
 
 fn findings(facts: &Facts) -> Vec<Finding> {
@@ -140,8 +140,8 @@ fn findings(facts: &Facts) -> Vec<Finding> {
     all.collect()
 }
 
-/// The log lines of this process.
+/// Returns this process's diagnostics, which retain its recent log messages.
 fn own() -> Result<&'static Diagnostics, Refusal> {
-    let reason = "this process keeps no log lines".to_owned();
+    let reason = "this process does not retain its logs".to_owned();
     diagnostics::own().ok_or(Refusal::Invalid { reason })
 }

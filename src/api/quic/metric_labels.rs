@@ -1,10 +1,10 @@
-//! What requests ask and how they end, in the words of the metrics.
+//! Maps request types and rejections to metric labels.
 
 use crate::metrics::{End, Op};
 use crate::proto::client::Refusal;
 use crate::proto::frame::FrameKind;
 
-/// The subject of a request.
+/// Returns the `op` label for a request frame.
 pub(super) fn op(kind: FrameKind) -> Op {
     match kind {
         FrameKind::Get => Op::Get,
@@ -17,7 +17,7 @@ pub(super) fn op(kind: FrameKind) -> Op {
     }
 }
 
-/// The end of a refused request.
+/// Returns the `code` label for a rejected request.
 pub(super) fn end(refusal: &Refusal) -> End {
     match refusal {
         Refusal::NotLeader { .. } => End::NotLeader,

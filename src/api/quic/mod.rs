@@ -1,14 +1,13 @@
-//! The door for Quicraft's own clients: pipelined frames over QUIC.
+//! The native frontend: serves Quicraft's own clients with pipelined frames over QUIC.
 //!
-//! **In and out:** [`open`] serves the port for clients. The first stream of a connection carries
-//! all short requests. Long ones, scans, watches and snapshots have a stream of their own, at a
-//! lower priority.
+//! [`open`] serves the native port. The first stream of a connection carries all small requests.
+//! Large requests, scans, watches and snapshots each use a dedicated stream, at a lower priority.
 //!
-//! **Always:** a stream has two tasks: `requests` reads frames and calls the service, `answers`
-//! sends the answers. While a client does not read its answers, its requests are not read either.
-//! After a while its stream ends (`streams`).
+//! Each stream has two tasks: `requests` reads frames and calls the service, and `replies` sends
+//! the responses. While a client does not read its replies, its requests are not read either, and
+//! after a timeout its stream is reset (`streams`).
 //!
-//! **Left out:** rights and leadership, which [`crate::server::Service`] knows.
+//! Authorization and leadership are handled by [`crate::server::Service`].
 
 mod answers;
 mod clients;
@@ -34,7 +33,7 @@ use crate::quic::Keyring;
 use crate::server::Service;
 use crate::task;
 
-/// Serves clients for as long as the endpoint lives.
+/// Serves clients until the endpoint is closed.
 pub fn open(service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) {
     let streams = Arc::new(streams::Streams::new(service));
     task::spawn(streams::watch(Arc::downgrade(&streams)));

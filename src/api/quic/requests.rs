@@ -1,5 +1,5 @@
-//! The task that reads a stream: it takes frames, checks limits, and hands all requests of one read
-//! to the node at once.
+//! The request task of a stream. It reads frames, enforces limits, and submits all requests from
+//! one read to the node as a batch.
 
 use std::sync::Arc;
 
@@ -21,10 +21,10 @@ use crate::raft::ChangeRefused;
 use crate::server::{Awaited, Requests, Service, check_joining};
 use crate::task;
 
-/// Reads a stream to its end.
+/// Reads and handles requests until the stream ends.
 ///
 /// # Errors
-/// Those of the stream. A client that sends invalid frames loses its connection.
+/// On a stream error or an invalid frame. The caller closes the connection for invalid frames.
 pub(super) async fn serve(
     stream: &Arc<Stream>,
     mut reader: FrameReader,
@@ -62,11 +62,11 @@ pub(super) async fn serve(
     result
 }
 
-/// The state for handling the requests of a stream.
+/// Dispatches the requests of one stream.
 pub(super) struct Asking {
     stream: Arc<Stream>,
     requests: Requests,
-    /// What the client speaks, if it was greeted in versions that are unknown here.
+    /// The client's protocol versions, if its hello shares none with this node.
     other_versions: Option<Versions>,
 }
 
@@ -94,7 +94,7 @@ impl Asking {
             };
             match asked {
                 Ok(()) if op == Op::Status => service.metrics.requests.count(op, End::Ok, 1),
-                // The others are counted with their answers.
+                // Other requests are counted when they are replied to.
                 Ok(()) => {}
                 Err(refusal) => stream.finish(request_id, op, Some(Reply::Refused(refusal))),
             }
@@ -103,7 +103,7 @@ impl Asking {
             linearizable.count_for(account);
             stream.wait(linearizable);
             let asker = stream.mailbox.asker(name);
-            // The rights to each key were checked before.
+            // Each key was authorized when its get was added to the batch.
             self.requests.add(&stream.caller, &[], Request { asker, body: RequestBody::Read });
         }
         service.ask(&mut self.requests);
@@ -119,7 +119,7 @@ impl Asking {
         }
     }
 
-    /// Handles every request but gets.
+    /// Handles any request other than a get.
     fn request(&mut self, frame: Frame) -> Result<(), Refusal> {
         let (number, stream) = (frame.request_id, &self.stream);
         let (service, caller) = (&stream.service, &stream.caller);
@@ -134,7 +134,7 @@ impl Asking {
                 task::spawn(txn::run(frame, Arc::clone(stream)));
             }
             FrameKind::Lease => {
-                let request = decode(&frame, "request about leases")?;
+                let request = decode(&frame, "lease request")?;
                 let asker = stream.mailbox.asker(number);
                 self.requests.add_lease(caller, asker, request, false);
             }
@@ -155,14 +155,14 @@ impl Asking {
                 stream.answer_alone(number, &Reply::Status(Box::new(service.status())));
             }
             FrameKind::Inspect => {
-                let question = decode(&frame, "question about this node")?;
+                let question = decode(&frame, "inspect request")?;
                 inspect::answer(number, question, stream)?;
             }
             FrameKind::Scan | FrameKind::Watch | FrameKind::AskSnapshot => {
                 answer_long(frame, stream)?;
             }
             FrameKind::Manage => {
-                let manage: Manage = decode(&frame, "change of the cluster")?;
+                let manage: Manage = decode(&frame, "cluster management request")?;
                 check_manage(&manage, &caller.identity.who).map_err(|reason| invalid(&reason))?;
                 let is_join = matches!(manage, Manage::Add { .. });
                 let access = Access::all(if is_join { Verb::Join } else { Verb::Manage });
@@ -176,7 +176,7 @@ impl Asking {
     }
 }
 
-/// Adds a get to those that need the newest state, or to the others.
+/// Validates a get and adds it to the linearizable or the local batch.
 fn get(
     frame: &Frame,
     stream: &Stream,
@@ -200,14 +200,14 @@ fn get(
     Ok(())
 }
 
-/// Handles a request with a long answer.
+/// Starts a scan, a watch or a snapshot transfer, each of which needs a dedicated stream.
 fn answer_long(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
     if !stream.take_for_scan() {
-        return Err(invalid("scans, watches and snapshots need a stream of their own"));
+        return Err(invalid("scans, watches and snapshots require a dedicated stream"));
     }
     let (number, stream) = (frame.request_id, Arc::clone(stream));
     match frame.kind {
-        // Copied, so that no buffer of the network is kept alive.
+        // Copy the body, so that the scan does not keep a network buffer alive.
         FrameKind::Scan => task::spawn(scan::run(number, frame.body.to_vec(), stream)),
         FrameKind::Watch => task::spawn(watch::run(frame, stream)),
         _ => task::spawn(snapshot::run(number, stream)),
@@ -228,7 +228,7 @@ fn hello(service: &Service, version: u16) -> HelloReply {
     }
 }
 
-/// A removed node is told the reason before its connection ends.
+/// Rejects requests from a removed node, so that it learns why before it is disconnected.
 fn check_fence(service: &Service, identity: &Identity) -> Result<(), Refusal> {
     if !service.membership.is_fenced(&identity.who) {
         return Ok(());
@@ -248,7 +248,7 @@ fn decode<'a, T: serde::Deserialize<'a>>(
     proto::decode(&frame.body, what).map_err(|error| invalid(&error.to_string()))
 }
 
-/// With a node's certificate a client may join under its own name, and do nothing else.
+/// Validates a join request: a node certificate permits joining only under its own name.
 fn check_manage(manage: &Manage, who: &Who) -> Result<(), String> {
     let Manage::Add { name, peer_address, client_address, .. } = manage else { return Ok(()) };
     check_joining(name, [peer_address, client_address], who)

@@ -1,10 +1,10 @@
-//! Rows and results of the store in the form of the protocol.
+//! Converts store rows and transaction results to their wire types.
 
 use crate::proto::client::{self, Meta, StepResult};
 use crate::proto::lease::LeaseId;
 use crate::store::{self, Versioned};
 
-/// The history of a value.
+/// Returns the metadata of a value: its revisions, version and lease.
 pub(super) fn meta(found: &Versioned<'_>) -> Meta {
     Meta {
         revision: found.revision.0,
@@ -14,7 +14,7 @@ pub(super) fn meta(found: &Versioned<'_>) -> Meta {
     }
 }
 
-/// A row with its value.
+/// Converts a store row to a wire row.
 pub(super) fn row<'a>(row: &store::Row<'a>) -> client::Row<'a> {
     client::Row { key: row.key, value: row.value, meta: meta(&row.versioned()) }
 }

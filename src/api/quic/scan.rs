@@ -1,4 +1,4 @@
-//! Scans: each reads the store at one revision, page by page, at the client's pace.
+//! Serves scans. A scan reads the store at one revision, page by page, at the client's pace.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ struct Place {
     more: bool,
 }
 
-/// Answers an encoded scan once it may read, and ends its stream.
+/// Decodes and runs a scan, and then closes its stream.
 pub(super) async fn run(request_id: u64, scan: Vec<u8>, stream: Arc<Stream>) {
     let last = match proto::decode(&scan, "scan") {
         Ok(scan) => answer(request_id, &scan, &stream).await,
@@ -38,7 +38,7 @@ pub(super) async fn run(request_id: u64, scan: Vec<u8>, stream: Arc<Stream>) {
     stream.end();
 }
 
-/// Sends page after page, and returns the last reply; nothing if the client is gone.
+/// Sends the pages and returns the final reply, or `None` if the client has disconnected.
 async fn answer(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Reply<'static>> {
     let service = &stream.service;
     let accesses = [Access::range(Verb::Read, keys(scan))];
@@ -50,11 +50,11 @@ async fn answer(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Rep
     let mut place = Place { after: None, rows: 0, is_over: false, more: false };
     let (mut reader, mut has_begun) = (Some(reader), false);
     while !place.is_over {
-        // One page in each turn of the runtime: heartbeats pass between them.
+        // Yield between pages, so that a scan does not delay heartbeats.
         tokio::task::yield_now().await;
         if timeout(READER_PATIENCE, stream.room(QUEUED_BYTES_MAX)).await.is_err() {
-            // The store may have moved to other memory. A scan whose client reads nothing must not
-            // keep this one.
+            // Drop the reader: a stalled scan must not pin memory that the store may have replaced
+            // in the meantime.
             reader = None;
         }
         stream.room(QUEUED_BYTES_MAX).await.ok()?;
@@ -80,7 +80,7 @@ async fn answer(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Rep
     Some(Reply::ScanEnd { rows: place.rows, revision: at.0, more: place.more })
 }
 
-/// Another reader of the same revision, if that is still readable.
+/// Returns a new reader for revision `at`, unless that revision has been compacted.
 fn read_on(service: &Service, at: Revision) -> Result<Reader, Refusal> {
     let ticket = service.read_now()?;
     ticket.at(Some(at.0))?;
@@ -91,7 +91,7 @@ fn keys<'a>(scan: &Scan<'a>) -> KeyRange<'a> {
     KeyRange::between(scan.from, scan.to.map(|to| &to[..]))
 }
 
-/// The rows of the next page. There may be none though others follow.
+/// Returns the rows of the next page. A page may be empty even though more rows follow.
 fn page<'r>(
     scan: &Scan<'_>,
     (reader, at): (&'r Reader, Revision),
@@ -117,7 +117,7 @@ fn page<'r>(
             }
         };
         if !scan.filter.fits(row.revision.0, row.create_revision.0) {
-            // Rows that are left out cost a page as much as deleted keys do.
+            // Filtered rows count against the page's step limit, like deleted keys.
             place.after = Some(row.key.to_vec());
             if steps == 0 {
                 place.is_over = false;
@@ -145,12 +145,12 @@ fn page<'r>(
     page
 }
 
-/// Keys that one page visits, deleted ones included. A long run of deleted keys must not delay the
-/// node.
+/// The maximum number of keys that one page visits, including deleted keys, so that a long run of
+/// deleted keys cannot stall the node.
 const PAGE_STEPS_MAX: usize = 4 * SCAN_PAGE_ROWS_MAX;
-/// Pages that wait for a slow client. The scan waits too.
+/// The limit on pages queued for a slow client, in bytes. At the limit, the scan pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
-/// How long a waiting scan keeps its reader.
+/// How long a scan that is blocked on its client keeps its store reader.
 const READER_PATIENCE: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn a_long_row_of_deleted_keys_is_passed_in_steps() {
         let options = Options::new(64 << 20, 1);
-        let mut store = Store::new(options).expect("there is room");
+        let mut store = Store::new(options).expect("memory for the store is available");
         let session = match store.apply(Index(1), Principal(1), &Command::OpenSession) {
             Outcome::SessionOpened(session) => session,
             other => panic!("{other:?}"),

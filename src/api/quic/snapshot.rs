@@ -1,5 +1,5 @@
-//! Snapshots for clients: the snapshot file of a moment after the request. It is sent on the
-//! request's own stream, at the lowest priority and a limited rate.
+//! Streams a backup to a client: a snapshot taken after the request arrived. It is sent on the
+//! request's dedicated stream, at the lowest priority and a limited rate.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,18 +12,18 @@ use crate::metrics::Op;
 use crate::proto::client::{Refusal, Reply};
 use crate::server::{Sending, SourceError};
 
-/// Sends the snapshot once the node has one that is new enough, and ends the stream.
+/// Sends a snapshot as soon as the node has a recent enough one, and then closes the stream.
 pub(super) async fn run(request_id: u64, stream: Arc<Stream>) {
     let sent = send(request_id, &stream).await;
     stream.finish(request_id, Op::Snapshot, sent.err().map(Reply::Refused));
     stream.end();
 }
 
-/// Ends early if the client is gone, or if the file becomes unreadable. The client then sees that
-/// the file is too short.
+/// Stops early if the client disconnects or the file becomes unreadable. In the latter case, the
+/// client detects that the file is truncated.
 async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
     let snapshots = &stream.service.snapshots;
-    // Tells whether the client is still there.
+    // Returns whether the client is still connected.
     let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
     let mut signs_of_life = interval(SIGN_OF_LIFE);
     let mut made = pin!(stream.service.snapshot(&stream.caller));
@@ -39,9 +39,9 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
         }
     };
     let mut file = Sending::open(snapshots, index).await.map_err(|error| {
-        tracing::warn!("the snapshot at index {index} cannot be read for a client: {error}");
+        tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
         tell_damage(&error);
-        // The client asks again, and gets another one.
+        // The client retries and gets a different snapshot.
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
     let mut throttle = snapshots.throttle();
@@ -51,7 +51,7 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
             Ok(chunk) if chunk.is_empty() => break,
             Ok(chunk) => chunk,
             Err(error) => {
-                tracing::warn!("a snapshot for a client broke off: {error}");
+                tracing::warn!("a snapshot transfer to a client failed: {error}");
                 tell_damage(&error);
                 break;
             }
@@ -62,8 +62,8 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Bytes that wait for a slow client. Reading the file waits too.
+/// The limit on bytes queued for a slow client. At the limit, reading the file pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
-/// How often a waiting client gets a sign of life.
+/// The interval between keep-alives to a client that is waiting for the snapshot.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
 const RETRY_MS: u32 = 100;

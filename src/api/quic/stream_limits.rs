@@ -1,23 +1,23 @@
-//! The streams that a client may have open on one connection: some for requests, and one more for
-//! each watch.
+//! Adjusts a connection's limit on concurrent streams: a fixed number for requests, plus one per
+//! watch.
 //!
-//! quinn keeps a slot for each permitted stream, so only as many are permitted as are needed soon.
+//! quinn allocates state for every permitted stream, so the limit is raised only as needed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::quic::{CLIENT_STREAMS_MAX, Connection};
 
-/// The streams of a connection; see the module.
+/// The concurrent stream limit of one connection.
 #[derive(Default)]
 pub(super) struct StreamLimits {
-    /// `None` in tests without a network.
+    /// The connection; `None` in tests without a network.
     connection: Option<Connection>,
     watches: AtomicU32,
     permitted: AtomicU32,
 }
 
-/// The stream of a watch.
+/// Counts a stream as a watch stream until dropped.
 pub(super) struct StreamPermit {
     limits: Arc<StreamLimits>,
 }
@@ -28,13 +28,13 @@ impl StreamLimits {
         Arc::new(StreamLimits { connection: Some(connection), watches, permitted })
     }
 
-    /// A stream is a watch's for as long as the result lives. Another one is permitted in its
-    /// place.
+    /// Counts a stream as a watch stream while the permit lives, and raises the connection's limit
+    /// so that the watch does not reduce the streams available for requests.
     pub(super) fn take(self: &Arc<StreamLimits>) -> StreamPermit {
         let watches = self.watches.fetch_add(1, Ordering::Relaxed) + 1;
         let needed = watches + CLIENT_STREAMS_MAX;
-        // quinn announces new streams only in lots of an eighth of all. So a quarter is always in
-        // reserve.
+        // quinn announces new stream credit only in batches of 1/8 of the limit, so always keep 25%
+        // of headroom.
         if self.permitted.load(Ordering::Relaxed) < needed + needed / 4 {
             let permitted = needed + needed / 2;
             self.permitted.store(permitted, Ordering::Relaxed);

@@ -1,11 +1,11 @@
-//! Streams of clients: the unanswered questions of each, and the answers that its client has not
-//! read.
+//! The state of native client streams: their pending requests and unread replies.
 //!
-//! **Always:** a stream with unread answers takes no more requests. A get without room for its
-//! answer is held as a question of a few bytes. Its value is read once the client has taken earlier
-//! answers, so no value waits as a copy. A stream ends if its client reads nothing for long, or if
-//! a request is not complete in time. Each question counts for its principal until it is answered,
-//! also when its stream is gone.
+//! # Invariants
+//!
+//! - A stream with too many unread replies accepts no more requests.
+//! - A get whose reply does not fit is deferred; its value is read later and never buffered.
+//! - A stream is reset if its client stops reading or leaves a request incomplete for too long.
+//! - A request is charged to its principal until it completes, even after its stream is closed.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,46 +26,46 @@ use crate::proto::{STREAM_HALF_FRAME, STREAM_NOT_TAKEN};
 use crate::quic::{FrameWriter, IdMap, Progress, PushError};
 use crate::server::{Awaited, Caller, Service};
 
-/// All streams of the door.
+/// The registry of all open streams on the native port.
 pub(super) struct Streams {
     pub(super) service: Arc<Service>,
     open: Mutex<IdMap<Arc<Stream>>>,
     next_id: AtomicU64,
 }
 
-/// A client's stream.
+/// A client's QUIC stream.
 pub(super) struct Stream {
     id: u64,
     pub(super) writer: FrameWriter,
     pub(super) service: Arc<Service>,
     pub(super) caller: Arc<Caller>,
-    /// Many requests share it, so no long answer may delay the others.
+    /// Whether many requests share this stream, so that it must not carry large replies.
     pub(super) is_shared: bool,
-    /// The streams of the connection.
+    /// The stream limit of the connection that this stream belongs to.
     pub(super) limits: Arc<StreamLimits>,
-    /// The place for the node's answers.
+    /// The mailbox that receives the node's responses for this stream.
     pub(super) mailbox: Arc<Mailbox>,
     state: Mutex<State>,
-    /// Rung when the stream's reader has to check it.
+    /// Wakes the request task to check whether it may read again or must stop.
     pub(super) attention: Notify,
 }
 
 #[derive(Default)]
 struct State {
-    /// Unanswered questions.
+    /// The number of requests that have not been replied to.
     pending: usize,
-    /// The client asks nothing more here.
+    /// Whether the client will send no more requests on this stream.
     ending: bool,
-    /// It belongs to a scan or a save.
+    /// Whether the stream is reserved for a scan, a watch or a snapshot.
     scans: bool,
-    /// Gets that wait for a ticket, oldest first.
+    /// Batches of gets that are waiting for a read view, oldest first.
     waiting: VecDeque<Gets>,
-    /// Gets that wait for room for their answers, oldest first.
+    /// Batches of gets that are waiting for buffer space for their replies, oldest first.
     held: VecDeque<Gets>,
-    /// The code with which it was ended.
+    /// The error code with which the stream was reset because it stalled.
     ended: Option<u32>,
     progress: Arc<Progress>,
-    /// The last seen incomplete request, and since when it is incomplete.
+    /// The partial request frame observed last, and the time at which it was first observed.
     half_frame: Option<(Option<u64>, Instant)>,
     taken: Option<(u64, Instant)>,
 }
@@ -98,21 +98,21 @@ impl Streams {
         stream
     }
 
-    /// Removes a stream that has ended.
+    /// Unregisters a stream that has finished.
     pub(super) fn forget(&self, stream: &Stream) {
         self.open.lock().remove(&stream.id);
         self.tell_slow(stream);
     }
 
-    /// Tells of a client that has not taken its answers for a while.
+    /// Reports the stream's longest wait for its client to the slow-client log.
     fn tell_slow(&self, stream: &Stream) {
         let waited = stream.writer.take_longest_wait();
         let client = &stream.caller.identity;
         self.service.slow_clients.waited(client, Awaited::Answer, waited);
     }
 
-    /// Ends streams whose client has read nothing for long although answers wait. Also ends streams
-    /// with a request that is incomplete for as long. Called once a second.
+    /// Resets streams whose client has left replies unread, or a request incomplete, for too long.
+    /// Called once per second.
     pub(super) fn end_stuck(&self, now: Instant) {
         let counts = &self.service.accounts.counts;
         for stream in self.open.lock().values() {
@@ -121,7 +121,7 @@ impl Streams {
             let is_not_taken = code == STREAM_NOT_TAKEN;
             let count = if is_not_taken { &counts.not_taken } else { &counts.half_frames };
             count.fetch_add(1, Ordering::Relaxed);
-            // A wait that does not end is measured nowhere else.
+            // Report the wait here: it never completes, so nothing else measures it.
             let awaited = if is_not_taken { Awaited::Answer } else { Awaited::Request };
             let client = &stream.caller.identity;
             self.service.slow_clients.waited(client, awaited, STUCK_PATIENCE);
@@ -139,7 +139,7 @@ impl Streams {
     }
 }
 
-/// Searches for stuck streams, once a second.
+/// Resets stalled streams, checking once per second.
 pub(super) async fn watch(streams: Weak<Streams>) {
     let mut ticker = interval(Duration::from_secs(1));
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -150,45 +150,45 @@ pub(super) async fn watch(streams: Weak<Streams>) {
     }
 }
 
-/// The side that asks.
+/// Methods for the request task.
 impl Stream {
-    /// The number of further questions that may wait for their answers.
+    /// The number of additional pending requests that the stream and its principal may have.
     pub(super) fn request_room(&self) -> usize {
         let own = STREAM_REQUESTS_MAX.saturating_sub(self.state.lock().pending);
         own.min(self.caller.account.request_room())
     }
 
-    /// Adds so many waiting questions.
+    /// Counts new requests as pending.
     pub(super) fn asked(&self, questions: usize) {
         self.state.lock().pending += questions;
         self.caller.account.asked(questions);
     }
 
-    /// Adds gets that wait for a ticket.
+    /// Queues a batch of gets until the node grants it a read view.
     pub(super) fn wait(&self, gets: Gets) {
         self.state.lock().waiting.push_back(gets);
     }
 
-    /// Registers the progress of the stream's reader.
+    /// Registers the frame reader's progress, which is used to detect stalled requests.
     pub(super) fn show(&self, progress: Arc<Progress>) {
         self.state.lock().progress = progress;
     }
 
-    /// Reserves the stream for one long answer; false if it has others.
+    /// Reserves the stream for one streaming reply. False if it is shared or already reserved.
     pub(super) fn take_for_scan(&self) -> bool {
         !self.is_shared && !std::mem::replace(&mut self.state.lock().scans, true)
     }
 
-    /// The client asks nothing more here: the stream ends with its last answer.
+    /// Marks the end of the client's requests. The stream closes after the last reply.
     pub(super) fn end(&self) {
         self.state.lock().ending = true;
         self.answered(0);
     }
 
-    /// Waits until the stream may be read. Its answers have room then, or the client is gone.
+    /// Waits until more requests may be read: there is space for replies, or the client is gone.
     ///
     /// # Errors
-    /// The code that ended the stream, because it was stuck.
+    /// The error code with which the stream was reset because it stalled.
     pub(super) async fn until_clear(&self) -> Result<(), u32> {
         loop {
             let (holds, ended) = {
@@ -209,12 +209,12 @@ impl Stream {
     }
 }
 
-/// The side that answers.
+/// Methods for sending replies.
 impl Stream {
-    /// Waits until less than `bytes` are queued here, and the principal's answers have room.
+    /// Waits until fewer than `bytes` are queued and the principal is below its reply limit.
     ///
     /// # Errors
-    /// [`PushError::Closed`] if the client is gone.
+    /// [`PushError::Closed`] if the client has disconnected.
     pub(super) async fn room(&self, bytes: usize) -> Result<(), PushError> {
         while !self.has_room(bytes) {
             if self.writer.is_closed() {
@@ -223,27 +223,27 @@ impl Stream {
             self.writer.room(bytes).await;
             tokio::select! {
                 () = self.caller.account.replies.room() => {}
-                // Resolves only with the end of the stream.
+                // Completes only when the stream is closed.
                 () = self.writer.room(0) => {}
             }
         }
         Ok(())
     }
 
-    /// Whether less than `bytes` are queued here, and the principal's answers have room.
+    /// Whether fewer than `bytes` are queued and the principal is below its reply limit.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.writer.room_bytes(bytes) > 0 && !self.caller.account.replies.is_full()
     }
 
-    /// The gets of this name that wait for a ticket.
+    /// Removes and returns the batch with this ID from those that are waiting for a read view.
     pub(super) fn take_waiting(&self, name: u64) -> Option<Gets> {
         let waiting = &mut self.state.lock().waiting;
-        // Tickets arrive in the order of the requests, unless a client uses a number twice.
+        // Read views arrive in request order, unless a client reuses a request ID.
         let place = waiting.iter().position(|gets| gets.name() == Some(name))?;
         waiting.remove(place)
     }
 
-    /// Reads as many as there is room for, and holds the others.
+    /// Replies to as many gets as there is buffer space for, and defers the rest.
     pub(super) fn read(&self, mut gets: Gets, ticket: &Ticket) {
         gets.warm_up(ticket);
         while gets.left() > 0 {
@@ -263,13 +263,13 @@ impl Stream {
         }
     }
 
-    /// Whether gets wait for room.
+    /// Whether any gets are waiting for buffer space.
     pub(super) fn holds(&self) -> bool {
         !self.state.lock().held.is_empty()
     }
 
-    /// Reads the held gets. The state is newer than at their request, so the result is fresh
-    /// enough.
+    /// Reads the deferred gets from the current state. That state is at least as new as the view
+    /// that they were granted, so linearizability is preserved.
     pub(super) fn read_held(&self) {
         let held = std::mem::take(&mut self.state.lock().held);
         for gets in held {
@@ -287,48 +287,48 @@ impl Stream {
 
     pub(super) fn refuse(&self, mut gets: Gets, refusal: &Refusal) {
         let count = gets.left();
-        // The client may be gone.
+        // Ignore the error: the client has disconnected.
         let _ = self.push(|buffer| gets.refuse(refusal, buffer));
         self.answered(count);
     }
 
-    /// Answers one request here.
+    /// Queues a reply to one request.
     ///
     /// # Errors
-    /// If the client is gone, or does not read its answers.
+    /// If the client has disconnected or has too many unread replies.
     pub(super) fn reply(&self, request_id: u64, answer: &Reply<'_>) -> Result<(), PushError> {
         self.push(|buffer| reply(buffer, request_id, answer))
     }
 
-    /// Answers a request that needs no turn of the node.
+    /// Replies to a request that does not go through the node's event loop, and completes it.
     pub(super) fn answer_alone(&self, request_id: u64, answer: &Reply<'_>) {
-        // The client may be gone.
+        // Ignore the error: the client has disconnected.
         let _ = self.reply(request_id, answer);
         self.answered(1);
     }
 
-    /// Ends a request about `op` with its last reply, and counts how it has ended. Without a reply
-    /// it was answered, or its client has gone.
+    /// Completes a request with its final reply and records the result in the metrics. `last` is
+    /// `None` if the reply has already been sent or the client has disconnected.
     pub(super) fn finish(&self, request_id: u64, op: Op, last: Option<Reply<'_>>) {
         let ended = if let Some(Reply::Refused(refusal)) = &last { end(refusal) } else { End::Ok };
         self.service.metrics.requests.count(op, ended, 1);
         if let Some(last) = last {
-            // The client may be gone.
+            // Ignore the error: the client has disconnected.
             let _ = self.reply(request_id, &last);
         }
         self.answered(1);
     }
 
-    /// Queues the frames that `encode` appends. If a client does not read its answers, it loses the
-    /// stream, and the node loses no memory.
+    /// Queues the frames that `encode` appends. If the client has too many unread replies, the
+    /// stream is closed, which bounds the node's memory use.
     ///
     /// # Errors
-    /// If the stream was ended for that reason, or the client is gone.
+    /// If the stream was closed for that reason, or the client has disconnected.
     pub(super) fn push(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), PushError> {
         self.writer.push(encode).inspect_err(|_| self.writer.close())
     }
 
-    /// Removes so many waiting questions.
+    /// Counts pending requests as completed, and closes an ending stream after the last one.
     pub(super) fn answered(&self, questions: usize) {
         let mut state = self.state.lock();
         state.pending -= questions;
@@ -352,7 +352,7 @@ impl Stream {
         self.mailbox.bell().notify_one();
     }
 
-    /// The code with which it ends, if it has been stuck for too long.
+    /// Returns the error code with which to reset the stream, if it has been stalled for too long.
     fn stuck(&self, now: Instant) -> Option<u32> {
         let mut state = self.state.lock();
         if state.ended.is_some() {
@@ -364,7 +364,7 @@ impl Stream {
             state.taken = Some((taken, now));
         }
         let half_frame = state.progress.half_frame();
-        // While answers wait, the stream is not read, so its request cannot get complete.
+        // A partial request does not time out while backpressure keeps the stream from being read.
         let is_read = self.has_room(STREAM_REPLY_BYTES) && half_frame.is_some();
         if !is_read || state.half_frame.is_none_or(|(before, _)| before != half_frame) {
             state.half_frame = Some((half_frame, now));
@@ -381,11 +381,11 @@ impl Stream {
     }
 }
 
-/// Answers that wait for one stream's client. One answer may exceed it.
+/// The unread reply bytes at which a stream stops accepting requests. One reply may exceed it.
 pub(super) const STREAM_REPLY_BYTES: usize = 1 << 20;
-/// Unanswered requests of one stream. They may wait as long as there is no majority. More are
-/// refused as `Busy`. Our own client stops at half of it.
+/// The limit on pending requests per stream, which accumulate while there is no quorum. Further
+/// requests are rejected with `Busy`. The Rust client stops at half of this limit.
 pub(super) const STREAM_REQUESTS_MAX: usize = 16_384;
-/// How long a client may read nothing although answers wait, and how long a request may be
+/// How long a client may leave pending replies unread, and how long it may leave a request frame
 /// incomplete.
 pub(super) const STUCK_PATIENCE: Duration = Duration::from_secs(30);

@@ -1,4 +1,4 @@
-//! Streams whose answers wait, and the resources of streams that were given up.
+//! Tests for backpressure on native streams, and for releasing the resources of abandoned ones.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ use crate::raft::Index;
 use crate::server::{Caller, Service};
 use crate::store::{Options, Store};
 
-/// A node without turns. Requests stay in its inbox until the test answers.
+/// A frontend without an event loop. Requests stay in the inbox until the test responds.
 struct Door {
     service: Arc<Service>,
     streams: Arc<Streams>,
@@ -29,7 +29,7 @@ struct Door {
     caller: Arc<Caller>,
 }
 
-/// A stream without a reader, whose driver does not run.
+/// A stream that has no frame reader and whose writer driver is never polled.
 struct Open {
     stream: Arc<Stream>,
     asking: Asking,
@@ -37,7 +37,7 @@ struct Open {
 }
 
 impl Door {
-    /// With the directory of its certificates.
+    /// Returns the frontend and the directory that holds its certificates.
     fn new() -> (Door, TempDir) {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "demo").unwrap();
@@ -65,7 +65,7 @@ impl Door {
         Open { stream, asking, _driver: driver }
     }
 
-    /// Answers every request that waits for the node.
+    /// Grants a read view to every request in the inbox, and returns their number.
     fn answer(&self) -> usize {
         let mut input = Input::default();
         self.service.take_input(&mut input);
@@ -81,7 +81,7 @@ impl Door {
     }
 }
 
-/// The client is gone.
+/// Simulates a client disconnect.
 impl Drop for Open {
     fn drop(&mut self) {
         self.stream.writer.close();
@@ -94,7 +94,7 @@ impl Open {
         self.asking.ask(&mut frames.into_iter().collect());
     }
 
-    /// What a reader of the stream gets; nothing while it has to wait.
+    /// Polls whether the stream may be read; `None` if the request task would have to wait.
     async fn look(&self) -> Option<Result<(), u32>> {
         timeout(Duration::ZERO, self.stream.until_clear()).await.ok()
     }
@@ -121,7 +121,7 @@ fn open_session(request_id: u64) -> Frame {
     Frame { kind: FrameKind::Write, request_id, body: body.into() }
 }
 
-/// A short value at `k`, and rows that are longer than what one scan may leave unread.
+/// A store with a small value at `k`, and more data than one scan may leave unread.
 fn store_with_rows() -> Store {
     let mut store = Store::new(Options::new(64 << 20, 1)).unwrap();
     let opened = store.apply(Index(1), OWNER, &Command::OpenSession);
@@ -141,7 +141,7 @@ fn put(store: &mut Store, seq: u64, key: &[u8], value: &[u8]) {
 
 const OWNER: Principal = Principal(7);
 
-/// Lets all tasks run until they wait.
+/// Lets all tasks run until they block.
 async fn settle() {
     for _ in 0..20 {
         tokio::task::yield_now().await;
@@ -153,7 +153,7 @@ async fn gets_that_arrive_together_need_one_ticket_and_local_ones_none() {
     let (door, _dir) = Door::new();
     let mut open = door.open(true);
     open.ask((1..=5).map(|id| get(id, b"k", Consistency::Linearizable)));
-    assert_eq!(open.stream.writer.queued_bytes(), 0, "it was read before there was a ticket");
+    assert_eq!(open.stream.writer.queued_bytes(), 0, "read without a view");
     assert_eq!(door.answer(), 1);
     settle().await;
     let five = open.stream.writer.queued_bytes();
@@ -167,19 +167,19 @@ async fn a_get_without_room_is_a_question_until_there_is_room_and_reads_what_is_
     let (mut door, _dir) = Door::new();
     let mut open = door.open(true);
     open.ask([get(1, b"k", Consistency::Linearizable)]);
-    // Other streams of the same principal wait.
+    // Other streams of the same principal have exhausted its reply limit.
     let replies = Arc::clone(&door.caller.account.replies);
     replies.add(16 << 20);
     assert_eq!(open.look().await, None);
     assert_eq!(door.answer(), 1);
     settle().await;
     assert!(door.held().0 == 1 && door.held().1 > 0);
-    assert_eq!(open.stream.writer.queued_bytes(), 0, "it was read though there is no room");
+    assert_eq!(open.stream.writer.queued_bytes(), 0, "read without buffer space");
     put(&mut door.store, 10, b"k", &[2; 1000]);
     door.service.publish(ticket(&door.store));
     replies.remove(16 << 20);
     settle().await;
-    assert_eq!((door.held(), door.answer()), ((0, 0), 0), "the node was asked once more");
+    assert_eq!((door.held(), door.answer()), ((0, 0), 0), "the node was queried again");
     assert!(open.stream.writer.queued_bytes() > 1000);
     assert_eq!(open.look().await, Some(Ok(())));
 }
@@ -198,7 +198,7 @@ async fn gets_that_wait_are_limited_and_go_with_their_stream() {
     assert_eq!(door.answer(), 1);
     settle().await;
     assert_eq!(door.held().0, 1);
-    // The client is gone, and others of the same principal still read no answers.
+    // The client disconnects while the principal's other replies are still unread.
     drop(open);
     settle().await;
     assert_eq!(door.held(), (0, 0));
@@ -216,7 +216,7 @@ async fn questions_count_until_they_are_answered_also_when_the_node_drops_them()
     open.stream.writer.close();
     open.stream.end();
     settle().await;
-    assert!(door.caller.account.request_room() < all, "the node still has them");
+    assert!(door.caller.account.request_room() < all, "the requests are still in the inbox");
     door.service.take_input(&mut Input::default());
     settle().await;
     assert_eq!(door.caller.account.request_room(), all);
@@ -234,7 +234,7 @@ async fn a_principal_that_holds_its_share_waits_on_all_its_streams() {
     assert_eq!(door.open(true).look().await, None);
     let other = Arc::new(door.service.caller(Identity::client("demo-1", "b", Role::Admin)));
     let door = Door { caller: other, ..door };
-    assert_eq!(door.open(true).look().await, Some(Ok(())), "another principal waits too");
+    assert_eq!(door.open(true).look().await, Some(Ok(())), "another principal is blocked");
 }
 
 #[tokio::test]
@@ -262,7 +262,7 @@ async fn a_request_that_is_not_whole_in_time_ends_its_stream() {
     let now = Instant::now();
     progress.set(3, true);
     door.streams.end_stuck(now);
-    // Another one has begun meanwhile.
+    // The partial frame is a different one now, so the timeout restarts.
     progress.set(4, true);
     door.streams.end_stuck(now + STUCK_PATIENCE);
     assert_eq!(open.look().await, Some(Ok(())));
@@ -290,7 +290,7 @@ fn scan() -> Frame {
 #[tokio::test]
 async fn a_scan_is_answered_to_its_end_and_leaves_nothing_behind() {
     let (door, _dir) = Door::new();
-    // Its client asks nothing more before or after the scan may read.
+    // The client finishes its side of the stream before or after the scan gets its view.
     for is_early in [true, false] {
         let mut open = door.open(false);
         open.ask([scan()]);
@@ -309,7 +309,10 @@ async fn a_scan_is_answered_to_its_end_and_leaves_nothing_behind() {
     }
     let mut shared = door.open(true);
     shared.ask([scan()]);
-    assert!(shared.stream.writer.queued_bytes() > 0 && door.answer() == 0, "it would not be alone");
+    assert!(
+        shared.stream.writer.queued_bytes() > 0 && door.answer() == 0,
+        "a shared stream is rejected"
+    );
 }
 
 #[tokio::test]
@@ -321,13 +324,13 @@ async fn a_scan_that_nobody_takes_lets_its_reader_go() {
     assert_eq!(door.answer(), 1);
     settle().await;
     assert!(open.stream.writer.queued_bytes() >= 256 << 10);
-    // The store moves to other memory.
+    // Replace the store's memory while the scan still holds a reader.
     door.store.replace(store_with_rows());
     door.service.publish(ticket(&door.store));
-    assert!(door.store.take_unread().is_empty(), "the scan reads it");
+    assert!(door.store.take_unread().is_empty(), "the scan pins the old memory");
     let begun = Instant::now();
     while door.store.take_unread().is_empty() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "the scan keeps its reader");
+        assert!(begun.elapsed() < Duration::from_secs(10), "the scan did not release its reader");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,9 +1,9 @@
-//! Transactions: each is written like any command, and then its results are read.
+//! Serves transactions: each is applied like any other write, and its results are read afterwards.
 //!
-//! **Always:** the results are from the moment of the transaction, also if it was sent again. Long
-//! ones are not sent on the shared stream. The client then sends the same transaction once more on
-//! a stream of its own, and nothing is applied twice. Ranges with many keys are read on a thread of
-//! their own, so the node's turns go on.
+//! Results reflect the revision of the transaction, even if the request is a retry. Large results
+//! are not sent on the shared stream: the client resends the transaction on a dedicated stream, and
+//! it is not applied twice. Ranges with many keys are read on a blocking thread, so that they do
+//! not stall the node's event loop.
 
 use std::sync::Arc;
 
@@ -24,21 +24,21 @@ use crate::proto::{self, Malformed};
 use crate::server::{Caller, Service};
 use crate::store::{self, Transacted};
 
-/// Answers a request with a transaction: an encoded command, or a [`Query`].
+/// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
     let (request_id, held) = (asked.request_id, &stream.caller.account.held);
     let answered = if held.is_full() {
         stream.service.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
     } else {
-        // Its bytes count for the principal until it is answered.
+        // Charge the request to the principal until it has been replied to.
         let _weight = held.weigh(asked.body.len());
         answer(asked, &stream).await
     };
     stream.finish(request_id, metrics::Op::Transaction, answered.err());
 }
 
-/// The transaction of a request, if it is one.
+/// Decodes the transaction in a request frame.
 fn txn_of(asked: &Frame) -> Result<Txn<'_>, Malformed> {
     if asked.kind == FrameKind::Query {
         return proto::decode(&asked.body, "query").map(|Query { txn, .. }| txn);
@@ -50,7 +50,7 @@ fn txn_of(asked: &Frame) -> Result<Txn<'_>, Malformed> {
     }
 }
 
-/// Sends the results. An answer without results is returned as an error.
+/// Runs the transaction and sends its results. A reply without results is returned as the error.
 async fn answer(asked: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>> {
     let (request_id, service) = (asked.request_id, &stream.service);
     let applied = match asked.kind {
@@ -64,18 +64,18 @@ async fn answer(asked: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>
     }
     drop(txn);
     let Applied { ticket, done, succeeded } = applied;
-    // The store may move to other memory while the client reads nothing.
+    // Drop the view: a stalled client must not pin memory that the store may replace.
     drop(ticket);
     if stream.room(STREAM_REPLY_BYTES).await.is_err() {
         return Ok(());
     }
-    let turn = LONG.acquire().await.expect("it is never closed");
+    let turn = LONG.acquire().await.expect("the semaphore is never closed");
     let ticket = service.read_from(&stream.caller, done.revision).await;
     let ticket = ticket.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
         Some(_) => Reply::Refused(APPLIED),
     })?;
-    // A query sees the newer state.
+    // A read-only query is evaluated against the newer view.
     let revision = if succeeded.is_none() { ticket.at } else { done.revision };
     let applied = Applied { ticket, done: Transacted { revision, ..done }, succeeded };
     let stream = Arc::clone(stream);
@@ -84,20 +84,20 @@ async fn answer(asked: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>
             applied.tell(request_id, &txn, &stream);
         }
     });
-    // It fails only while the node stops.
+    // Joining the thread fails only while the node is shutting down.
     let _ = told.await;
     Ok(())
 }
 
-/// Whether so many keys are in its ranges that heartbeats would wait for the results.
+/// Whether reading the transaction's results could take long enough to delay heartbeats.
 fn is_long(txn: &Txn<'_>, ticket: &Ticket) -> bool {
-    // Values may be long and alike, so their order may take long to find.
+    // Sorting by value can be slow, because values may share long prefixes.
     let is_by_value = |step: &Step<'_>| matches!(step, Step::Select(it) if it.sort == Sort::Value);
     if txn.steps.iter().any(is_by_value) {
         return true;
     }
     let ranges = accesses::of_txn(txn).into_iter().map(|access| access.range);
-    // Each row is compared with all earlier writes.
+    // Each row is checked against all earlier writes of the transaction.
     let keys_max = STEPS_MAX / (1 + txn.steps.len() / 16);
     ticket.reader.has_many(ranges, keys_max)
 }
@@ -106,7 +106,7 @@ fn is_long(txn: &Txn<'_>, ticket: &Ticket) -> bool {
 struct Applied {
     ticket: Ticket,
     done: Transacted,
-    /// `None` if it only reads.
+    /// Whether the comparisons succeeded; `None` for a read-only query, which is evaluated later.
     succeeded: Option<bool>,
 }
 
@@ -122,13 +122,13 @@ impl Applied {
             }
             Err(refusal) => Reply::Refused(refusal),
         };
-        // Fails only if the client is gone.
+        // Ignore the error: the client has disconnected.
         let _ = stream.reply(request_id, &reply);
     }
 }
 
-/// Checks the revisions that the steps on the way through ask for. Returns whether the comparisons
-/// of the first step hold.
+/// Validates the revisions that the executed steps request. Returns whether the comparisons of the
+/// first step succeeded.
 fn check_revisions(txn: &Txn<'_>, ticket: &Ticket) -> Result<bool, Refusal> {
     let taken = ticket.reader.choose(txn, ticket.at);
     for &at in &taken.steps {
@@ -139,7 +139,7 @@ fn check_revisions(txn: &Txn<'_>, ticket: &Ticket) -> Result<bool, Refusal> {
     Ok(taken.succeeded)
 }
 
-/// Applies a transaction. The error is the answer to one that was not applied.
+/// Applies a transaction. The error is the reply to send instead of results.
 async fn write(asked: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>> {
     let (caller, service) = (&stream.caller, &stream.service);
     let anywhere = asked.kind == FrameKind::TransactAnywhere;
@@ -164,13 +164,13 @@ async fn read(query: &[u8], stream: &Stream) -> Result<Applied, Refusal> {
     Ok(Applied { ticket, done, succeeded: None })
 }
 
-/// Checks everything but the revisions. The decoded steps take much more room than their bytes, so
-/// nobody waits with them.
+/// Validates and authorizes a query, except for its revisions. The decoded steps are not kept while
+/// the query waits, because they take much more memory than the encoded request.
 fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consistency, Refusal> {
     let Query { consistency, txn } =
         proto::decode(query, "query").map_err(|error| invalid(&error))?;
     if !txn.is_read_only() {
-        return Err(Refusal::Invalid { reason: "a query writes nothing".to_owned() });
+        return Err(Refusal::Invalid { reason: "a query must be read-only".to_owned() });
     }
     txn.check(service.txn_operations_max)
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
@@ -178,7 +178,7 @@ fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consi
     Ok(consistency)
 }
 
-/// The answer, or [`Reply::Large`] if the stream is shared and the answer is long.
+/// Builds the reply, or [`Reply::Large`] if the results are too large for a shared stream.
 fn reply<'a>(
     done: Transacted,
     succeeded: bool,
@@ -195,7 +195,7 @@ fn reply<'a>(
     Reply::Transacted { revision: done.revision.0, succeeded, results }
 }
 
-/// About as many bytes as the result has on its way.
+/// The approximate encoded size of a step's result.
 fn bytes_of(result: &StepResult<'_>) -> usize {
     let rows = match result {
         StepResult::If(_) => &[][..],
@@ -210,16 +210,16 @@ fn invalid(error: &Malformed) -> Refusal {
     Refusal::Invalid { reason: error.to_string() }
 }
 
-/// The transaction was applied, and its results cannot be read now. Any other refusal would say
-/// that nothing was applied. The client sends it again under the same number.
+/// The error for a transaction that was applied but whose results cannot be read now. Any other
+/// error would imply that it was not applied. The client retries with the same sequence number.
 const APPLIED: Refusal = Refusal::Unknown;
-/// Results of one transaction. Longer ones are left out, and a scan reads the rows.
+/// The size limit for a transaction's results. Larger ones are omitted; use a scan instead.
 const RESULTS_BYTES_MAX: usize = 16 << 20;
-/// The memory of their rows. A row without a value takes nearly four times its bytes on the way.
+/// The memory limit for result rows. A row without a value takes almost 4 × its encoded size.
 const ROWS_BYTES_MAX: usize = 4 * RESULTS_BYTES_MAX;
-/// Keys whose visit delays the node by less than a heartbeat. More are visited on another thread.
+/// The most keys to read inline without delaying heartbeats. More are read on a blocking thread.
 const STEPS_MAX: usize = 4096;
-/// Long results that are read at a time. Each may keep a processor busy.
+/// Limits concurrent reads of large results, each of which may occupy a CPU.
 static LONG: Semaphore = Semaphore::const_new(2);
-/// A row's revisions and lengths.
+/// The approximate encoded size of a row's revisions and length prefixes.
 const ROW_OVERHEAD_BYTES: usize = 24;

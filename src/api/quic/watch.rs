@@ -1,8 +1,8 @@
-//! Watches: each has a stream of its own, for as long as it is open.
+//! Serves native watches, each on a dedicated stream.
 //!
-//! **Always:** an answer collects everything that has changed since the one before. The next one is
-//! made once QUIC has taken it. So a slow client gets fewer and longer answers, and the node
-//! keeps at most one of them for it. Neither a reader of the store nor a change is kept meanwhile.
+//! A reply contains all changes since the previous one, and is built only after QUIC has accepted
+//! the previous one. A slow client therefore gets fewer, larger replies, and the node buffers at
+//! most one for it. A waiting watch holds neither a store reader nor any changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::store;
 use crate::watch::News;
 
-/// Reports changes until the client or the node ends the watch.
+/// Reports changes until the client or the node cancels the watch.
 pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
     let number = asked.request_id;
     let watched = watch(asked, &stream).await;
@@ -33,7 +33,7 @@ pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
     stream.end();
 }
 
-/// Ends without an error if the client is gone.
+/// Runs the watch. Returns `Ok` if the client disconnects.
 async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
     let (number, service) = (asked.request_id, &stream.service);
     let (mut subscription, previous) = {
@@ -67,16 +67,16 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
             continue;
         }
         tokio::select! {
-            // Both an alarm and a change mean to look again.
+            // Read again after a change, or when a progress notification is due.
             _ = timeout_at(last + PROGRESS_EVERY, subscription.changed()) => {}
-            // Resolves only with the end of the stream.
+            // Completes only when the stream is closed.
             () = stream.writer.room(0) => break,
         }
     }
     Ok(())
 }
 
-/// Appends the answer with these news.
+/// Appends a reply with these changes.
 fn tell(buffer: &mut Vec<u8>, number: u64, news: &News<'_>, previous: bool) {
     let changes = news.changes.iter().map(|found| change(found, previous)).collect();
     let (until, goes_on) = (news.until.0, news.goes_on);
@@ -90,12 +90,12 @@ fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
     let now = change.now().map(row);
     let now_bytes = now.map_or(0, |now| now.value.len());
     let before = if previous { change.before().map(row) } else { None };
-    // Both must fit into one frame.
+    // Omit the previous value unless both values fit into one frame.
     let before = before.filter(|before| now_bytes + before.value.len() <= VALUE_BYTES_CEILING);
     Change { key, revision: change.revision().0, now, before }
 }
 
-/// Bytes of answers that wait for QUIC when the next one is made.
+/// The next reply is built only when fewer bytes than this are queued, that is, none.
 const QUEUED_BYTES_MAX: usize = 1;
-/// A client without news hears this often how far its watch is, so that it resumes from there.
+/// The interval at which an idle watch reports its revision, so that the client can resume there.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);

@@ -1,7 +1,7 @@
-//! Connections: each proves its identity, and is served as HTTP/1 or HTTP/2.
+//! Authenticates a connection on the etcd port and serves it as HTTP/1 or HTTP/2.
 //!
-//! **Always:** a connection that has not begun to speak HTTP in time ends. So does one whose
-//! certificate is over, and one that takes no answers while these fill the memory.
+//! A connection is closed if it does not start speaking HTTP in time, if its certificate becomes
+//! invalid, or if it reads no responses while response memory is exhausted.
 
 use std::convert::Infallible;
 use std::io;
@@ -33,7 +33,7 @@ use crate::pki::{Identity, Role};
 use crate::quic;
 use crate::server::{Caller, Connected, Phase, Place, Service};
 
-/// Serves a connection until it ends.
+/// Serves a connection until it is closed.
 pub(crate) async fn serve(
     mut stream: TcpStream,
     shared: Arc<Shared>,
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     let caller = service.caller(identity.map_err(io::Error::other)?);
     if !place.belongs_to(&caller.account) {
         let text =
-            format!("refused at the etcd port: {} has too many connections", caller.identity);
+            format!("refused on the etcd port: {} has too many connections", caller.identity);
         service.gates.client.refusals.warn(&text.clone(), text);
         return Ok(());
     }
@@ -65,17 +65,17 @@ pub(crate) async fn serve(
     tokio::select! {
         talked = talk(stream, &place, caller, &shared) => talked,
         outlived = quic::chain_outlives(&chain, &shared.keyring) => {
-            tracing::info!("a connection of a client of etcd ends: {outlived}");
+            tracing::info!("closing an etcd client connection: {outlived}");
             Ok(())
         }
         () = service.membership.fenced(&who) => {
-            tracing::info!("a connection of a client of etcd ends: its node was removed");
+            tracing::info!("closing an etcd client connection: its node was removed from the cluster");
             Ok(())
         }
     }
 }
 
-/// The operator has opened the port to everybody.
+/// The caller for clients without a certificate: an admin, since the operator disabled mutual TLS.
 fn anybody(service: &Service) -> Caller {
     service.caller(Identity::client(&service.status().cluster, ANYBODY, Role::Admin))
 }
@@ -93,11 +93,11 @@ async fn talk(
     let answer = |request: Request<Body>| {
         let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&held));
         let busy = place.ask();
-        // In a box, because the task of a request is moved several times.
+        // Boxed, because the future of a request is moved several times.
         let answering = Box::pin(requests::answer(Box::new(Asked { call, request })));
         async move { answering.await.map(|body| Leaving { body, _busy: busy }) }
     };
-    // The client makes its next calls at other nodes. Its open ones are answered here.
+    // On shutdown, open calls complete here and the client sends new ones to other nodes.
     let stops = stops(&shared.service);
     let served = async {
         if timeout(GREETING_PATIENCE, line.has_preface(http2::PREFACE)).await?? {
@@ -129,7 +129,7 @@ async fn talk(
     }
 }
 
-/// Returns once the node was told to stop.
+/// Completes when the node starts shutting down.
 async fn stops(service: &Service) {
     let mut phases = service.activity.phases();
     // The sender lives as long as the service.
@@ -144,11 +144,11 @@ fn http() -> Builder {
     http
 }
 
-/// The name of clients that prove no identity.
+/// The client name of connections without a certificate.
 const ANYBODY: &str = "anybody";
-/// How long a client may take until it is clear which HTTP it speaks.
+/// How long a client may take to send enough bytes to distinguish HTTP/1 from HTTP/2.
 const GREETING_PATIENCE: Duration = Duration::from_secs(10);
-/// How long a client of HTTP/1 may take until its next request has come.
+/// How long an HTTP/1 client may take to send the headers of its next request.
 const HEADER_PATIENCE: Duration = Duration::from_secs(60);
-/// Bytes of the headers of a request.
+/// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: usize = 64 << 10;

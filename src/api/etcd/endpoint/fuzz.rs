@@ -1,5 +1,5 @@
-//! What the port does with the bytes of a request before it asks the node: public for fuzzers. The
-//! tests below give it damaged requests.
+//! Fuzzing entry points for the request parsing of the etcd port. The tests below feed them
+//! corrupted requests.
 
 use bytes::Buf;
 use prost::Message;
@@ -9,20 +9,20 @@ use super::{json, routes};
 use crate::api::etcd::messages::etcdserverpb::TxnRequest;
 use crate::api::etcd::verbs::txn;
 
-/// Translates a body of the JSON API for a method, such as `/v3/kv/txn`. Returns whether the method
-/// would get it.
+/// Converts a JSON request body for a path such as `/v3/kv/txn` to gRPC messages. Returns whether
+/// the request would reach its handler.
 ///
 /// # Panics
-/// If the messages that it becomes cannot be read.
+/// If the resulting messages cannot be decoded.
 pub fn read_json(path: &str, body: &[u8]) -> bool {
     let Some(method) = routes::of_json(path).map(|place| &routes::ALL[place]) else { return false };
     let input = json::describe(method).input();
     let Ok(mut frames) = json::frames(body, &input) else { return false };
     while frames.has_remaining() {
-        assert_eq!(frames.get_u8(), 0, "it is not compressed");
+        assert_eq!(frames.get_u8(), 0, "the frame is not compressed");
         let length = frames.get_u32() as usize;
         let message = frames.split_to(length);
-        DynamicMessage::decode(input.clone(), &message[..]).expect("it was encoded just now");
+        DynamicMessage::decode(input.clone(), &message[..]).expect("the message was just encoded");
         if method.name == "Txn" {
             read_txn(&message);
         }
@@ -30,14 +30,14 @@ pub fn read_json(path: &str, body: &[u8]) -> bool {
     true
 }
 
-/// Reads the message of a transaction, which may have any other request for keys in it. Returns
-/// whether the node would get it.
+/// Decodes and validates a `TxnRequest`, which can contain every other KV request. Returns whether
+/// the transaction would reach the node.
 pub fn read_txn(message: &[u8]) -> bool {
     let Ok(request) = TxnRequest::decode(message) else { return false };
     txn::flatten(&request, OPERATIONS_MAX).is_ok()
 }
 
-/// As in etcd.
+/// The maximum number of operations in a transaction: etcd's default.
 const OPERATIONS_MAX: usize = 128;
 
 #[cfg(test)]
@@ -55,13 +55,13 @@ mod tests {
         "failure": [{"request_delete_range": {"key": "YQ==", "prev_kv": true}}]
     }"#;
 
-    /// The request in the frames of gRPC.
+    /// The sample transaction as gRPC frames.
     fn frames() -> bytes::Bytes {
         let method = &routes::ALL[routes::of_json("/v3/kv/txn").unwrap()];
         json::frames(TXN.as_bytes(), &json::describe(method).input()).unwrap()
     }
 
-    /// Some bytes of a request are others, and its end may be missing.
+    /// Overwrites some bytes of a request and truncates it at `end`.
     fn damage(whole: &[u8], changes: &[(prop::sample::Index, u8)], end: usize) -> Vec<u8> {
         let mut bytes = whole.to_vec();
         for (place, byte) in changes {
@@ -76,7 +76,10 @@ mod tests {
         assert!(read_json("/v3/kv/txn", TXN.as_bytes()));
         assert!(read_txn(&frames()[5..]));
         let deep = "{\"success\":[{\"request_txn\":".repeat(5000) + "{}" + &"}]}".repeat(5000);
-        assert!(!read_json("/v3/kv/txn", deep.as_bytes()), "it does not take the stack");
+        assert!(
+            !read_json("/v3/kv/txn", deep.as_bytes()),
+            "deep nesting must not overflow the stack"
+        );
     }
 
     proptest! {

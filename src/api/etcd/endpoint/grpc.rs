@@ -1,4 +1,4 @@
-//! Turns a gRPC request into the call of a verb, and its result into the answer.
+//! Dispatches a gRPC request to its handler and converts the result into an HTTP response.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,27 +20,27 @@ use crate::api::etcd::wire::{answers, framing, responses};
 use crate::metrics::Calls;
 use crate::task::Boxed;
 
-/// A request and its call. In a box, it is moved on its way without being copied at each step.
+/// An HTTP request with its call context. Passed in a box, so that moving it is cheap.
 pub(crate) struct Asked {
     pub(crate) call: Call,
     pub(crate) request: Request<Body>,
 }
 
-/// A method of the API.
+/// A gRPC method of the etcd API.
 pub(crate) struct Method {
-    /// The full name of its service.
+    /// The fully qualified name of the method's gRPC service.
     pub(crate) service: &'static str,
     pub(crate) name: &'static str,
-    /// What goes each way, as metrics name it.
+    /// The RPC type as it appears in metric labels: `unary`, `server_stream` or `bidi_stream`.
     pub(crate) form: &'static str,
-    /// The path for JSON without `/v3/`; empty if there is none.
+    /// The method's path in the JSON gateway, without `/v3/`; empty if it has none.
     pub(crate) json: &'static str,
     verb: Verb,
 }
 
-/// What a method does. The code around it exists once for all of them.
+/// The handler of a method. Type-erased, so that the surrounding code is compiled only once.
 enum Verb {
-    /// Takes one message, and gives the frame of one.
+    /// Takes one request message and returns one framed response message.
     Unary(Box<dyn Fn(Call, Bytes) -> Answering + Send + Sync>),
     Stream(Box<dyn Fn(Call, Request<Body>, Ending) -> Response<Body> + Send + Sync>),
 }
@@ -48,17 +48,17 @@ enum Verb {
 type Answering = Boxed<'static, Result<Bytes>>;
 
 impl Method {
-    /// Whether it has many answers.
+    /// Whether the method responds with a stream of messages.
     pub(crate) fn is_stream(&self) -> bool {
         self.form != UNARY
     }
 
-    /// A stream on which the client sends many messages, too.
+    /// Marks a streaming method as bidirectional.
     pub(crate) fn both_ways(self) -> Method {
         Method { form: "bidi_stream", ..self }
     }
 
-    /// Answers a request for this method.
+    /// Handles a request for this method.
     pub(crate) async fn answer(&self, asked: Box<Asked>, ending: Ending) -> Response<Body> {
         let verb = match &self.verb {
             Verb::Stream(verb) => return verb(asked.call, asked.request, ending),
@@ -70,7 +70,7 @@ impl Method {
     }
 }
 
-/// A method with one message each way.
+/// Defines a unary method.
 pub(crate) fn unary<Q, A, F>(
     service: &'static str,
     name: &'static str,
@@ -88,7 +88,7 @@ where
     })
 }
 
-/// The same for a verb that encodes its answer itself.
+/// Defines a unary method whose handler encodes the response itself.
 pub(crate) fn encoded<Q, F>(
     service: &'static str,
     name: &'static str,
@@ -108,7 +108,7 @@ where
     Method { service, name, form: UNARY, json, verb: Verb::Unary(Box::new(verb)) }
 }
 
-/// A method with many messages to the client.
+/// Defines a server-streaming method.
 pub(crate) fn stream<Q, A, F>(
     service: &'static str,
     name: &'static str,
@@ -124,7 +124,7 @@ where
     Method { service, name, form: "server_stream", json, verb: Verb::Stream(Box::new(verb)) }
 }
 
-/// Counts the end of a call when it is dropped. If its client has gone, nothing else ends it.
+/// Records a call's status and duration on drop, so that cancelled calls are counted too.
 pub(crate) struct Ending {
     calls: Arc<Calls>,
     method: usize,
@@ -133,7 +133,7 @@ pub(crate) struct Ending {
 }
 
 impl Ending {
-    /// Counts the beginning of a call for the method at this place of the table.
+    /// Records the start of a call to the method at this index of the method table.
     pub(crate) fn of(call: &Call, method: usize) -> Ending {
         let calls = Arc::clone(&call.shared.calls);
         calls.methods[method].started.add_shared(1);
@@ -159,27 +159,27 @@ async fn within_limits(
     let Asked { call, request } = &*asked;
     let until = patience(request.headers())?.map(|patience| Instant::now() + patience);
     check(call, request.headers())?;
-    // Bounds the requests that grow at the same time.
+    // Limits how many request bodies are being received at the same time.
     if call.held.halves.is_full() {
         let room = Box::pin(timeout_at(call.until, call.held.halves.room())).await;
         room.map_err(|_| errors::TOO_MANY_REQUESTS)?;
     }
-    // Pinned, so that the two cases below share its memory.
+    // Pinned, so that the two match arms below share one copy of the future.
     let answer = pin!(async move {
         let Asked { mut call, request } = *asked;
         let request = request.map(|body| Half::new(body, &call.held));
         let mut messages = Messages::of(request, call.shared.request_bytes_max());
         let message = messages.only().await?;
-        // A few compressed bytes may become very many.
+        // A small compressed message can expand to a very large one.
         let inflated = Some(messages.inflated).filter(|&bytes| bytes > 0);
         let _weight = inflated.map(|bytes| call.held.weigh(bytes)).transpose()?;
         drop(messages);
         if until.is_some_and(|until| Instant::now() >= until) {
             return Err(late());
         }
-        // The time for the cluster begins now, however slow the upload was.
+        // The request timeout starts now, however slow the upload was.
         call.renew();
-        // The rights were decided when the request began.
+        // The permissions were computed before the upload and may have changed.
         call.check_again()?;
         verb(call, message).await
     });
@@ -189,7 +189,7 @@ async fn within_limits(
     }
 }
 
-/// Answers a stream of requests by a stream of messages.
+/// Runs a streaming handler and returns the HTTP response that carries its messages.
 fn streaming<Q, A, F, V>(
     mut call: Call,
     request: Request<Body>,
@@ -226,8 +226,8 @@ where
     answer
 }
 
-/// Refuses a client that compresses its messages in an unknown way, or gives up without a leader
-/// while there is none.
+/// Rejects a request that uses an unsupported compression, or that requires a leader while there is
+/// none.
 fn check(call: &Call, headers: &HeaderMap) -> Result<()> {
     if wants_leader(headers) && call.service().position().leader.is_none() {
         return Err(errors::NO_LEADER.into());
@@ -243,7 +243,7 @@ fn late() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// The time that the client gives, as in `100m` for 100 milliseconds.
+/// Parses the `grpc-timeout` header, such as `100m` for 100 milliseconds.
 fn patience(headers: &HeaderMap) -> Result<Option<Duration>> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let parsed = value.to_str().ok().and_then(|text| {
@@ -266,7 +266,7 @@ fn patience(headers: &HeaderMap) -> Result<Option<Duration>> {
 }
 
 const UNARY: &str = "unary";
-/// The longest request on a stream: two keys and some numbers.
+/// The maximum size of a request message on a stream, which holds two keys and a few integers.
 const STREAM_REQUEST_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]

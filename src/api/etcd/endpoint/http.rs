@@ -1,13 +1,13 @@
-//! Plain HTTP on the port of etcd: the paths for everybody of [`crate::api::http`]. Those whose
-//! answers name etcd are here.
+//! Plain HTTP on the etcd port. Serves the paths of [`crate::api::http`], except for these two,
+//! which have etcd-specific responses:
 //!
-//! | path | answer |
+//! | path | response |
 //! |---|---|
-//! | `/version` | the versions of etcd that this API is of |
-//! | `/metrics` | numbers for Prometheus |
+//! | `/version` | the etcd version that this API implements |
+//! | `/metrics` | Prometheus metrics under etcd's names |
 //!
-//! **Always:** `/version` and `/health` are for clients and balancers, so they answer to any name
-//! of the port. Everything else answers to the node's own names only, as on the port of that door.
+//! `/version` and `/health` accept any `Host` header, because clients and load balancers use them.
+//! All other paths accept only the node's own host names, as on the HTTP port.
 
 use http::{Method, Request, Response, StatusCode};
 use tonic::body::Body;
@@ -17,7 +17,7 @@ use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::api::http::{self as plain, Visitor, whole};
 use crate::api::metrics;
 
-/// Answers a request that is no gRPC.
+/// Handles a request that is neither gRPC nor for the JSON gateway.
 pub(crate) async fn answer(call: Call, request: Request<Body>) -> Response<Body> {
     // These paths take no body.
     let request = request.map(drop);

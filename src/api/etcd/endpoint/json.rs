@@ -1,15 +1,15 @@
-//! JSON over HTTP: `POST /v3/...`, for programs without gRPC.
+//! The JSON gateway (`POST /v3/...`), for programs without gRPC.
 //!
-//! **In and out:** the body of a request becomes the messages of a gRPC request for the same
-//! method. The messages of the answer become JSON. So the verbs know nothing of it.
+//! The request body is converted to gRPC messages for the same method, and the response messages
+//! are converted back to JSON, so the handlers are unaware of the gateway.
 //!
-//! **Always:**
-//! - Fields have the names of the messages. Fields without a value are left out, numbers of 64 bits
-//!   are text, and bytes are base64.
-//! - An answer that is a stream has a line for each message. It begins with the first message, so
-//!   that an error before it has a code of HTTP.
-//! - Pages of browsers get no answer. Otherwise any web page could use a port of its reader's
-//!   machine.
+//! # Invariants
+//!
+//! - Fields use their protobuf names. Default values are omitted, 64-bit integers are strings, and
+//!   bytes are base64.
+//! - A streaming response has one line per message. Its headers are delayed until the first
+//!   message, so that an earlier error can set the HTTP status.
+//! - Browser requests are rejected: any web page could otherwise use a port on its visitor's host.
 
 use std::pin::Pin;
 use std::sync::LazyLock;
@@ -39,10 +39,10 @@ use crate::api::etcd::wire::open_requests::{Half, IsStream};
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../messages/descriptors.bin");
-    DescriptorPool::decode(&bytes[..]).expect("the descriptors are made with the messages")
+    DescriptorPool::decode(&bytes[..]).expect("the descriptors are generated with the messages")
 });
 
-/// Answers a request whose path begins with `/v3`.
+/// Handles a request whose path starts with `/v3`.
 pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<Body> {
     let Some(place) = routes::of_json(request.uri().path()) else {
         return refuse(&Status::not_found("Not Found"));
@@ -51,7 +51,7 @@ pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<B
         return refuse(&Status::unimplemented("Method Not Allowed"));
     }
     if request.headers().contains_key(ORIGIN) {
-        return refuse(&Status::permission_denied("pages of browsers are not served"));
+        return refuse(&Status::permission_denied("requests from web pages are not allowed"));
     }
     let method = &routes::ALL[place];
     let descriptor = describe(method);
@@ -59,7 +59,7 @@ pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<B
         Ok(request) => request,
         Err(status) => return refuse(&status),
     };
-    // The time for the cluster begins now, however slow the upload was.
+    // The request timeout starts now, however slow the upload was.
     call.renew();
     let response = routes::answer(Box::new(Asked { call, request }), place).await;
     if let Some(status) = Status::from_header_map(response.headers()) {
@@ -87,7 +87,7 @@ pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<B
         response.extensions_mut().insert(IsStream { of_lines: true });
     }
     response.map(|_| match lines.first {
-        // A known length.
+        // Send a unary response with a `Content-Length`.
         Some(data) if !is_stream => Body::new(Full::new(data)),
         Some(_) => Body::new(lines),
         None => Body::empty(),
@@ -97,20 +97,20 @@ pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<B
 pub(crate) fn describe(method: &Method) -> MethodDescriptor {
     let service = MESSAGES.get_service_by_name(method.service);
     let found = service.and_then(|it| it.methods().find(|found| found.name() == method.name));
-    found.expect("the table of the methods follows the messages")
+    found.expect("every method in the table has a descriptor")
 }
 
-/// The same request in gRPC.
+/// Converts a JSON request to the equivalent gRPC request.
 async fn encode(
     call: &Call,
     request: Request<Body>,
     descriptor: &MethodDescriptor,
 ) -> Result<Request<Body>> {
     let (head, body) = request.into_parts();
-    // Base64 takes four letters for three bytes.
+    // Base64 encodes three bytes as four characters.
     let bytes_max = call.shared.request_bytes_max() / 3 * 4;
     let body = Limited::new(Half::new(body, &call.held), bytes_max).collect().await;
-    // Only the limit gives an error that is no status.
+    // An error that is not a `Status` can only come from the size limit.
     let body = body.map_err(|error| {
         error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status)
     })?;
@@ -121,7 +121,7 @@ async fn encode(
     Ok(request)
 }
 
-/// Headers that concern the call. A client may mark others with `Grpc-Metadata-`.
+/// Copies the headers that affect the call, and those prefixed with `Grpc-Metadata-`.
 fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
     for (name, value) in from {
         let marked = name.as_str().strip_prefix("grpc-metadata-").and_then(|it| it.parse().ok());
@@ -133,8 +133,8 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
     }
 }
 
-/// The messages of a body, one after the other, in the frames of gRPC. An empty body is an empty
-/// message.
+/// Converts the consecutive JSON messages of a body to gRPC frames. An empty body is treated as one
+/// empty message.
 pub(crate) fn frames(body: &[u8], input: &MessageDescriptor) -> Result<Bytes, String> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let options = DeserializeOptions::new().deny_unknown_fields(false);
@@ -161,8 +161,8 @@ pub(crate) fn frames(body: &[u8], input: &MessageDescriptor) -> Result<Bytes, St
     Ok(framed.freeze())
 }
 
-/// The same without the ends of lines in base64. Some encoders put them there, and etcd ignores
-/// them.
+/// Removes line breaks from the base64 fields of a JSON message. Some encoders insert them, and
+/// etcd ignores them.
 fn join_lines(mut value: Value, message: &MessageDescriptor) -> Value {
     for (name, value) in value.as_object_mut().into_iter().flatten() {
         let field = message.get_field_by_json_name(name);
@@ -179,27 +179,27 @@ fn join_lines(mut value: Value, message: &MessageDescriptor) -> Value {
     value
 }
 
-/// An answer of gRPC as JSON. Each frame of it has one whole message, or the status.
+/// Converts a gRPC response body to JSON. Each body frame holds one message or the trailers.
 struct Lines {
     body: Body,
     message: MessageDescriptor,
-    /// Whether each message is a line with a `result`.
+    /// Whether each message becomes a line of the form `{"result": ...}`.
     is_stream: bool,
-    /// What was read before the answer began.
+    /// The first line, which is read before the response headers are sent.
     first: Option<Bytes>,
-    /// The error that has ended the answer.
+    /// The error status with which the response ended.
     failed: Option<Status>,
 }
 
 impl Lines {
-    /// A message as text.
+    /// Converts a protobuf message to JSON.
     fn line(&self, message: &[u8]) -> Result<Bytes> {
         let mut text = Vec::new();
         long_reads::run(message.len() >= LONG_BYTES, || self.write(&mut text, message))?;
         Ok(text.into())
     }
 
-    /// The error at the end of an answer, if there is one.
+    /// Returns an error line if the trailers carry an error status.
     fn on_trailers(&mut self, trailers: &HeaderMap) -> Option<Bytes> {
         let failed = Status::from_header_map(trailers).filter(|it| it.code() != Code::Ok)?;
         let line = line_of_error(&failed).into();
@@ -208,7 +208,9 @@ impl Lines {
     }
 
     fn write(&self, text: &mut Vec<u8>, message: &[u8]) -> Result<()> {
-        let lost = |error: String| Status::internal(format!("an answer is no JSON: {error}"));
+        let lost = |error: String| {
+            Status::internal(format!("cannot encode the response as JSON: {error}"))
+        };
         let message = DynamicMessage::decode(self.message.clone(), message)
             .map_err(|error| lost(error.to_string()))?;
         if self.is_stream {
@@ -248,7 +250,7 @@ impl HttpBody for Lines {
     }
 }
 
-/// An error instead of an answer. Clients of different ages look for its text in different places.
+/// Builds an error response. Depending on their version, clients read `error` or `message`.
 pub(crate) fn refuse(status: &Status) -> Response<Body> {
     let (text, code) = (status.message(), status.code() as i32);
     let body = json!({ "error": text, "code": code, "message": text }).to_string();
@@ -264,7 +266,7 @@ pub(crate) fn refuse(status: &Status) -> Response<Body> {
     response
 }
 
-/// An error in a stream, for clients of all ages.
+/// Builds the error line of a stream, with the fields that old and new clients expect.
 fn line_of_error(status: &Status) -> Vec<u8> {
     let (code, http) = (status.code() as i32, http_status(status.code()));
     let error = json!({
@@ -295,5 +297,5 @@ fn http_status(code: Code) -> StatusCode {
     StatusCode::from_u16(number).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
-/// A message of this length becomes JSON in about a millisecond.
+/// A message of this size takes about a millisecond to convert to JSON.
 const LONG_BYTES: usize = 64 << 10;

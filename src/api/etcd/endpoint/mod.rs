@@ -1,7 +1,7 @@
-//! The way of a request from its connection to the file of its method.
+//! Routes each request on the etcd port from its connection to its handler.
 //!
-//! `connection` proves who asks, and `requests` chooses between `grpc`, `json` and plain `http`.
-//! `routes` is the table of the methods. `fuzz` lets a fuzzer send bytes.
+//! `connection` authenticates the client, and `requests` chooses between `grpc`, `json` and plain
+//! `http`. `routes` is the method table. `fuzz` has the entry points for fuzzers.
 
 pub(super) mod connection;
 pub mod fuzz;

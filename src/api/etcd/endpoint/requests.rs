@@ -1,4 +1,4 @@
-//! Each request begins here: it is counted, and goes to gRPC, to JSON or to plain HTTP.
+//! The entry point of every request: counts it and dispatches it to gRPC, JSON or plain HTTP.
 
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{Method, Request, Response};
@@ -19,7 +19,7 @@ pub(crate) async fn answer(asked: Box<Asked>) -> Response<Answer> {
     let load = match begun {
         Ok(load) => load,
         Err(status) => {
-            // Only clients of gRPC look for an error in an answer with the code 200.
+            // Only gRPC clients look for an error in a response with HTTP status 200.
             let refused = if is_grpc(request) { status.into_http() } else { json::refuse(&status) };
             return refused.map(|body| Answer::new(body, None));
         }
@@ -27,7 +27,7 @@ pub(crate) async fn answer(asked: Box<Asked>) -> Response<Answer> {
     let response = if is_grpc(request) {
         routes::grpc(asked).await
     } else if request.uri().path().starts_with("/v3") {
-        // In boxes, because each request takes the memory of the longest one.
+        // Boxed, because every request's future is as large as the largest branch.
         Box::pin(json::answer(asked.call, asked.request)).await
     } else {
         Box::pin(plain::answer(asked.call, asked.request)).await
@@ -35,17 +35,17 @@ pub(crate) async fn answer(asked: Box<Asked>) -> Response<Answer> {
     Answer::of(response, load)
 }
 
-/// Pages of browsers get no gRPC, for the same reason as in `json`. A browser names the origin of
-/// each POST, but not of a GET to what it takes for the page's own server.
+/// Whether to treat a request as gRPC. Browser requests never are, for the same reason as in
+/// `json`. Only POST qualifies, because browsers omit `Origin` from same-origin GET requests.
 fn is_grpc(request: &Request<Body>) -> bool {
     let headers = request.headers();
     let kind = headers.get(CONTENT_TYPE).filter(|_| !headers.contains_key(ORIGIN));
     let rest = kind.and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
-    // `application/grpc-web` is another protocol.
+    // `application/grpc-web` is a different protocol.
     request.method() == Method::POST
         && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// As for HTTP/1, where the library limits them. HTTP/2 can repeat a header by one byte. It takes
-/// 70 bytes of memory as long as the request waits.
+/// The maximum number of headers, the same as hyper's HTTP/1 limit. In HTTP/2 a single byte can
+/// repeat a header, which then occupies 70 bytes of memory while the request is pending.
 const HEADERS_MAX: usize = 100;

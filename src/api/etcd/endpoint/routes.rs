@@ -1,4 +1,4 @@
-//! The table of all methods: their names, their form, their paths for JSON, and their verbs.
+//! The method table: the name, RPC type, JSON path and handler of every etcd method.
 
 use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
@@ -17,22 +17,22 @@ use crate::api::etcd::verbs::{
 };
 use crate::metrics::{self, Calls};
 
-/// The counters of all methods, in the order of [`ALL`].
+/// Creates the metrics of all methods, in the order of [`ALL`].
 pub(crate) fn calls() -> Arc<Calls> {
     let methods = ALL.iter().map(|it| metrics::Method::new(it.service, it.name, it.form));
     Arc::new(Calls { methods: methods.collect(), ..Calls::default() })
 }
 
-/// The place in [`ALL`] of the method with this path, such as `/etcdserverpb.KV/Put`.
+/// Returns the index in [`ALL`] of the method with a gRPC path such as `/etcdserverpb.KV/Put`.
 fn find(path: &str) -> Option<usize> {
     let (service, name) = path.strip_prefix('/')?.split_once('/')?;
     ALL.iter().position(|method| method.name == name && method.service == service)
 }
 
-/// The place in [`ALL`] of the method with this path for JSON, such as `/v3/kv/put`.
+/// Returns the index in [`ALL`] of the method with a JSON path such as `/v3/kv/put`.
 pub(crate) fn of_json(path: &str) -> Option<usize> {
     let path = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
-    // Leases have two places, for clients of older versions.
+    // Older clients call these lease methods under `kv/`.
     let path = match path {
         "kv/lease/revoke" | "kv/lease/timetolive" | "kv/lease/leases" => &path[3..],
         path => path,
@@ -40,7 +40,7 @@ pub(crate) fn of_json(path: &str) -> Option<usize> {
     ALL.iter().position(|method| !method.json.is_empty() && method.json == path)
 }
 
-/// Answers a request of gRPC.
+/// Handles a gRPC request.
 pub(crate) async fn grpc(asked: Box<Asked>) -> Response<Body> {
     let path = asked.request.uri().path();
     match find(path) {
@@ -52,7 +52,7 @@ pub(crate) async fn grpc(asked: Box<Asked>) -> Response<Body> {
     }
 }
 
-/// Answers a request for the method at this place of [`ALL`].
+/// Handles a request for the method at this index of [`ALL`].
 pub(crate) async fn answer(mut asked: Box<Asked>, place: usize) -> Response<Body> {
     let (Asked { call, request }, method) = (&mut *asked, &ALL[place]);
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
@@ -62,7 +62,7 @@ pub(crate) async fn answer(mut asked: Box<Asked>, place: usize) -> Response<Body
     if judged.is_ok() && !call.service().has_caught_up() && tells_revision(method) {
         judged = Box::pin(call.has_begun()).await;
     }
-    // Not before: a client that leaves meanwhile would have a call that never ends.
+    // Record the start only now: a client that disconnects above must not leave a call open.
     let ending = Ending::of(call, place);
     if let Err(status) = judged {
         ending.with(status.code());
@@ -71,12 +71,12 @@ pub(crate) async fn answer(mut asked: Box<Asked>, place: usize) -> Response<Body
     method.answer(asked, ending).await
 }
 
-/// Whether the answer has a revision, which must not be lower than before a restart.
+/// Whether the response carries a revision, which must not regress across a restart.
 fn tells_revision(method: &Method) -> bool {
     ![HEALTH, CLUSTER].contains(&method.service)
 }
 
-/// Whether the call has a user, if it needs one.
+/// Checks that the call is authenticated, if the method requires a user.
 fn may_ask(call: &Call, method: &Method) -> Result<()> {
     match &call.user {
         _ if is_for_everybody(method) => Ok(()),
@@ -84,7 +84,7 @@ fn may_ask(call: &Call, method: &Method) -> Result<()> {
             Err(errors::as_unknown(status))
         }
         Err(status) => Err(status.clone()),
-        // The name in a certificate need not be a user's.
+        // The name in a client certificate need not belong to an existing user.
         Ok(Some(user)) if is_for_root(method) => match call.service().users() {
             Some(users) if !users.users.contains_key(&user.name) => {
                 Err(errors::USER_UNKNOWN.into())
@@ -95,7 +95,7 @@ fn may_ask(call: &Call, method: &Method) -> Result<()> {
     }
 }
 
-/// Methods that need no user. A watch is denied by a message on its stream.
+/// Whether a method needs no authenticated user. `Watch` reports denials on its stream instead.
 fn is_for_everybody(method: &Method) -> bool {
     match method.service {
         AUTH => ["Authenticate", "AuthStatus"].contains(&method.name),
@@ -104,7 +104,7 @@ fn is_for_everybody(method: &Method) -> bool {
     }
 }
 
-/// Methods for the role `root` only, but for what users may ask about themselves.
+/// Whether a method requires the `root` role, except when users query their own account.
 fn is_for_root(method: &Method) -> bool {
     match method.service {
         AUTH => true,
@@ -114,7 +114,7 @@ fn is_for_root(method: &Method) -> bool {
     }
 }
 
-/// A verb whose errors have no code. In etcd they come from a library for clients.
+/// Maps a handler's errors to `Unknown`, as in etcd, where they come from the client library.
 fn unknowing<Q, A, F: Future<Output = Result<A>> + Send + 'static>(
     verb: impl Fn(Call, Q) -> F + Copy,
 ) -> impl Fn(Call, Q) -> Pin<Box<dyn Future<Output = Result<A>> + Send>> + Copy {
@@ -132,10 +132,10 @@ const MAINTENANCE: &str = "etcdserverpb.Maintenance";
 const AUTH: &str = "etcdserverpb.Auth";
 const LOCK: &str = "v3lockpb.Lock";
 const ELECTION: &str = "v3electionpb.Election";
-/// The service that needs no leader.
+/// The gRPC health service, which works without a leader.
 const HEALTH: &str = "grpc.health.v1.Health";
 
-/// All methods. Those that are called most come first.
+/// All methods, the most frequently called first.
 pub(crate) static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
     vec![
         encoded(KV, "Range", "kv/range", range::range),

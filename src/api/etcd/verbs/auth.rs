@@ -1,5 +1,5 @@
-//! `Auth/AuthEnable`, `AuthDisable`, `AuthStatus` and `Authenticate`: whether requests need a user,
-//! and how users log in.
+//! `Auth/AuthEnable`, `AuthDisable`, `AuthStatus` and `Authenticate`: turn etcd authentication on
+//! and off, and log users in.
 
 use tonic::{Code, Status};
 
@@ -8,13 +8,13 @@ use crate::api::etcd::tokens;
 use crate::pki::token_digest;
 use crate::proto::users::UsersOp;
 
-/// From now on requests need a user.
+/// Enables authentication.
 pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
     call.change_users(UsersOp::Enable).await?;
     Ok(pb::AuthEnableResponse { header: Some(call.shared.header_now()) })
 }
 
-/// From now on requests need no user.
+/// Disables authentication.
 pub(crate) async fn disable(
     call: Call,
     _: pb::AuthDisableRequest,
@@ -23,14 +23,14 @@ pub(crate) async fn disable(
     Ok(pb::AuthDisableResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Tells whether requests need a user. Everybody may ask.
+/// Reports whether authentication is enabled. Requires no user.
 pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
     let users = call.users().await?;
     let header = Some(call.shared.header_now());
     Ok(pb::AuthStatusResponse { header, enabled: users.is_enabled, auth_revision: users.revision })
 }
 
-/// Gives a token for a password.
+/// Verifies a user's password and issues an auth token.
 pub(crate) async fn authenticate(
     call: Call,
     request: pb::AuthenticateRequest,
@@ -54,7 +54,7 @@ pub(crate) async fn authenticate(
     let digest = token_digest(&token);
     let users =
         call.as_door().change_users(UsersOp::AddToken { user: name.clone(), digest }).await?;
-    // The password may have been changed while it was compared.
+    // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::WRONG_PASSWORD.into());
     }

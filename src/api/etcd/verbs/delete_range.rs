@@ -1,4 +1,4 @@
-//! `KV/DeleteRange`: removes keys.
+//! `KV/DeleteRange`: deletes keys.
 
 use super::{Call, Result, errors, keys, long_reads, pb};
 use crate::proto::command::Op;
@@ -6,7 +6,7 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Step, Txn};
 use crate::store::StepResult;
 
-/// Removes the keys.
+/// Deletes the keys in a range.
 pub(crate) async fn delete_range(
     call: Call,
     request: pb::DeleteRangeRequest,
@@ -34,7 +34,7 @@ pub(crate) async fn delete_range(
     long_reads::read(&ticket.reader, long_reads::ranges(&txn), answer)
 }
 
-/// The step of a transaction that does the same.
+/// Converts a delete request to the equivalent transaction step.
 pub(crate) fn step(request: &pb::DeleteRangeRequest) -> Result<Step<'_>> {
     let keys = keys::range(&request.key, &request.range_end)?;
     Ok(Step::Delete { keys, previous: request.prev_kv })

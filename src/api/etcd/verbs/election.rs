@@ -1,4 +1,4 @@
-//! The methods of `Election`: one client at a time leads, and the others see its value.
+//! The `Election` service: one client at a time is the leader, and others can observe its value.
 
 use tonic::{Code, Status};
 
@@ -15,7 +15,7 @@ use crate::proto::queue::Queue;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step};
 
-/// Waits until the client leads.
+/// Waits until the client wins the election.
 pub(crate) async fn campaign(
     call: Call,
     request: pb::CampaignRequest,
@@ -26,7 +26,7 @@ pub(crate) async fn campaign(
         let (key, rev, lease_of_key) = (place.key.clone(), place.created.0 as i64, place.lease);
         let leader = pb::LeaderKey { name: name.clone(), key, rev, lease: lease_of_key };
         if place.value != value {
-            // The lease was a candidate already.
+            // The lease was already a candidate, with a different value.
             write_value(&call, &leader, &value).await?;
         }
         match place.turn().await? {
@@ -34,14 +34,14 @@ pub(crate) async fn campaign(
                 let header = Some(call.shared.header(at));
                 return Ok(pb::CampaignResponse { header, leader: Some(leader) });
             }
-            // It was no lease of the client, who waits on.
+            // The key is gone, but the client has no lease that could have expired: queue again.
             None if lease == 0 => {}
             None => return Err(failed("election: session expired")),
         }
     }
 }
 
-/// Sets the value that others see of a leader.
+/// Updates the value that the election's leader publishes.
 pub(crate) async fn proclaim(
     call: Call,
     request: pb::ProclaimRequest,
@@ -51,7 +51,7 @@ pub(crate) async fn proclaim(
     Ok(pb::ProclaimResponse { header: Some(call.shared.header(at)) })
 }
 
-/// Ends a leadership, if it has not ended yet.
+/// Gives up leadership of an election, if the client still holds it.
 pub(crate) async fn resign(call: Call, request: pb::ResignRequest) -> Result<pb::ResignResponse> {
     let pb::LeaderKey { key, rev, .. } = request.leader.ok_or_else(leader_missing)?;
     keys::check(&key)?;
@@ -60,14 +60,14 @@ pub(crate) async fn resign(call: Call, request: pb::ResignRequest) -> Result<pb:
     Ok(pb::ResignResponse { header: Some(call.shared.header(at)) })
 }
 
-/// Tells the leader.
+/// Returns the current leader of an election.
 pub(crate) async fn leader(call: Call, request: pb::LeaderRequest) -> Result<pb::LeaderResponse> {
     let (kv, at) = find(&call, &Queue::of(&request.name)).await?;
     let kv = Some(kv.ok_or_else(|| failed("election: no leader"))?);
     Ok(pb::LeaderResponse { header: Some(call.shared.header(at)), kv })
 }
 
-/// Tells each leader, and each value of it, from the present one on.
+/// Streams the current leader of an election, and every later leader and value.
 pub(crate) async fn observe(
     call: Call,
     mut requests: Requests<pb::LeaderRequest>,
@@ -96,7 +96,7 @@ pub(crate) async fn observe(
             answers.room().await;
             let events = next(&call, &mut changes).await?;
             values.extend(events.into_iter().filter_map(|event| event.kv));
-            // Only a removed key has no version. Later events belong to another leadership.
+            // Only a deleted key has version 0. Later events belong to a different leader.
             if let Some(end) = values.iter().position(|kv| kv.version == 0) {
                 values.truncate(end);
                 leads = false;
@@ -105,7 +105,7 @@ pub(crate) async fn observe(
     }
 }
 
-/// The first of a queue, and the revision at which it is.
+/// Returns the first entry of an election queue, and the revision at which it was read.
 async fn find(call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, Revision)> {
     let ticket = call.ticket(&[Access::range(Verb::Read, queue.keys())], false).await?;
     let places = places(queue, &ticket.reader, ticket.at);
@@ -113,7 +113,7 @@ async fn find(call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, Revision)
     Ok((first.as_ref().map(keys::row), ticket.at))
 }
 
-/// Writes the value of a leader, or of a candidate.
+/// Writes the value of a leader or candidate, provided that its key still exists.
 async fn write_value(call: &Call, leader: &pb::LeaderKey, value: &[u8]) -> Result<Revision> {
     keys::check(&leader.key)?;
     let lease = lease_or_new(call, leader.lease).await?;

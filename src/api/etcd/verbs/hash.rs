@@ -1,4 +1,4 @@
-//! `Maintenance/HashKV` and `Hash`: equal numbers mean equal keys.
+//! `Maintenance/HashKV` and `Hash`: checksums for comparing the key spaces of members.
 
 use crc32fast::Hasher;
 
@@ -8,7 +8,7 @@ use crate::node::Ticket;
 use crate::proto::command::Revision;
 use crate::store::Range;
 
-/// A hash over all keys at a revision. It is the same on all members. etcd has another one.
+/// Hashes all keys at a revision. The hash is equal on all members, but differs from etcd's.
 pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
     let ticket = ticket(&call)?;
     let at = revision(&ticket, request.revision)?;
@@ -21,7 +21,7 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
     Ok(pb::HashKvResponse { header, hash, compact_revision: compacted, hash_revision: at.0 as i64 })
 }
 
-/// A hash over all keys at the newest revision.
+/// Hashes all keys at the latest revision.
 pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
     let ticket = ticket(&call)?;
     let (at, header) = (ticket.at, Some(call.shared.header(ticket.at)));
@@ -33,7 +33,7 @@ fn ticket(call: &Call) -> Result<Ticket> {
     call.service().read_now().map_err(errors::of_read)
 }
 
-/// Reads all keys, which takes a while.
+/// Computes the hash by a full scan of the store on a blocking thread.
 async fn hash_at(ticket: Ticket, at: Revision) -> Result<u32> {
     let work = move || {
         let mut hasher = Hasher::new();
@@ -46,7 +46,7 @@ async fn hash_at(ticket: Ticket, at: Revision) -> Result<u32> {
             hasher.update(row.key);
             hasher.update(row.value);
         }
-        // Clients take 0 for no answer.
+        // Clients interpret a hash of 0 as missing.
         hasher.finalize().max(1)
     };
     long_reads::whole(work).await

@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`: whether the server takes requests.
+//! `grpc.health.v1.Health`: reports whether the server accepts requests.
 
 use std::future::pending;
 
@@ -8,7 +8,7 @@ use super::{Answers, Call, Requests, Result};
 use crate::api::etcd::messages::health::health_check_response::ServingStatus;
 use crate::api::etcd::messages::health::{HealthCheckRequest, HealthCheckResponse};
 
-/// Answers for the whole server, which has an empty name.
+/// Reports the health of the server as a whole, which the empty service name denotes.
 pub(crate) async fn check(_call: Call, request: HealthCheckRequest) -> Result<HealthCheckResponse> {
     match request.service.is_empty() {
         true => Ok(HealthCheckResponse { status: ServingStatus::Serving.into() }),
@@ -16,7 +16,7 @@ pub(crate) async fn check(_call: Call, request: HealthCheckRequest) -> Result<He
     }
 }
 
-/// Answers once, and then whenever the state changes: never, as the stream ends with the server.
+/// Sends the health status once. It never changes, because the stream closes with the server.
 pub(crate) async fn watch(
     _call: Call,
     mut requests: Requests<HealthCheckRequest>,

@@ -1,4 +1,4 @@
-//! `Lease/LeaseKeepAlive`: signs of life for leases, on one stream for many of them.
+//! `Lease/LeaseKeepAlive`: renews any number of leases over one stream.
 
 use tonic::Status;
 
@@ -9,7 +9,7 @@ use crate::proto::command::Outcome;
 use crate::proto::lease::{LeaseId, LeaseRequest};
 use crate::server::patiently;
 
-/// Answers each sign of life in turn. A lease that does not exist has no time, which is no error.
+/// Responds to each keep-alive in order. An unknown lease gets a TTL of 0 rather than an error.
 pub(crate) async fn keep_alive(
     mut call: Call,
     mut requests: Requests<pb::LeaseKeepAliveRequest>,
@@ -21,25 +21,25 @@ pub(crate) async fn keep_alive(
         call.knows_users = true;
         call.check_again()?;
         if let Ok(Some(User { token: Some(token), .. })) = &call.user {
-            // As in etcd. Some libraries never log in again.
+            // As in etcd, a keep-alive extends the auth token: some clients never reauthenticate.
             call.shared.tokens.uses_again(token);
         }
         lease_keys::check(&call, LeaseId(id as u64)).await?;
         let ttl = renew(&call, LeaseId(id as u64)).await?;
-        // As in etcd, it tells how far this node is. No client waits for a revision here.
+        // As in etcd, the header has the local revision. No client waits for a revision here.
         let header = Some(call.shared.header_now());
         answers.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
     }
     Ok(())
 }
 
-/// Gives a lease all its time again, and returns that time in seconds; 0 if there is no such lease.
+/// Resets the TTL of a lease and returns it in seconds, or 0 if the lease does not exist.
 pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
     let request = LeaseRequest::KeepAlive { id };
     let asked = patiently(call.until, || call.service().lease(&call.caller, request.clone()));
     match asked.await.map_err(errors::of_read)? {
         Answer::Applied(Outcome::LeaseGranted { ttl_s }) => Ok(ttl_s as i64),
         Answer::Applied(Outcome::LeaseUnknown) => Ok(0),
-        other => Err(Status::internal(format!("unexpected answer: {other:?}"))),
+        other => Err(Status::internal(format!("unexpected response: {other:?}"))),
     }
 }

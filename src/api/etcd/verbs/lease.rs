@@ -10,7 +10,7 @@ use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::LEASE_TTL_S_MAX;
 
-/// Makes a lease, with an id of its own if the client gives none.
+/// Grants a lease, with a random ID if the client supplies none.
 pub(crate) async fn grant(
     call: Call,
     request: pb::LeaseGrantRequest,
@@ -33,7 +33,7 @@ pub(crate) async fn grant(
     }
 }
 
-/// Ends a lease and removes its keys.
+/// Revokes a lease and deletes its keys.
 pub(crate) async fn revoke(
     call: Call,
     request: pb::LeaseRevokeRequest,
@@ -44,7 +44,7 @@ pub(crate) async fn revoke(
     Ok(pb::LeaseRevokeResponse { header })
 }
 
-/// Tells the time that a lease has left, and its keys if they are wanted.
+/// Returns the remaining TTL of a lease, and its keys if requested.
 pub(crate) async fn time_to_live(
     call: Call,
     request: pb::LeaseTimeToLiveRequest,
@@ -62,15 +62,15 @@ pub(crate) async fn time_to_live(
     Ok(pb::LeaseTimeToLiveResponse {
         header,
         id: request.id,
-        // Clients of etcd know that some time has passed since the grant, however little.
+        // etcd clients expect the remaining TTL to be below the granted TTL right away.
         ttl: (lease.left_ms.saturating_sub(1) / 1000) as i64,
         granted_ttl: lease.ttl_s as i64,
         keys,
     })
 }
 
-/// Lists the leases. The one that ends first comes first. A user must be able to read all their
-/// keys.
+/// Lists the leases, ordered by expiry. An etcd user needs read permission for all keys that are
+/// attached to them.
 pub(crate) async fn leases(
     call: Call,
     _: pb::LeaseLeasesRequest,
@@ -79,7 +79,7 @@ pub(crate) async fn leases(
     let mut all = if call.caller.user().is_none_or(Rights::is_root) {
         all(&call).await?
     } else {
-        // Only the door asks below, and its rights are never confirmed.
+        // The queries below run as the frontend, so they would not recheck the user.
         call.confirm().await?;
         let found = all(&call.as_door()).await?;
         for lease in found.iter().filter(|lease| lease.keys > 0) {
@@ -92,7 +92,7 @@ pub(crate) async fn leases(
     Ok(pb::LeaseLeasesResponse { header: Some(lease_keys::newest(&call, before)), leases })
 }
 
-/// All leases, in the order of their ids.
+/// Returns all leases, ordered by ID.
 pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
     let (mut all, mut after) = (Vec::<LeaseInfo>::new(), LeaseId::NONE);
     while let LeaseReply::Leases { leases, more } = ask(call, LeaseRequest::List { after }).await? {
@@ -105,10 +105,10 @@ pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
     Ok(all)
 }
 
-/// An id for a new lease, which is positive as a signed number too.
+/// Generates a random lease ID that is positive as an `i64`.
 fn draw() -> Result<i64> {
     let mut bytes = [0; 8];
     let drawn = SystemRandom::new().fill(&mut bytes);
-    drawn.map_err(|_| Status::internal("the system gives no random numbers"))?;
+    drawn.map_err(|_| Status::internal("cannot generate random bytes"))?;
     Ok((i64::from_le_bytes(bytes) & i64::MAX).max(1))
 }

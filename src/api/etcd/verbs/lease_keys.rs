@@ -1,8 +1,8 @@
-//! The keys of a lease, and the rights to them.
+//! Lists the keys attached to a lease and checks the caller's permissions for them.
 //!
-//! **Always:** whoever ends a lease removes its keys. So a user needs the right to write all of
-//! them, also to keep the lease alive or to add a key to it. The rights are checked when the
-//! request comes in: a key that joins the lease meanwhile does not count.
+//! Revoking a lease deletes its keys, so a user needs write permission for all of them. The same
+//! applies to renewing the lease or attaching a key to it. Permissions are checked when the request
+//! arrives: a key that is attached later is not considered.
 
 use bytes::Bytes;
 use tonic::Status;
@@ -14,44 +14,44 @@ use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::txn::{NewLease, Step, Txn};
 use crate::server::patiently;
 
-/// The header of an answer once the call has its outcome. A new leader may have learned only by
-/// then what was acknowledged before the call.
+/// Returns the newer of `before` and the current header. A new leader may learn only during the
+/// call which writes were acknowledged before it.
 pub(crate) fn newest(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHeader {
     let now = call.shared.header_now();
     if now.revision > before.revision { now } else { before }
 }
 
-/// Asks the leader about leases.
+/// Sends a lease query to the leader.
 pub(crate) async fn ask(call: &Call, request: LeaseRequest) -> Result<LeaseReply> {
     call.confirm().await?;
     let asked = patiently(call.until, || call.service().lease(&call.caller, request.clone()));
     match asked.await.map_err(errors::of_read)? {
         Answer::Lease(reply) => Ok(reply),
-        other => Err(Status::internal(format!("unexpected answer: {other:?}"))),
+        other => Err(Status::internal(format!("unexpected response: {other:?}"))),
     }
 }
 
-/// All keys of a lease that the caller may read.
+/// Returns all keys attached to a lease.
 ///
 /// # Errors
-/// If it may not read one of them.
+/// If the caller lacks read permission for any of the keys.
 pub(crate) async fn list(call: &Call, id: LeaseId) -> Result<Vec<Bytes>> {
     all(call, id, Verb::Read).await
 }
 
-/// Whether the caller may end a lease.
+/// Checks that the caller may revoke a lease.
 ///
 /// # Errors
-/// If it may not write one of its keys.
+/// If the caller lacks write permission for any key attached to the lease.
 pub(crate) async fn check(call: &Call, id: LeaseId) -> Result<()> {
     if call.caller.user().is_none_or(Rights::is_root) {
-        // Such callers may write all keys, or none.
+        // Root and callers without an etcd user may write either all keys or none.
         return Ok(());
     }
     all(call, id, Verb::Write).await.map(drop)
 }
 
-/// Whether the caller may end every lease that a transaction adds keys to.
+/// Checks that the caller may revoke every lease to which a transaction attaches a key.
 pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
     for step in &txn.steps {
         if let Step::Put { lease: NewLease::Attach(id), .. } = step {
@@ -61,7 +61,7 @@ pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// All keys of a lease, if the caller has this right to each of them.
+/// Returns all keys attached to a lease, if the caller has the given permission for each.
 async fn all(call: &Call, id: LeaseId, verb: Verb) -> Result<Vec<Bytes>> {
     let (door, mut keys) = (call.as_door(), Vec::<Bytes>::new());
     loop {

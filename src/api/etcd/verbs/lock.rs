@@ -1,4 +1,4 @@
-//! `Lock/Lock` and `Unlock`: one client at a time has a name.
+//! `Lock/Lock` and `Unlock`: named distributed locks.
 
 use tonic::{Code, Status};
 
@@ -7,7 +7,7 @@ use super::{Call, Result, keys};
 use crate::api::etcd::messages::v3lockpb as pb;
 use crate::proto::command::Op;
 
-/// Waits until the client has the lock.
+/// Waits until the client holds the lock.
 pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::LockResponse> {
     loop {
         let mut place = Place::take(&call, &request.name, request.lease, b"").await?;
@@ -16,14 +16,14 @@ pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::Loc
                 let header = Some(call.shared.header(at));
                 return Ok(pb::LockResponse { header, key: place.key.clone() });
             }
-            // It was no lease of the client, who waits on.
+            // The key is gone, but the client has no lease that could have expired: queue again.
             None if request.lease == 0 => {}
             None => return Err(Status::new(Code::Unknown, "mutex: session is expired")),
         }
     }
 }
 
-/// Gives the lock back. One that nobody has is no error.
+/// Releases a lock. Releasing a lock that is not held is not an error.
 pub(crate) async fn unlock(call: Call, request: pb::UnlockRequest) -> Result<pb::UnlockResponse> {
     keys::check(&request.key)?;
     let (header, _) = call.write(&Op::Delete { key: &request.key }).await?;

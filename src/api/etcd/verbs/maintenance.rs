@@ -14,7 +14,7 @@ use crate::proto::client::{Manage, MemberKind, Refusal};
 use crate::proto::users::{Alarm, AlarmKind, UsersOp};
 use crate::server::patiently;
 
-/// Tells how this node is.
+/// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.may(Verb::Look)?;
     let status = call.service().status();
@@ -42,8 +42,8 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     })
 }
 
-/// Tells the alarms, raises one, or ends one that was raised. An alarm about a full store ends by
-/// itself.
+/// Lists, activates or deactivates alarms. The `NOSPACE` alarm that a node reports for a full store
+/// clears automatically.
 pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let member_id = request.member_id;
     let answer = |alarms| pb::AlarmResponse { header: Some(call.shared.header_now()), alarms };
@@ -73,7 +73,7 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
     Ok(answer(touched.into_iter().collect()))
 }
 
-/// The alarms that were raised, and this node's own.
+/// Returns the alarms raised by clients, plus `NOSPACE` if this node is full.
 pub(crate) fn alarms(call: &Call) -> Vec<pb::AlarmMember> {
     let raised = call.service().users();
     let raised = raised.iter().flat_map(|users| &users.alarms).map(describe);
@@ -91,7 +91,7 @@ fn describe(alarm: &Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member, alarm: kind.into() }
 }
 
-/// As etcd prints it.
+/// Formats an alarm as etcd does.
 fn text(alarm: &pb::AlarmMember) -> String {
     let kind = alarm.alarm().as_str_name();
     match alarm.member_id {
@@ -100,7 +100,7 @@ fn text(alarm: &pb::AlarmMember) -> String {
     }
 }
 
-/// There is nothing to do: the store frees its memory by itself.
+/// Does nothing, because the store reclaims memory automatically.
 pub(crate) async fn defragment(
     call: Call,
     _: pb::DefragmentRequest,
@@ -109,7 +109,7 @@ pub(crate) async fn defragment(
     Ok(pb::DefragmentResponse { header: None })
 }
 
-/// Hands leadership on, and waits until the other node leads.
+/// Transfers leadership and waits until the transferee is the leader.
 pub(crate) async fn move_leader(
     call: Call,
     request: pb::MoveLeaderRequest,
@@ -137,7 +137,7 @@ pub(crate) async fn move_leader(
     Ok(pb::MoveLeaderResponse { header: None })
 }
 
-/// This cluster has no older version of etcd to go back to, so no downgrade begins.
+/// Never starts a downgrade, because there is no older etcd version to downgrade to.
 pub(crate) async fn downgrade(
     call: Call,
     request: pb::DowngradeRequest,
@@ -155,18 +155,18 @@ pub(crate) async fn downgrade(
     }
 }
 
-/// The version without its last number.
+/// Strips the patch number from a version.
 fn minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
 }
 
-/// Whether it is one like `3.5` or `3.5.0`.
+/// Whether `text` is a version such as `3.5` or `3.5.0`.
 fn is_version(text: &str) -> bool {
     let parts: Vec<_> = text.split('.').collect();
     [2, 3].contains(&parts.len()) && parts.iter().all(|part| part.parse::<u32>().is_ok())
 }
 
-/// How often a transfer of leadership is looked at.
+/// How often to check whether a leadership transfer has completed.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 #[cfg(test)]

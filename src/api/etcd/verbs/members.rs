@@ -1,4 +1,4 @@
-//! The methods of `Cluster`: the members with their URLs, and changes of them.
+//! The `Cluster` service: lists the members and changes the membership.
 
 use tonic::Status;
 
@@ -20,24 +20,24 @@ pub(crate) async fn list(
     Ok(pb::MemberListResponse { header, members })
 }
 
-/// A node joins by itself, with a certificate of its own.
+/// Always fails: a node adds itself to the cluster, using its own certificate.
 pub(crate) async fn add(call: Call, _: pb::MemberAddRequest) -> Result<pb::MemberAddResponse> {
     call.may(Verb::Manage)?;
-    let text = "etcdserver: a node becomes a member when it is started with `quicraft node --join`";
+    let text = "etcdserver: to add a member, start the new node with `quicraft node --join`";
     Err(Status::unimplemented(text))
 }
 
-/// Members announce their addresses themselves.
+/// Always fails: members advertise their own addresses.
 pub(crate) async fn update(
     call: Call,
     _: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse> {
     call.may(Verb::Manage)?;
-    let text = "etcdserver: a member announces its own addresses: change its configuration";
+    let text = "etcdserver: to change a member's addresses, edit that node's configuration";
     Err(Status::unimplemented(text))
 }
 
-/// Removes a member for ever.
+/// Removes a member permanently.
 pub(crate) async fn remove(
     call: Call,
     request: pb::MemberRemoveRequest,
@@ -50,12 +50,12 @@ pub(crate) async fn remove(
     }
     manage(&call, Manage::Remove { id }).await?;
     let (header, mut members) = members_now(&call);
-    // A node that has removed itself may not know it yet.
+    // A node that has removed itself may not have applied the change yet.
     members.retain(|member| member.id != request.id);
     Ok(pb::MemberRemoveResponse { header, members })
 }
 
-/// Makes a voter of a learner.
+/// Promotes a learner to voter.
 pub(crate) async fn promote(
     call: Call,
     request: pb::MemberPromoteRequest,
@@ -78,7 +78,7 @@ fn find(call: &Call, id: u64) -> Result<MemberInfo> {
         .ok_or_else(|| errors::MEMBER_UNKNOWN.into())
 }
 
-/// Changes the members, and returns once this node knows the new ones.
+/// Changes the membership, and returns once this node has applied the change.
 async fn manage(call: &Call, manage: Manage) -> Result<()> {
     call.confirm().await?;
     let service = call.service();
@@ -90,13 +90,13 @@ async fn manage(call: &Call, manage: Manage) -> Result<()> {
         refusal => errors::of_write(refusal),
     })?;
     match manage {
-        // This node was removed, so the others no longer answer it.
+        // This node was removed, so it cannot catch up: its peers no longer respond to it.
         Manage::Remove { id } if id == service.node_id() => Ok(()),
         _ => call.catch_up_all().await,
     }
 }
 
-/// The members, with a header that names no revision, as in etcd.
+/// Returns the current members, with a header whose revision is 0, as in etcd.
 fn members_now(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
     let header = pb::ResponseHeader { revision: 0, ..call.shared.header_now() };
     let (members, ..) = call.service().members();

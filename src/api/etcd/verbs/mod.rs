@@ -1,9 +1,9 @@
-//! The methods of etcd, a file for each: it checks the request, asks the service, and translates
+//! The handlers of the etcd methods. Each validates its request, calls the service, and converts
 //! the result.
 //!
-//! Locks and elections wait in a `queue`. `select` chooses the rows of a range, `single_watch` is
-//! one watch of a stream, and `wait` waits for changes. `lease_keys` has the rights to the keys of
-//! a lease.
+//! Helper modules: `queue` is the wait queue of locks and elections, `select` converts range
+//! options, `single_watch` is one watch of a stream, `wait` waits for key changes, and `lease_keys`
+//! checks permissions for the keys of a lease.
 
 pub(super) mod auth;
 pub(super) mod compact;
@@ -30,7 +30,7 @@ pub(super) mod users;
 mod wait;
 pub(super) mod watch;
 
-// What most of the files need.
+// Imports that most handlers need.
 use super::call::Call;
 use super::errors::{self, Result};
 use super::messages::etcdserverpb as pb;

@@ -32,8 +32,8 @@ pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutRe
     Ok(pb::PutResponse { header: Some(call.shared.header(done.revision)), prev_kv })
 }
 
-/// The mistake of a put whose key is missing. If its lease is missing too, etcd names the lease,
-/// though not in a transaction.
+/// Chooses the error for a put whose key does not exist. If the lease does not exist either, etcd
+/// reports the lease (but only outside transactions).
 async fn first_mistake(call: &Call, request: &pb::PutRequest) -> Status {
     let id = LeaseId(request.lease as u64);
     if id == LeaseId::NONE {
@@ -45,7 +45,7 @@ async fn first_mistake(call: &Call, request: &pb::PutRequest) -> Status {
     }
 }
 
-/// The step of a transaction that does the same.
+/// Converts a put request to the equivalent transaction step.
 pub(crate) fn step(request: &pb::PutRequest) -> Result<Step<'_>> {
     keys::check(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {

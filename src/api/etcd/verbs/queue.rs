@@ -1,8 +1,7 @@
-//! Queues of clients, as locks and elections have them: the client whose key was created first is
-//! first.
+//! The wait queue behind locks and elections. Clients are ordered by their keys' create revision.
 //!
-//! **Always:** keys and order are the same in all libraries for etcd ([`Queue`]). So all of them
-//! wait in one queue. A client that gives up waiting leaves the queue.
+//! Key names and ordering match those of the etcd client libraries ([`Queue`]), so all clients
+//! share one queue. A client that cancels its request is removed from the queue.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,27 +19,27 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
 use crate::store::{Range, Reader, Row};
 
-/// The place of a client.
+/// A client's entry in the queue of a lock or an election.
 pub(crate) struct Place {
     call: Call,
     queue: Queue,
     pub(crate) key: Bytes,
     pub(crate) lease: i64,
-    /// Whether the client has brought no lease, and keeps none alive yet.
+    /// Whether the server created the lease, and so must keep it alive while the client waits.
     has_new_lease: bool,
-    /// The revision that created its key.
+    /// The create revision of the entry's key.
     pub(crate) created: Revision,
-    /// The value of its key.
+    /// The value of the entry's key.
     pub(crate) value: Bytes,
-    /// The revision at which it was taken, or found.
+    /// The revision at which the entry was created, or found to exist.
     at: Revision,
-    /// Whether the key is removed when this is dropped.
+    /// Whether the client is still waiting, in which case dropping the entry deletes its key.
     is_waiting: bool,
 }
 
 impl Place {
-    /// Takes a place at the end of the queue, or finds the one that the lease has already. Without
-    /// a lease there will be one that the client must keep alive from its turn on.
+    /// Appends an entry to the queue, or finds the one that the lease already has. If `lease` is 0,
+    /// creates a lease, which the client must keep alive once it is first in the queue.
     pub(crate) async fn take(call: &Call, name: &[u8], lease: i64, value: &[u8]) -> Result<Place> {
         let has_new_lease = lease == 0;
         let lease = lease_or_new(call, lease).await?;
@@ -56,8 +55,8 @@ impl Place {
         Ok(Place { call, queue, key, lease, has_new_lease, created, value, at, is_waiting: true })
     }
 
-    /// Waits until the client is first. `None` if its key is gone. The result is a revision at
-    /// which it is first.
+    /// Waits until the entry is first in the queue, and returns a revision at which it is first.
+    /// Returns `None` if its key has been deleted.
     pub(crate) async fn turn(&mut self) -> Result<Option<Revision>> {
         let (call, lease) = (self.call.clone(), self.has_new_lease.then_some(self.lease));
         tokio::select! {
@@ -69,8 +68,8 @@ impl Place {
     async fn wait(&mut self) -> Result<Option<Revision>> {
         let mut has_waited = false;
         loop {
-            // After a snapshot the published store may be older than the own key for a moment, and
-            // lack the clients in front.
+            // After a snapshot, the published store may briefly predate this entry's key, and so
+            // lack the entries ahead of it.
             let ticket = self.call.again().catch_up(self.created).await?;
             let at = ticket.at;
             let Some(before) = self.before(&ticket.reader, at) else { break };
@@ -90,7 +89,7 @@ impl Place {
         Ok(own.filter(|own| own.create_revision == self.created).map(|_| ticket.at))
     }
 
-    /// The key of the client right before this one.
+    /// Returns the key of the entry immediately ahead of this one.
     fn before(&self, reader: &Reader, at: Revision) -> Option<Vec<u8>> {
         let places = places(&self.queue, reader, at);
         let earlier = places.filter(|place| place.create_revision < self.created);
@@ -105,14 +104,14 @@ impl Drop for Place {
             let (call, key, created) = (self.call.again(), self.key.clone(), self.created);
             runtime.spawn(async move {
                 let delete = Step::Delete { keys: KeyRange::key(&key), previous: false };
-                // If it fails, the key ends with its lease.
+                // If the delete fails, the key is removed when its lease expires.
                 let _ = write_if(&call, &key, created, delete).await;
             });
         }
     }
 }
 
-/// All places of a queue, in the order of their keys.
+/// Returns all entries of a queue, in key order.
 pub(crate) fn places<'r>(
     queue: &'r Queue,
     reader: &'r Reader,
@@ -122,20 +121,20 @@ pub(crate) fn places<'r>(
     rows.filter(|row| queue.has(row.key, LeaseId(row.lease), row.version))
 }
 
-/// Keeps a lease alive while its client can only wait. Without a lease it does nothing.
+/// Renews the lease, if there is one, while its client waits. Never returns.
 async fn keep(call: &Call, lease: Option<i64>) -> Infallible {
     loop {
         sleep(Duration::from_secs(LEASE_TTL_S as u64 / 3)).await;
         if let Some(lease) = lease {
             let id = LeaseId(lease as u64);
-            // If it fails, the lease has time for two more.
+            // Ignore a failure: renewals are a third of the TTL apart.
             let _ = keep_alive::renew(&call.again(), id).await;
         }
     }
 }
 
-/// The lease of a request. If the client has brought none, it is a new one, which the client must
-/// keep alive.
+/// Returns `lease`, or grants a new lease if it is 0. The client must then keep the new lease
+/// alive.
 pub(crate) async fn lease_or_new(call: &Call, lease: i64) -> Result<i64> {
     if lease != 0 {
         return Ok(lease);
@@ -144,8 +143,8 @@ pub(crate) async fn lease_or_new(call: &Call, lease: i64) -> Result<i64> {
     Ok(lease::grant(call.clone(), request).await?.id)
 }
 
-/// Does the step if the key was created by this revision; 0 means that there is no such key.
-/// Returns whether it was done, and a reader with the revision after it.
+/// Applies `step` if the key's create revision is `created` (0 if the key must not exist). Returns
+/// whether the step was applied, a reader, and the revision after the transaction.
 pub(crate) async fn write_if(
     call: &Call,
     key: &[u8],
@@ -161,5 +160,5 @@ pub(crate) async fn write_if(
     Ok((done.has_changed, ticket.reader, done.revision))
 }
 
-/// The time of a lease that the client has not brought, in seconds.
+/// The TTL of a lease that the server creates for a client, in seconds.
 const LEASE_TTL_S: i64 = 60;

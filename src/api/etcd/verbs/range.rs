@@ -7,8 +7,8 @@ use crate::api::etcd::call::revision;
 use crate::api::etcd::wire::rows;
 use crate::auth::{Access, Verb};
 
-/// Answers with the frame of a `RangeResponse`. It has the rows at one revision, and in its header
-/// the newest revision.
+/// Returns a framed `RangeResponse` with the keys at the requested revision. Its header has the
+/// latest revision.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes> {
     let wanted = select::of(&request)?;
     let accesses = [Access::range(Verb::Read, wanted.keys)];
@@ -21,7 +21,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes
         let bytes =
             || select().rows.iter().map(|row| row.key.len() + row.value.len()).sum::<usize>();
         if long_reads::read(&ticket.reader, ranges, bytes) >= LONG_BYTES {
-            // Nothing is copied before there is room.
+            // Copy nothing until the response fits in the connection's budget.
             call.room().await?;
         }
     }
@@ -29,5 +29,5 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes
     long_reads::read(&ticket.reader, ranges, answer)
 }
 
-/// Longer answers wait while others of the same connection were not taken.
+/// Responses of at least this size wait while the connection's response budget is exhausted.
 const LONG_BYTES: usize = 256 << 10;

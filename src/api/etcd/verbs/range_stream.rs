@@ -1,4 +1,4 @@
-//! `KV/RangeStream`: reads many keys in parts, all at one revision.
+//! `KV/RangeStream`: streams a large range in chunks, all read at the same revision.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::proto::txn::{Select, Sort};
 use crate::store::Range;
 use crate::task;
 
-/// Sends the rows. Header, number and whether there are more come with the last part.
+/// Streams the keys. Only the last chunk carries the header, `count` and `more`.
 pub(crate) async fn range_stream(
     call: Call,
     mut requests: Requests<pb::RangeRequest>,
@@ -36,7 +36,7 @@ pub(crate) async fn range_stream(
     let mut left = if wanted.mode == ScanMode::Count { 0 } else { wanted.limit };
     while left > 0 {
         let mut bytes = 0;
-        // The last rows belong into the last part, also if they fill it.
+        // The final rows go into the chunk with the header, even if they fill it.
         let is_over = {
             let mut range = Range::of(&wanted.keys);
             if !last.is_empty() {
@@ -75,8 +75,8 @@ pub(crate) async fn range_stream(
     Ok(())
 }
 
-/// Sends a part. The store may move to other memory. A client that reads nothing must not keep
-/// this one, so another reader of the same revision takes its place.
+/// Sends a chunk and returns a view for the next. A stalled client must not pin memory that the
+/// store has replaced, so after a timeout the view is dropped and a new one is taken later.
 async fn send(
     call: &Call,
     answers: &Answers<pb::RangeStreamResponse>,
@@ -85,7 +85,7 @@ async fn send(
     at: Revision,
 ) -> Result<Ticket> {
     let (sending, sent) = oneshot::channel::<()>();
-    // In a task of its own: this one stands still while the client takes nothing.
+    // The timeout needs a separate task: this one is not polled while the client is stalled.
     let kept = task::spawn(async move {
         let is_soon = timeout(READER_PATIENCE, sent).await.is_ok();
         is_soon.then_some(ticket)
@@ -101,7 +101,7 @@ async fn send(
     Ok(ticket)
 }
 
-/// The property by which each part is sorted.
+/// Rejects unsupported options, and returns the field by which each chunk is sorted.
 fn check(request: &pb::RangeRequest) -> Result<Sort> {
     let refused = |what: &str| {
         Err(Status::new(Code::Unimplemented, format!("RangeStream does not support {what}")))
@@ -115,8 +115,8 @@ fn check(request: &pb::RangeRequest) -> Result<Sort> {
     }
 }
 
-/// Sorts the rows of a part, if the request names a property and no order. As in etcd, the parts
-/// themselves follow each other by key.
+/// Sorts the rows of a chunk, for a request with a sort target but no sort order. As in etcd, the
+/// chunks themselves are in key order.
 fn sort(rows: &mut [KeyValue], property: Sort) {
     match property {
         Sort::Key => {}
@@ -127,11 +127,11 @@ fn sort(rows: &mut [KeyValue], property: Sort) {
     }
 }
 
-/// Bytes of one part. One longer row makes one longer part.
+/// The target size of a chunk. The last row of a chunk may exceed it.
 const PART_BYTES: usize = 256 << 10;
-/// How long a waiting stream keeps its reader.
+/// How long a stream that is blocked on its client keeps its read view.
 const READER_PATIENCE: Duration = Duration::from_secs(1);
-/// A row's revisions and lengths.
+/// The approximate size of a row's revisions and length prefixes.
 const ROW_BYTES: usize = 32;
 
 #[cfg(test)]
@@ -146,7 +146,7 @@ mod tests {
                 .is_ok()
         };
         assert!(of(SortOrder::None, SortTarget::Key) && of(SortOrder::Ascend, SortTarget::Key));
-        assert!(of(SortOrder::None, SortTarget::Mod), "each part is sorted by itself");
+        assert!(of(SortOrder::None, SortTarget::Mod), "each chunk is sorted separately");
         assert!(!of(SortOrder::Descend, SortTarget::Key));
         assert!(!of(SortOrder::Ascend, SortTarget::Mod));
     }

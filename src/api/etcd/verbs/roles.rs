@@ -1,4 +1,4 @@
-//! The methods of `Auth` for roles and their permissions.
+//! The `Auth` methods for roles and their permissions.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ pub(crate) async fn add(
     Ok(pb::AuthRoleAddResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Tells the permissions of a role. Users may ask about their own roles.
+/// Returns the permissions of a role. Users may query the roles that they have.
 pub(crate) async fn get(
     call: Call,
     request: pb::AuthRoleGetRequest,
@@ -55,7 +55,7 @@ pub(crate) async fn list(
     Ok(pb::AuthRoleListResponse { header: Some(call.shared.header_now()), roles })
 }
 
-/// Removes a role, from its users too.
+/// Deletes a role and revokes it from all users.
 pub(crate) async fn delete(
     call: Call,
     request: pb::AuthRoleDeleteRequest,
@@ -64,7 +64,7 @@ pub(crate) async fn delete(
     Ok(pb::AuthRoleDeleteResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Gives a permission to a role.
+/// Grants a permission to a role.
 pub(crate) async fn grant_permission(
     call: Call,
     request: pb::AuthRoleGrantPermissionRequest,
@@ -80,7 +80,7 @@ pub(crate) async fn grant_permission(
     Ok(pb::AuthRoleGrantPermissionResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Takes a permission from a role.
+/// Revokes a permission from a role.
 pub(crate) async fn revoke_permission(
     call: Call,
     request: pb::AuthRoleRevokePermissionRequest,
@@ -90,7 +90,7 @@ pub(crate) async fn revoke_permission(
     Ok(pb::AuthRoleRevokePermissionResponse { header: Some(call.shared.header_now()) })
 }
 
-/// As in requests for keys, but that the first key may be empty.
+/// Parses the key range of a permission. Unlike in KV requests, `key` may be empty.
 fn keys(key: &[u8], range_end: &[u8]) -> Keys {
     KeyRange { from: key, to: end(range_end) }.into()
 }

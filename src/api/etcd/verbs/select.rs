@@ -1,4 +1,4 @@
-//! Ranges with their order, limit and filters.
+//! Converts the sort order, limit and filters of an etcd range request to a store query.
 
 use super::{Result, errors, keys, pb};
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -6,18 +6,18 @@ use crate::proto::client::ScanMode;
 use crate::proto::txn::{Filter, Select, Sort};
 use crate::store::Rows;
 
-/// The rows that a request wants. Its revision is left out.
+/// Builds the store query for a range request, ignoring the request's revision.
 pub(crate) fn of(request: &pb::RangeRequest) -> Result<Select<'_>> {
     let (order, sort) = sort(request)?;
     let limit = match u64::try_from(request.limit) {
         Ok(0) | Err(_) => u64::MAX,
-        // One more shows whether there are more.
+        // Read one extra row to determine `more`.
         Ok(limit) if is_sorted_late(request) => limit + 1,
         Ok(limit) => limit,
     };
     let mode = match (request.count_only, request.keys_only) {
         (true, _) => ScanMode::Count,
-        // Their values may be their order.
+        // Sorting after the read may need the values, even with `keys_only`.
         (false, true) if !is_sorted_late(request) => ScanMode::Keys,
         (false, _) => ScanMode::Rows,
     };
@@ -39,7 +39,7 @@ pub(crate) fn of(request: &pb::RangeRequest) -> Result<Select<'_>> {
     })
 }
 
-/// The answer with the rows that [`of`] has chosen.
+/// Builds a range response from the rows that the query of [`of`] returned.
 pub(crate) fn answer(
     request: &pb::RangeRequest,
     header: pb::ResponseHeader,
@@ -50,7 +50,7 @@ pub(crate) fn answer(
     pb::RangeResponse { header: Some(header), kvs, more, count: count as i64 }
 }
 
-/// The rows of the answer, out of those that [`of`] has chosen.
+/// Sorts and truncates the rows that the query of [`of`] returned, where etcd would.
 pub(crate) fn arrange<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
     let Rows { mut rows, count, mut more } = found;
     if is_sorted_late(request) {
@@ -69,7 +69,7 @@ pub(crate) fn arrange<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'
     Rows { rows, count, more }
 }
 
-/// The order of the rows, and the property that decides it.
+/// Parses the sort order and the sort target of a range request.
 pub(crate) fn sort(request: &pb::RangeRequest) -> Result<(SortOrder, Sort)> {
     let order = SortOrder::try_from(request.sort_order).map_err(|_| errors::SORT_OPTION)?;
     let target = SortTarget::try_from(request.sort_target).map_err(|_| errors::SORT_OPTION)?;
@@ -83,8 +83,8 @@ pub(crate) fn sort(request: &pb::RangeRequest) -> Result<(SortOrder, Sort)> {
     Ok((order, sort))
 }
 
-/// etcd takes the first keys up to the limit, and sorts only those, if a request names a property
-/// and no order. With filters it looks at all keys first.
+/// Whether the limit applies before sorting. etcd sorts only the first keys if a request has a sort
+/// target but no sort order, unless it also has revision filters.
 fn is_sorted_late(request: &pb::RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         && request.sort_target != SortTarget::Key as i32

@@ -1,4 +1,4 @@
-//! One watch of a stream: its request, its events, and how far it is.
+//! One watch on an etcd watch stream: its options, its events and its progress.
 
 use std::sync::Arc;
 
@@ -17,42 +17,42 @@ use crate::server::Watching;
 use crate::store::{Change, Reader};
 use crate::watch::Bell;
 
-/// A watch; see the module.
+/// One watch on an etcd watch stream.
 pub(crate) struct One {
     pub(crate) watching: Watching,
     has_previous: bool,
-    /// Whether long revisions may be divided.
+    /// Whether the client allows a large revision to be split into fragments.
     is_divided: bool,
-    /// Events of a revision that is not complete.
+    /// Buffered events of a revision that has been read only in part.
     held: Vec<Event>,
-    /// Everything up to this revision was reported.
+    /// The revision up to which all events have been reported.
     pub(crate) until: Revision,
-    /// Whether the client wants to hear how far it is.
+    /// Whether the client requested periodic progress notifications.
     pub(crate) tells_progress: bool,
-    /// Whether the client heard of it since the last look.
+    /// Whether events were sent since the last progress notification tick.
     pub(crate) has_told: bool,
 }
 
-/// The result of a read.
+/// The result of reading a watch once.
 pub(crate) enum Next {
     Events {
-        /// None if there is nothing to tell.
+        /// The events to send; `None` if no response is due.
         events: Option<Vec<Event>>,
-        /// The rest of the revision must follow at once. Otherwise many watches would hold the
-        /// beginning of a long one together.
+        /// Whether the revision is incomplete. The rest must be read immediately, or many watches
+        /// could each buffer part of a large revision at once.
         fragment: bool,
-        /// Read again. Otherwise the bell rings.
+        /// Whether more changes are ready. If not, the notifier signals the next change.
         more: bool,
     },
-    /// The watch needs an older revision than this one, which is the oldest.
+    /// The watch needs a compacted revision. Holds the oldest available revision.
     Compacted(Revision),
 }
 
 impl One {
-    /// Begins a watch whose bell is rung with its id. The store is at `latest`.
+    /// Starts a watch that signals `notifier` with its ID. `latest` is the store's revision.
     ///
     /// # Errors
-    /// The reason for the client.
+    /// The `cancel_reason` to send to the client.
     pub(crate) async fn begin(
         call: &Call,
         request: &pb::WatchCreateRequest,
@@ -93,7 +93,7 @@ impl One {
         })
     }
 
-    /// The next events up to the revision `last`.
+    /// Reads the next batch of events, up to revision `last`.
     pub(crate) fn read(&mut self, reader: &Reader, last: Revision) -> Next {
         let news = match self.watching.watcher.read(reader, last) {
             Ok(news) => news,
@@ -110,13 +110,13 @@ impl One {
     }
 }
 
-/// An empty key means the first one.
+/// Returns the key range of a watch request. An empty key means the smallest possible key.
 fn keys(request: &pb::WatchCreateRequest) -> KeyRange<'_> {
     let from = if request.key.is_empty() { &[0] } else { &request.key[..] };
     KeyRange { from, to: end(&request.range_end) }
 }
 
-/// A change for the client.
+/// Converts a store change to an etcd event.
 pub(crate) fn event(change: &Change<'_>, has_previous: bool) -> Event {
     let key = Bytes::copy_from_slice(change.key());
     let row = |found| key_value(key.clone(), found);

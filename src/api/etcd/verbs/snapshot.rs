@@ -1,4 +1,4 @@
-//! `Maintenance/Snapshot`: the whole store as a file that etcd can restore.
+//! `Maintenance/Snapshot`: streams the entire store as a file that etcd can restore.
 
 use std::io;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use crate::migration::Snapshot;
 
 static PLACES: Semaphore = Semaphore::const_new(PLACES_MAX);
 
-/// Sends the file in pieces. A client that takes none for long gets no more: the file keeps a
-/// thread and an image of the store.
+/// Sends the file in chunks. The transfer is aborted if the client stalls, because it occupies a
+/// thread and pins a view of the store.
 pub(crate) async fn snapshot(
     call: Call,
     mut requests: Requests<pb::SnapshotRequest>,
@@ -42,15 +42,15 @@ pub(crate) async fn snapshot(
             taken.map_err(|_| io::ErrorKind::TimedOut.into())
         })
     });
-    // Not sent by the thread: the time limit of the call is checked only while this task sends.
+    // Send from this task, not the thread: the call's deadline is checked only while it runs.
     while let Some(piece) = pieces.recv().await {
         answers.send(piece).await;
     }
-    let gone = |_| Status::cancelled("the client is gone, or takes nothing");
+    let gone = |_| Status::cancelled("the client disconnected or stopped reading");
     sent.await.map_err(|_| errors::STOPPED)?.map_err(gone)
 }
 
-/// How long a client may take nothing.
+/// How long a snapshot transfer waits for the client to accept a chunk.
 const PIECE_PATIENCE: Duration = Duration::from_secs(30);
-/// Snapshots that are sent at a time. Each has a thread, and other work needs some, too.
+/// The maximum number of concurrent snapshot transfers. Each occupies a shared blocking thread.
 const PLACES_MAX: usize = 64;

@@ -1,7 +1,7 @@
-//! `KV/Txn`: compares, and then does one of two lists of operations.
+//! `KV/Txn`: evaluates comparisons, and then applies one of two lists of operations.
 //!
-//! **In and out:** [`Flat`] makes the flat list of steps of a request, whose operations may be
-//! transactions themselves. [`Results`] makes the answer with the same shape of the flat results.
+//! [`Flattener`] converts a request, which may contain nested transactions, to a flat list of
+//! steps. [`Results`] rebuilds the nested response from the flat results.
 
 use tonic::Status;
 
@@ -16,11 +16,11 @@ use crate::proto::range::End;
 use crate::proto::txn::{self, Operand, Relation, Step, Txn};
 use crate::store::{StepResult, Transacted};
 
-/// Does the transaction. One that writes nothing leaves the log alone.
+/// Runs a transaction. A read-only transaction does not go through the Raft log.
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
     let (txn, is_serializable) = flatten(&request, call.service().txn_operations_max)?;
     if txn.steps.iter().any(has_many_rows) {
-        // Afterwards the operations would be done, and could not be refused.
+        // Wait first: once the transaction is applied, it can no longer be rejected.
         call.room().await?;
     }
     let (txn, ticket, done) = if txn.is_read_only() {
@@ -34,7 +34,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
         let results = ticket.reader.results_within(&txn, done, ANSWER_BYTES_MAX);
         let results = results.ok_or_else(|| match txn.is_read_only() {
             true => errors::TOO_LONG_ANSWER,
-            // It is too late to refuse the transaction.
+            // The transaction is already applied, so the error must not claim a rejection.
             false => errors::UNKNOWN_OUTCOME,
         })?;
         Results::new(results, done).answer(&request)
@@ -43,7 +43,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
     Ok(pb::TxnResponse { header: Some(call.shared.header(done.revision)), ..answer })
 }
 
-/// Whether the answer may have any number of rows for this step.
+/// Whether a step can return an unbounded number of rows.
 fn has_many_rows(step: &Step<'_>) -> bool {
     match step {
         Step::Select(txn::Select { keys, .. }) | Step::Delete { keys, previous: true } => {
@@ -53,26 +53,26 @@ fn has_many_rows(step: &Step<'_>) -> bool {
     }
 }
 
-/// The transaction, and whether all its reads take what this node has.
+/// Flattens and validates a transaction. Also returns whether all its reads are serializable.
 pub(crate) fn flatten(request: &pb::TxnRequest, operations_max: usize) -> Result<(Txn<'_>, bool)> {
     let mut flat = Flat { steps: Vec::new(), is_serializable: true };
     flat.add(request, operations_max)?;
     let txn = Txn { steps: flat.steps };
     txn.check(operations_max).map_err(errors::of_txn)?;
-    // Without a read nothing says that the comparisons may see an old state.
+    // Only a serializable range allows the comparisons to see stale state.
     let has_reads = txn.steps.iter().any(|step| matches!(step, Step::Select(_)));
     Ok((txn, has_reads && flat.is_serializable))
 }
 
-/// The steps of a request, one after the other.
+/// Collects the steps of a nested transaction request in a flat list.
 struct Flat<'a> {
     steps: Vec<Step<'a>>,
-    /// Whether all its reads take what this node has.
+    /// Whether all range requests so far are serializable.
     is_serializable: bool,
 }
 
 impl<'a> Flat<'a> {
-    /// Adds a transaction. `max` is what the ones around it have left for each of its lists.
+    /// Adds a transaction. `max` is the length that enclosing transactions leave for each list.
     fn add(&mut self, request: &'a pb::TxnRequest, max: usize) -> Result<()> {
         let lists = [request.compare.len(), request.success.len(), request.failure.len()];
         let longest = lists.into_iter().max().unwrap_or(0);
@@ -99,7 +99,7 @@ impl<'a> Flat<'a> {
         let step = match &operation.request {
             Some(Request::RequestRange(request)) => {
                 self.is_serializable &= request.serializable;
-                // Outside of transactions a negative one stands for the newest, too.
+                // A negative revision counts as compacted here; in a plain range it means latest.
                 let revision = (request.revision != 0)
                     .then(|| u64::try_from(request.revision).unwrap_or_default());
                 Step::Select(txn::Select { revision, ..select::of(request)? })
@@ -107,7 +107,7 @@ impl<'a> Flat<'a> {
             Some(Request::RequestPut(request)) => put::step(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range::step(request)?,
             Some(Request::RequestTxn(request)) => {
-                // In etcd these go through the log, whatever they read.
+                // In etcd, a nested transaction always goes through the Raft log.
                 self.is_serializable = false;
                 return self.add(request, max);
             }
@@ -118,7 +118,7 @@ impl<'a> Flat<'a> {
     }
 }
 
-/// Without an operand of its own the property is compared with nothing.
+/// Converts a comparison. An operand that is missing or of the wrong type counts as 0 or empty.
 fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
     let keys = keys::range(&compare.key, &compare.range_end)?;
     let relation = match compare.result() {
@@ -142,7 +142,7 @@ fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
     let is_id =
         target == CompareTarget::Lease && ![Relation::Greater, Relation::Less].contains(&relation);
     if number < 0 && !is_id {
-        // No number of a key is below 0, so the answer is known. The rights to the keys count.
+        // No key has a negative value here, so the result is constant. Permissions still apply.
         let relation = match relation {
             Relation::Greater | Relation::NotEqual => Relation::NotEqual,
             Relation::Less | Relation::Equal => Relation::Equal,
@@ -160,7 +160,7 @@ fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
     Ok(txn::Compare { keys, relation, operand })
 }
 
-/// The results of all steps that were done, in their order.
+/// The results of the executed steps, in order, from which the response is built.
 struct Results<'a> {
     left: std::vec::IntoIter<StepResult<'a>>,
     /// The revision that the next step sees.
@@ -180,7 +180,7 @@ impl<'a> Results<'a> {
         let operations = if succeeded { &request.success } else { &request.failure };
         let responses = operations.iter().map(|one| self.answer_operation(one));
         let responses = responses.collect::<Result<_, _>>()?;
-        // Only the outermost has more in its header.
+        // Only the outermost transaction gets a populated header.
         Ok(pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded, responses })
     }
 
@@ -218,12 +218,12 @@ impl<'a> Results<'a> {
     }
 }
 
-/// The results have the shape of the request, so this shows a bug.
+/// The error for results that do not match the request's structure, which indicates a bug.
 fn lost() -> Status {
-    Status::internal("the results of the transaction do not fit it")
+    Status::internal("the transaction's results do not match its operations")
 }
 
-/// Rows of all operations together. Each of them may ask for the whole store.
+/// The size limit for the rows of all operations together. Each may request the entire store.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The methods of `Auth` for users.
+//! The `Auth` methods for users.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -16,7 +16,7 @@ pub(crate) async fn add(
     if name.is_empty() {
         return Err(errors::USER_EMPTY.into());
     }
-    // Before the work, which takes long.
+    // Authorize before hashing the password, which is expensive.
     call.may(Verb::Manage)?;
     let password = match options {
         Some(options) if options.no_password => None,
@@ -26,7 +26,7 @@ pub(crate) async fn add(
     Ok(pb::AuthUserAddResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Tells the roles of a user. Users may ask for their own.
+/// Returns the roles of a user. Users may query their own account.
 pub(crate) async fn get(
     call: Call,
     request: pb::AuthUserGetRequest,
@@ -53,7 +53,7 @@ pub(crate) async fn list(
     Ok(pb::AuthUserListResponse { header: Some(call.shared.header_now()), users })
 }
 
-/// Removes a user.
+/// Deletes a user.
 pub(crate) async fn delete(
     call: Call,
     request: pb::AuthUserDeleteRequest,
@@ -62,7 +62,7 @@ pub(crate) async fn delete(
     Ok(pb::AuthUserDeleteResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Sets another password.
+/// Changes a user's password.
 pub(crate) async fn change_password(
     call: Call,
     request: pb::AuthUserChangePasswordRequest,
@@ -74,7 +74,7 @@ pub(crate) async fn change_password(
     Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Gives a role to a user.
+/// Grants a role to a user.
 pub(crate) async fn grant_role(
     call: Call,
     request: pb::AuthUserGrantRoleRequest,
@@ -84,7 +84,7 @@ pub(crate) async fn grant_role(
     Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Takes a role from a user.
+/// Revokes a role from a user.
 pub(crate) async fn revoke_role(
     call: Call,
     request: pb::AuthUserRevokeRoleRequest,
@@ -94,7 +94,7 @@ pub(crate) async fn revoke_role(
     Ok(pb::AuthUserRevokeRoleResponse { header: Some(call.shared.header_now()) })
 }
 
-/// The hash of a password, which the client may have made itself.
+/// Hashes a password, unless the client has supplied the hash.
 async fn hash(call: &Call, password: String, hashed: &str) -> Result<Secret> {
     if hashed.is_empty() {
         return call.shared.passwords.hash(password).await;

@@ -1,4 +1,4 @@
-//! Waits for changes of keys, for verbs that answer once something has happened.
+//! Waits for key changes on behalf of the lock and election handlers.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 
-/// Follows these keys from the revision `from` on.
+/// Subscribes to changes of these keys, starting at revision `from`.
 pub(crate) async fn follow(
     call: &Call,
     keys: KeyRange<'_>,
@@ -24,7 +24,7 @@ pub(crate) async fn follow(
     begun.map_err(errors::of_read)
 }
 
-/// The next changes; never none.
+/// Waits for the next changes. The result is never empty.
 pub(crate) async fn next(call: &Call, keys: &mut Subscription) -> Result<Vec<Event>> {
     loop {
         let events: Vec<Event> = match keys.read(call.service(), |news| {
@@ -34,14 +34,14 @@ pub(crate) async fn next(call: &Call, keys: &mut Subscription) -> Result<Vec<Eve
             Err(Refusal::NotLeader { .. }) if call.wants_leader => {
                 return Err(errors::NO_LEADER.into());
             }
-            // A place in a queue outlives the time without a leader, as in etcd.
+            // As in etcd, a queue entry survives a period without a leader.
             Err(Refusal::NotLeader { .. }) => {
                 sleep(LEADER_PAUSE).await;
                 continue;
             }
             Err(refusal) => return Err(errors::of_read(refusal)),
         };
-        // After the read, so that no change is told that came after the end of a right.
+        // Check after the read, so that no change made after a permission was revoked is sent.
         call.check_again()?;
         if !events.is_empty() {
             return Ok(events);
@@ -50,5 +50,5 @@ pub(crate) async fn next(call: &Call, keys: &mut Subscription) -> Result<Vec<Eve
     }
 }
 
-/// How often a node without a leader looks whether there is one.
+/// How often a waiting call checks whether the cluster has a leader again.
 const LEADER_PAUSE: Duration = Duration::from_millis(100);

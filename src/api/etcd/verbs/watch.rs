@@ -1,15 +1,15 @@
-//! `Watch/Watch`: reports changes, for many watches on one stream.
+//! `Watch/Watch`: reports key changes for many watches on one stream.
 //!
-//! **In and out:** [`Stream`] has the watches of a stream. It takes the client's requests, and
-//! reads one watch after the other when its bell has rung. `single_watch` is one of them.
+//! [`Stream`] handles client requests, and reads each watch (`single_watch`) when it is notified.
 //!
-//! **Always:**
-//! - A watch is refused by an answer. The stream and its other watches go on.
-//! - The client's end of the stream may be over. Changes are reported until the client is gone.
-//! - An answer about progress comes after all events up to its revision, and before all later ones.
-//!   Its revision is at least as high as in every answer that this node gave before the question.
-//! - The parts of a long revision follow each other. Clients in Go lose what comes between them.
-//! - A client that does not read holds up its own stream only. Nothing is read for it meanwhile.
+//! # Invariants
+//!
+//! - Rejecting a watch does not affect the stream or its other watches.
+//! - Events are still sent after the client has half-closed the stream.
+//! - A progress response follows all events up to its revision and precedes all later ones. Its
+//!   revision is at least that of every response this node sent before the progress request.
+//! - The fragments of a revision are consecutive: the Go client drops responses between them.
+//! - A client that stops reading blocks only its own stream, and no events are read for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::command::Revision;
 use crate::watch::Bell;
 
-/// Serves a stream until the client is gone, or this node has no leader.
+/// Serves a watch stream until the client disconnects or this node has no leader.
 pub(crate) async fn watch(
     call: Call,
     mut requests: Requests<pb::WatchRequest>,
@@ -59,14 +59,14 @@ pub(crate) async fn watch(
     }
 }
 
-/// The watches of a stream; see the module.
+/// The state of a watch stream and of all watches on it.
 struct Stream {
     call: Call,
     answers: Answers<pb::WatchResponse>,
     bell: Arc<Bell>,
     watches: BTreeMap<i64, One>,
     next_id: i64,
-    /// Watches that may have something to read. Some may have ended.
+    /// The IDs of watches that may have new events. Some may have been cancelled since.
     ready: VecDeque<i64>,
 }
 
@@ -81,7 +81,7 @@ impl Stream {
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
-        // The user may have more rights by now than when the stream began.
+        // The user may have gained permissions since the stream was opened.
         self.call.check_again()?;
         let id = match request.watch_id {
             0 => self.free_id(),
@@ -107,7 +107,7 @@ impl Stream {
         Ok(())
     }
 
-    /// The ids count up, and leave out those that the client has chosen itself.
+    /// Returns the next sequential watch ID, skipping IDs that the client has chosen.
     fn free_id(&mut self) -> i64 {
         loop {
             let id = self.next_id;
@@ -118,7 +118,7 @@ impl Stream {
         }
     }
 
-    /// Answers nothing if there is no such watch.
+    /// Cancels a watch. Sends no response if the watch does not exist.
     async fn cancel(&mut self, id: i64) -> Result<()> {
         if self.watches.remove(&id).is_some() {
             let canceled = pb::WatchResponse { canceled: true, ..self.answer(self.latest()?, id) };
@@ -127,9 +127,9 @@ impl Stream {
         Ok(())
     }
 
-    /// All watches read on to the newest revision, and the answer names it. The client takes it for
-    /// the progress of each watch. So there is none if one of them is far behind, or begins in the
-    /// future. As with etcd, the client asks again then.
+    /// Handles a progress request: advances all watches to the latest revision and reports it.
+    /// Clients apply that revision to every watch, so nothing is sent if a watch is far behind or
+    /// starts at a future revision. As with etcd, the client then repeats the request.
     async fn ask_progress(&mut self) -> Result<()> {
         let latest = self.latest()?;
         if self.watches.values().any(|one| one.watching.from > latest.next()) {
@@ -137,7 +137,7 @@ impl Stream {
         }
         let behind = self.watches.iter().filter(|(_, one)| one.until < latest);
         let behind: BTreeSet<i64> = behind.map(|(id, _)| *id).collect();
-        // Each of them is read now, and comes back if there is more.
+        // These watches are read below, and are queued again if they have more events.
         self.ready.retain(|id| !behind.contains(id));
         for id in behind {
             self.answers.room().await;
@@ -149,7 +149,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Tells how far the silent watches are whose clients want it.
+    /// Sends a progress notification for each idle watch that requested them.
     async fn tell_progress(&mut self) {
         let mut silent = Vec::new();
         for (id, one) in self.watches.iter_mut().filter(|(_, one)| one.tells_progress) {
@@ -162,7 +162,7 @@ impl Stream {
         }
     }
 
-    /// Reads a watch that may have something, up to the revision `last` if there is one.
+    /// Reads a watch and sends its next events, up to revision `last` if given.
     async fn read(&mut self, id: i64, last: Option<Revision>) -> Result<()> {
         while self.read_part(id, last).await? {
             self.answers.room().await;
@@ -170,11 +170,11 @@ impl Stream {
         Ok(())
     }
 
-    /// Reads once. Returns whether the rest of a revision must follow at once.
+    /// Reads one batch. Returns whether it ended within a revision, whose rest must follow next.
     async fn read_part(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
         let Some(one) = self.watches.get_mut(&id) else { return Ok(false) };
         let ticket = self.call.read_changes()?;
-        // After the ticket, so that no change is told that came after the end of a right.
+        // Check after taking the view, so that no change made after a revocation is sent.
         self.call.check_again()?;
         let next = one.read(&ticket.reader, last.unwrap_or_else(|| ticket.reader.latest()));
         drop(ticket);
@@ -191,7 +191,7 @@ impl Stream {
                             pb::WatchResponse { fragment, events, ..self.answer(until, id) };
                         self.answers.send(answer).await;
                     }
-                    // Nothing waits for this client, and others share the thread.
+                    // Nothing was sent, so yield explicitly to the other tasks on this thread.
                     None => yield_now().await,
                 }
                 Ok(fragment)
@@ -216,7 +216,7 @@ impl Stream {
         Ok(())
     }
 
-    /// The newest revision that a read on this node may have shown.
+    /// The latest revision that any read on this node may have returned.
     fn latest(&self) -> Result<Revision> {
         let ticket = self.call.read_changes()?;
         Ok(ticket.reader.latest())
@@ -228,5 +228,5 @@ impl Stream {
     }
 }
 
-/// The id in answers that concern no watch, or all.
+/// The watch ID in responses that apply to no watch or to all watches.
 const NO_WATCH: i64 = -1;

@@ -1,6 +1,6 @@
-//! The messages of an answer in the body of HTTP. Its trailers have the status.
+//! Encodes gRPC response messages as an HTTP body, with the status in the trailers.
 //!
-//! **In and out:** [`whole`] makes an answer of one message, [`stream`] one of many.
+//! [`unary`] builds a response with one message, and [`stream`] a response with many.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,13 +17,13 @@ use super::framing::HEADER_BYTES;
 use super::responses::Outlet;
 use crate::api::etcd::errors::Result;
 
-/// An answer of one message, which has its [`frame`].
+/// Builds a unary response from a message that is already framed (see [`frame`]).
 pub(crate) fn whole(message: Bytes) -> Response<Body> {
     response(One { message: Some(message), is_over: false })
 }
 
-/// An answer of many messages, which the work sends to `answers`. Its result is the status. The
-/// work stands still while the client takes nothing. Time limits within the work do so too.
+/// Builds a streaming response from the messages that `work` sends; its result is the status. While
+/// the client is not reading, `work` is not polled, so its timeouts do not fire.
 pub(crate) fn stream<A: Message + 'static>(
     answers: Outlet<A>,
     work: impl Future<Output = Result<()>> + Send + 'static,
@@ -40,18 +40,18 @@ where
     response
 }
 
-/// The message of an answer as it leaves.
+/// Encodes a response message with its gRPC frame header.
 pub(crate) fn frame<A: Message>(answer: &A) -> Result<Bytes> {
     frame_of(answer.encoded_len(), |frame| answer.encode(frame))
 }
 
-/// The same for an answer of this length, which `encode` appends.
+/// Frames a message of `length` bytes, which `encode` appends to the buffer.
 pub(crate) fn frame_of(
     length: usize,
     encode: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,
 ) -> Result<Bytes> {
     let counted = u32::try_from(length);
-    let counted = counted.map_err(|_| Status::resource_exhausted("the answer is too long"))?;
+    let counted = counted.map_err(|_| Status::resource_exhausted("the response is too large"))?;
     let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(counted);
@@ -67,7 +67,7 @@ struct One {
 struct Many<A> {
     work: Pin<Box<dyn Future<Output = Result<()>> + Send>>,
     answers: Outlet<A>,
-    /// The result of the work.
+    /// The result of `work`, once it has completed.
     ended: Option<Result<()>>,
     is_over: bool,
 }
@@ -157,7 +157,7 @@ mod tests {
         let work = async move {
             drop(sending);
             tokio::task::yield_now().await;
-            Err::<(), _>(Status::aborted("it took too long"))
+            Err::<(), _>(Status::aborted("timed out"))
         };
         let body = stream(answers, work).into_body().collect().await.unwrap();
         assert_eq!(body.trailers().unwrap()["grpc-status"], "10");

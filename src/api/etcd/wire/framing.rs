@@ -1,9 +1,8 @@
-//! The messages of gRPC in the bodies of HTTP. Each follows a flag and its length.
+//! Decodes the length-prefixed gRPC messages of an HTTP request body.
 //!
-//! **In and out:** [`Messages`] and [`Requests`] read what a client sends.
+//! [`Messages`] yields raw messages, and [`Requests`] decoded ones.
 //!
-//! **Always:** no message is longer than its limit. Clients may compress theirs with gzip, as for
-//! etcd.
+//! Clients may use gzip, as with etcd. The size limit applies before and after decompression.
 
 use std::io::Read;
 use std::marker::PhantomData;
@@ -22,37 +21,37 @@ use super::open_requests::Held;
 use crate::api::etcd::errors::Result;
 use crate::quic::Weight;
 
-/// The messages of a client, in the order in which they come, as bytes.
+/// Splits a request body into raw gRPC messages.
 pub(crate) struct Messages<B = Body> {
     body: B,
     has_gzip: bool,
-    /// The length of the last message if it was compressed; otherwise 0.
+    /// The decompressed size of the last message; 0 if it was not compressed.
     pub(crate) inflated: usize,
-    /// What has come of the next message.
+    /// The bytes of the next message that have been received so far.
     unread: BytesMut,
-    /// Where a stream counts `unread`, and how. Bodies of other requests count by themselves.
+    /// The budget that `unread` is charged to. Only for streams: `PartialBody` covers unary calls.
     held: Option<Arc<Held>>,
     weight: Option<Weight>,
     bytes_max: usize,
 }
 
-/// The same, decoded.
+/// The decoded request messages of a stream.
 pub(crate) struct Requests<Q>(Messages, PhantomData<fn() -> Q>);
 
 impl<Q: Message + Default> Requests<Q> {
-    /// The messages of a stream, each of at most `bytes_max`. They may be incomplete for as long as
-    /// the client likes, and count meanwhile.
+    /// Reads messages of at most `bytes_max` each. A message may remain incomplete indefinitely,
+    /// and is charged to the connection's budget in the meantime.
     pub(crate) fn of(request: Request<Body>, bytes_max: usize, held: &Arc<Held>) -> Requests<Q> {
         let messages = Messages::of(request, bytes_max);
         Requests(Messages { held: Some(Arc::clone(held)), ..messages }, PhantomData)
     }
 
-    /// The next message; `None` at the end. A call that is dropped loses nothing.
+    /// Returns the next message, or `None` at the end of the stream. Cancel-safe.
     pub(crate) async fn message(&mut self) -> Result<Option<Q>> {
         self.0.next().await?.map(decode).transpose()
     }
 
-    /// The only message. What follows it is not kept.
+    /// Returns the first message and discards the rest of the body.
     pub(crate) async fn only(&mut self) -> Result<Q> {
         decode(self.0.only().await?)
     }
@@ -63,7 +62,7 @@ pub(crate) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q> {
 }
 
 impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
-    /// The messages of this request, each of at most `bytes_max`.
+    /// Reads the messages of a request, each of at most `bytes_max`.
     pub(crate) fn of(request: Request<B>, bytes_max: usize) -> Messages<B> {
         let has_gzip = request.headers().get(ENCODING).is_some_and(|name| name == GZIP);
         let (body, unread) = (request.into_body(), BytesMut::new());
@@ -71,7 +70,7 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         Messages { body, has_gzip, inflated: 0, unread, held, weight, bytes_max }
     }
 
-    /// The next message; `None` at the end. A call that is dropped loses nothing.
+    /// Returns the next message, or `None` at the end of the body. Cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>> {
         loop {
             if let Some(end) = self.end(&self.unread)? {
@@ -80,9 +79,9 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
             }
             match self.body.frame().await {
                 Some(frame) => {
-                    // Trailers of a request say nothing.
+                    // Request trailers are ignored.
                     let mut data = frame?.into_data().unwrap_or_default();
-                    // Most messages come whole, and need no copy.
+                    // Most messages arrive in one frame and need no copy.
                     let end = if self.unread.is_empty() { self.end(&data)? } else { None };
                     let framed = end.map(|end| data.split_to(end));
                     self.unread.put(data);
@@ -92,14 +91,16 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
                     self.count()?;
                 }
                 None if self.unread.is_empty() => return Ok(None),
-                None => return Err(Status::internal("the request ends within a message")),
+                None => {
+                    return Err(Status::internal("the request ended in the middle of a message"));
+                }
             }
         }
     }
 
-    /// The message without its header.
+    /// Strips the frame header from a message and decompresses it if necessary.
     fn unpack(&mut self, framed: Bytes) -> Result<Bytes> {
-        // The same frame may have the beginning of the next message.
+        // The same HTTP frame may contain the start of the next message.
         self.count()?;
         self.inflated = 0;
         let message = framed.slice(HEADER_BYTES..);
@@ -111,16 +112,16 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         Ok(message)
     }
 
-    /// Counts what has come of the next message.
+    /// Charges the buffered part of the next message to the connection's budget.
     fn count(&mut self) -> Result<()> {
-        // First, so that no byte counts twice.
+        // Release the previous charge first, so that no byte is counted twice.
         self.weight = None;
         let held = self.held.as_ref().filter(|_| self.unread.len() > SHORT_BYTES);
         self.weight = held.map(|held| held.weigh(self.unread.len())).transpose()?;
         Ok(())
     }
 
-    /// The only message. What follows it is not kept.
+    /// Returns the first message and discards the rest of the body.
     pub(crate) async fn only(&mut self) -> Result<Bytes> {
         let message = self.next().await?;
         while !self.body.is_end_stream()
@@ -131,13 +132,13 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         message.ok_or_else(|| Status::internal("the request has no message"))
     }
 
-    /// The length of the first message with its header, if it is complete.
+    /// Returns the length of the first message, including its header, if it is complete.
     fn end(&self, bytes: &[u8]) -> Result<Option<usize>> {
         let Some(&[flag, ref length @ ..]) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
         };
         if flag > u8::from(self.has_gzip) {
-            return Err(Status::internal(format!("a message has the compression flag {flag}")));
+            return Err(Status::internal(format!("invalid message compression flag {flag}")));
         }
         let length = u32::from_be_bytes(*length) as usize;
         check_length(length, self.bytes_max)?;
@@ -156,12 +157,12 @@ fn check_length(length: usize, bytes_max: usize) -> Result<()> {
 fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes> {
     let (mut whole, limit) = (Vec::new(), bytes_max as u64 + 1);
     let read = GzDecoder::new(message).take(limit).read_to_end(&mut whole);
-    read.map_err(|error| Status::internal(format!("a message cannot be decompressed: {error}")))?;
+    read.map_err(|error| Status::internal(format!("cannot decompress a message: {error}")))?;
     check_length(whole.len(), bytes_max)?;
     Ok(whole.into())
 }
 
-/// Refuses a client that compresses its messages in an unknown way.
+/// Rejects a request whose `grpc-encoding` is not supported.
 pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
     let encoding = headers.get(ENCODING).filter(|name| *name != GZIP && *name != "identity");
     encoding.map_or(Ok(()), |name| {
@@ -171,11 +172,11 @@ pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
     })
 }
 
-/// Shorter messages are bounded by the number of streams. Counting costs more than they do.
+/// Buffers up to this size are not accounted for: the stream limit already bounds their total.
 const SHORT_BYTES: usize = 1024;
-/// A flag, which is 1 if the message is compressed, and the length.
+/// The size of a gRPC frame header: a compression flag and a 32-bit length.
 pub(crate) const HEADER_BYTES: usize = 5;
-/// The header that names the compression.
+/// The HTTP header that specifies the message compression.
 const ENCODING: &str = "grpc-encoding";
 const GZIP: &str = "gzip";
 
@@ -193,7 +194,7 @@ mod tests {
     use crate::api::etcd::messages::etcdserverpb::LeaseGrantRequest as Sent;
     use crate::api::etcd::wire::answers::frame;
 
-    /// A body that comes in these parts.
+    /// A request body that arrives in the given chunks.
     struct Parts(VecDeque<Bytes>);
 
     impl HttpBody for Parts {
@@ -212,7 +213,7 @@ mod tests {
         Sent { ttl, id: 7 }
     }
 
-    /// The messages that are read of these bytes in parts of this length, and the error at the end.
+    /// Decodes `bytes`, delivered in chunks of a given size. Returns the TTLs and the final error.
     fn read(bytes: &[u8], part: usize, bytes_max: usize) -> (Vec<i64>, Option<Status>) {
         let parts = bytes.chunks(part).map(Bytes::copy_from_slice).collect();
         let request = Request::new(Parts(parts));

@@ -1,5 +1,4 @@
-//! The bytes of a connection: they are counted, and the first ones tell which HTTP the client
-//! speaks.
+//! Wraps a connection's stream to count its bytes and to detect the HTTP/2 preface.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,19 +10,19 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use crate::metrics::Calls;
 
-/// A stream with or without TLS. In a box, as otherwise the code that serves it would exist twice.
+/// A TLS or plain TCP stream. Boxed, so that the HTTP server code is not compiled twice.
 type Stream = Box<dyn Duplex>;
 
 trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
-/// The stream that HTTP reads and writes.
+/// A connection's stream, which adds the bytes that it transfers to the metrics.
 pub(crate) struct Line {
     stream: Stream,
-    /// Counts the bytes of all connections.
+    /// The metrics that hold the byte counters of all connections.
     calls: Arc<Calls>,
-    /// Bytes that were looked at, and that HTTP has yet to read.
+    /// Bytes read while looking for the preface, to be replayed to the HTTP/1 server.
     ahead: BytesMut,
 }
 
@@ -35,10 +34,10 @@ impl Line {
         Line { stream: Box::new(stream), calls, ahead: BytesMut::new() }
     }
 
-    /// Whether the first bytes of the client are these. Then they are read.
+    /// Returns whether the stream starts with `preface`, and consumes the preface if so.
     ///
     /// # Errors
-    /// If the client is gone.
+    /// If reading from the connection fails.
     pub(crate) async fn has_preface(&mut self, preface: &[u8]) -> io::Result<bool> {
         let mut first = BytesMut::new();
         while preface.starts_with(&first) && first.len() < preface.len() {

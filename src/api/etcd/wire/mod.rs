@@ -1,6 +1,6 @@
-//! Bytes and messages on a connection: `line` counts the bytes, `framing` and `answers` have the
-//! messages of gRPC, and `rows` the answer to a range. `open_requests` counts open requests, and
-//! `responses` holds answers that nobody has taken yet.
+//! The byte and message layer of etcd connections. `counted_stream` counts bytes, `framing` decodes
+//! gRPC requests, `body` encodes responses, and `rows` encodes range responses. `open_requests`
+//! accounts for open requests, and `responses` buffers the messages of streams.
 
 pub(super) mod answers;
 pub(super) mod framing;

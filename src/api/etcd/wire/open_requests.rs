@@ -1,7 +1,7 @@
-//! The load of open requests: how many a principal has, and the bytes of their answers.
+//! Accounts for open requests: their number per principal, and the memory of their bodies.
 //!
-//! **Always:** a request counts until its answer has left, or its client has gone. Without a limit,
-//! a client that opens streams and reads none of the answers would fill the memory.
+//! A request is counted until its response has been sent or its client has disconnected. Otherwise
+//! a client that opens streams and never reads the responses could exhaust memory.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,19 +22,19 @@ use crate::pki::Identity;
 use crate::quic::{Meter, Weight};
 use crate::server::{Account, Awaited, Caller, Service};
 
-/// The memory of a connection. It counts for its principal, too. A connection that holds little
-/// goes on while others of the same principal hold all that it may have.
+/// The memory budget of a connection, also charged to its principal. A connection that uses little
+/// memory can proceed while others of the same principal have exhausted the principal's limit.
 pub(crate) struct Held {
     service: Arc<Service>,
     client: Identity,
     account: Arc<Account>,
-    /// Answers that the client has not taken.
+    /// Bytes of unary responses that the client has not read.
     pub(crate) replies: Arc<Meter>,
-    /// Events of streams that the client has not taken. A long answer does not hold them up.
+    /// Bytes of unread stream messages. Separate, so that a large response does not block them.
     pub(crate) events: Arc<Meter>,
-    /// Incomplete requests.
+    /// Bytes of partially received requests.
     pub(crate) halves: Arc<Meter>,
-    /// How often bytes of an answer have left.
+    /// The number of times that response bytes were sent, used to detect a stalled client.
     taken: AtomicUsize,
 }
 
@@ -49,8 +49,8 @@ impl Held {
         Arc::new(Held { service, client, account, replies, events, halves, taken })
     }
 
-    /// Returns when others need the memory of the connection: unread answers fill what all clients
-    /// have for them, and this client takes nothing.
+    /// Completes when the connection should be closed to free memory: unread responses have reached
+    /// the node-wide limit, and this client is not reading.
     pub(crate) async fn stalled(&self) {
         loop {
             self.replies.crowded().await;
@@ -64,46 +64,46 @@ impl Held {
         }
     }
 
-    /// Counts bytes of a request that its body does not count.
+    /// Charges request bytes that no `PartialBody` accounts for.
     ///
     /// # Errors
-    /// If the client has too many.
+    /// If the client's partial requests exceed its limit.
     pub(crate) fn weigh(&self, bytes: usize) -> Result<Weight> {
         let weight = self.halves.weigh(bytes);
         if self.has_too_much() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(weight) }
     }
 
-    /// Whether the incomplete requests of the principal are too long. Connections with little go on
-    /// for a while, but however many there are, they must not fill what all principals have.
+    /// Whether the principal's partial requests exceed its limit. Connections that use little get
+    /// twice the limit, but no more, so that many of them cannot exhaust the node's memory.
     fn has_too_much(&self) -> bool {
         let bytes = self.account.halves.bytes();
         bytes > HALF_BYTES_MAX && (bytes > 2 * HALF_BYTES_MAX || self.halves.is_full())
     }
 
-    /// The client has taken so long.
+    /// Records how long the node waited for this client, for the slow-client log.
     fn waited(&self, awaited: Awaited, took: Duration) {
         self.service.slow_clients.waited(&self.client, awaited, took);
     }
 }
 
-/// An open request.
+/// Counts a request as open for its principal until dropped.
 pub(crate) struct Load {
     held: Arc<Held>,
     is_stream: bool,
-    /// The answer, if its length was known at its beginning.
+    /// The memory charge for the response, if its size was known in advance.
     weight: Option<Weight>,
 }
 
-/// Marks an answer that is a stream.
+/// A response extension that marks a streaming response.
 #[derive(Clone, Copy)]
 pub(crate) struct IsStream {
-    /// Its frames are lines. Each leaves whole, as one chunk of HTTP: clients such as `etcd3gw`
-    /// read a chunk as a document.
+    /// Whether the frames are JSON lines. Each must be sent as a single HTTP chunk, because clients
+    /// such as `etcd3gw` parse every chunk as a document.
     pub(crate) of_lines: bool,
 }
 
 impl Load {
-    /// Counts a request, unless its principal has too many.
+    /// Counts a new request, or rejects it if its principal has too many open.
     pub(crate) fn begin(held: &Arc<Held>) -> Result<Load> {
         if held.account.request_room() == 0 {
             return Err(errors::TOO_MANY_REQUESTS.into());
@@ -123,7 +123,7 @@ impl Drop for Load {
     }
 }
 
-/// An answer on its way to the client. It leaves in parts, each once the client has room for it.
+/// A response body that is sent in chunks, each when flow control allows it.
 pub(crate) struct Answer {
     body: Body,
     rest: Bytes,
@@ -131,23 +131,23 @@ pub(crate) struct Answer {
     load: Option<Arc<Load>>,
 }
 
-/// A part of an answer. Its request counts until the part has left, however long its client takes
-/// nothing.
+/// A chunk of a response body. It keeps its request counted as open until it has been sent, however
+/// long the client stalls.
 pub(crate) struct Part {
     bytes: Bytes,
-    /// When it was made, unless it is the last one.
+    /// The creation time of the chunk; `None` for the last chunk of a message.
     made: Option<Instant>,
     load: Option<Arc<Load>>,
 }
 
 impl Answer {
-    /// The answer of this response, whose request counts until it has left.
+    /// Wraps a response body, so that its request stays counted until the body has been sent.
     pub(crate) fn of(response: Response<Body>, mut load: Load) -> Response<Answer> {
         let stream = response.extensions().get::<IsStream>();
         load.is_stream = stream.is_some();
         let has_lines = stream.is_some_and(|stream| stream.of_lines);
         let part_bytes_max = if has_lines { usize::MAX } else { PART_BYTES };
-        // An answer of one message is complete by now.
+        // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
         load.weight = (bytes > 0).then(|| load.meter().weigh(bytes));
         response.map(|body| Answer { part_bytes_max, ..Answer::new(body, Some(Arc::new(load))) })
@@ -157,7 +157,7 @@ impl Answer {
         Answer { body, rest: Bytes::new(), part_bytes_max: PART_BYTES, load }
     }
 
-    /// The same message, which counts until it has left. A whole answer counts already.
+    /// Charges a stream message until it has been sent. A unary response is already charged.
     fn counted(&self, message: Bytes) -> Bytes {
         match &self.load {
             Some(load) if load.weight.is_none() => responses::counted(message, load.meter()),
@@ -221,15 +221,15 @@ impl Buf for Part {
     }
 }
 
-/// A request that is not complete yet. Its bytes count as such for its principal. It ends if its
-/// client takes too long.
+/// A request body that is still being received. Its bytes are charged to the principal, and it
+/// fails if the client takes too long to send it.
 pub(crate) struct Half {
     body: Body,
     held: Arc<Held>,
     bytes: usize,
-    /// Set once the client is waited for.
+    /// The upload deadline, set when the body first has to wait for the client.
     end: Option<Pin<Box<Sleep>>>,
-    /// From then on until the last part came.
+    /// The time from the first wait for the client until the latest frame arrived.
     waited: Duration,
 }
 
@@ -253,12 +253,14 @@ impl HttpBody for Half {
                 return Poll::Pending;
             }
             self.waited = HALF_PATIENCE;
-            let late = Status::deadline_exceeded("the request was not complete in time");
+            let late = Status::deadline_exceeded("timed out receiving the request");
             return Poll::Ready(Some(Err(late)));
         };
         let Some(Ok(frame)) = polled else {
             return Poll::Ready(polled.map(|lost| {
-                lost.map_err(|error| Status::cancelled(format!("the request broke off: {error}")))
+                lost.map_err(|error| {
+                    Status::cancelled(format!("the request was interrupted: {error}"))
+                })
             }));
         };
         if let Some(end) = &self.end {
@@ -291,14 +293,14 @@ impl Drop for Half {
     }
 }
 
-/// Bytes of an answer that wait in the buffers of its connection.
+/// The size of a response chunk, which bounds what a response keeps in the connection's buffers.
 pub(crate) const PART_BYTES: usize = 64 << 10;
-/// Incomplete requests of one principal. Requests begin only below the limit of its account, so
-/// this is reached by many long ones at a time.
+/// The limit on one principal's partial requests. New requests start only below the account's lower
+/// limit, so only many concurrent large requests reach this one.
 const HALF_BYTES_MAX: usize = 64 << 20;
-/// How long a client may take nothing while others wait for memory.
+/// How long a client may read nothing while other clients are waiting for response memory.
 const CROWD_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a request may be incomplete.
+/// How long a client may take to send a request body.
 const HALF_PATIENCE: Duration = Duration::from_secs(30);
-/// Unread answers, and incomplete requests, of one connection. One answer may exceed it.
+/// The per-connection limit for unread responses and for partial requests. One may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;

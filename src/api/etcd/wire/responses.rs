@@ -1,7 +1,7 @@
-//! Answers between their verb and the connection.
+//! Passes the messages of a streaming response from the handler to the connection.
 //!
-//! **Always:** a long answer counts as unread from the moment it is made until its last byte has
-//! left. A client that takes nothing may have one for each of its requests.
+//! A large message is charged as unread from its creation until its last byte has been sent. A
+//! client that is not reading can hold one such message per request.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use tokio::task::coop::consume_budget;
 use crate::lock::Mutex;
 use crate::quic::{Meter, Weight};
 
-/// An answer that is encoded.
+/// An encoded response message together with its memory charge.
 struct Encoded {
     answer: Bytes,
     _weight: Weight,
 }
 
-/// The same bytes, which count in `unread` until the last of them has left. They must not count
-/// until the next answer: on a quiet stream there is none, and others would wait for it.
+/// Charges the bytes to `unread` until they have been sent. Releasing the charge only with the next
+/// message would block other streams indefinitely when this one is idle.
 pub(crate) fn counted(answer: Bytes, unread: &Arc<Meter>) -> Bytes {
     if answer.len() <= SHORT_BYTES {
         return answer;
@@ -36,28 +36,28 @@ impl AsRef<[u8]> for Encoded {
     }
 }
 
-/// The way back to the client of a stream. It has room for one answer.
+/// The sending half of a streaming response, with capacity for one message.
 ///
-/// The verb runs in the task that sends its answers. So a verb that waits for room needs no waker:
-/// that task polls it when it needs the next answer.
+/// The handler runs in the task that sends its messages. A handler that waits for capacity
+/// therefore needs no waker: that task polls it whenever it needs the next message.
 pub(crate) struct Answers<A> {
     next: Outlet<A>,
     unread: Arc<Meter>,
 }
 
-/// The other end of the way, at the connection. A long answer has its weight.
+/// The connection's half of a streaming response: the next message and, if large, its charge.
 pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<Weight>)>>>;
 
-/// Both ends of a new way, whose answers count in `unread`.
+/// Creates both halves of a streaming response whose messages are charged to `unread`.
 pub(crate) fn way<A>(unread: Arc<Meter>) -> (Answers<A>, Outlet<A>) {
     let next = Outlet::default();
     (Answers { next: Arc::clone(&next), unread }, next)
 }
 
 impl<A: Message> Answers<A> {
-    /// Sends an answer once the one before is on its way.
+    /// Sends a message, after the connection has picked up the previous one.
     pub(crate) async fn send(&self, answer: A) {
-        // Others share the thread, and a client that takes everything never makes the verb wait.
+        // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
         let bytes = answer.encoded_len();
         let weight = (bytes > SHORT_BYTES).then(|| self.unread.weigh(bytes));
@@ -65,18 +65,18 @@ impl<A: Message> Answers<A> {
         *self.next.lock() = Some((answer, weight));
     }
 
-    /// Waits until the client has taken the answers on its streams, so far that there is room for a
-    /// long one.
+    /// Waits until the client has read enough from the connection's streams for a large message to
+    /// fit in the budget.
     pub(crate) async fn room(&self) {
         self.taken().await;
         self.unread.room().await;
     }
 
-    /// Waits until the last answer is on its way.
+    /// Waits until the connection has picked up the previous message.
     async fn taken(&self) {
         poll_fn(|_| if self.next.lock().is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 }
 
-/// Shorter answers are bounded by the number of requests. Counting costs more than they do.
+/// Messages up to this size are not accounted for: the request limit already bounds their total.
 const SHORT_BYTES: usize = 1024;

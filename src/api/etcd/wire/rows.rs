@@ -1,5 +1,5 @@
-//! The answer to a range, encoded from the rows where they lie in the store. So each value is
-//! copied once.
+//! Encodes a range response directly from the rows in the store, so that each value is copied only
+//! once.
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -11,12 +11,12 @@ use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::store::{Row, Rows};
 
-/// The frame of a [`RangeResponse`] with these rows.
+/// Encodes a framed [`RangeResponse`] with these rows.
 ///
 /// # Errors
-/// If it is too long for gRPC.
+/// If the response exceeds the maximum size of a gRPC message.
 pub(crate) fn frame(header: ResponseHeader, found: &Rows<'_>) -> Result<Bytes> {
-    // A message may be divided between its fields: the parts are encoded one after the other.
+    // Concatenated protobuf messages merge, so groups of fields can be encoded separately.
     let before = RangeResponse { header: Some(header), ..RangeResponse::default() };
     let (more, count) = (found.more, found.count as i64);
     let behind = RangeResponse { more, count, ..RangeResponse::default() };
@@ -31,7 +31,7 @@ pub(crate) fn frame(header: ResponseHeader, found: &Rows<'_>) -> Result<Bytes> {
     })
 }
 
-/// The length of a [`KeyValue`].
+/// The encoded length of a row as a [`KeyValue`].
 fn row_len(row: &Row<'_>) -> usize {
     let [between, behind] = numbers(row);
     let texts = [(KEY, row.key), (VALUE, row.value)].into_iter().filter(|(_, it)| !it.is_empty());
@@ -48,7 +48,7 @@ fn put_row(row: &Row<'_>, into: &mut impl BufMut) {
     behind.encode_raw(into);
 }
 
-/// The fields between the key and the value, and those behind the value.
+/// Returns a row's integer fields: those between the key and the value, and those after it.
 fn numbers(row: &Row<'_>) -> [KeyValue; 2] {
     let between = KeyValue {
         create_revision: row.create_revision.0 as i64,
@@ -59,7 +59,7 @@ fn numbers(row: &Row<'_>) -> [KeyValue; 2] {
     [between, KeyValue { lease: row.lease as i64, ..KeyValue::default() }]
 }
 
-/// An empty field is left out.
+/// Encodes a `bytes` field, omitting it if it is empty.
 fn put_text(tag: u32, text: &[u8], into: &mut impl BufMut) {
     if !text.is_empty() {
         put_head(tag, text.len(), into);
@@ -72,12 +72,12 @@ fn put_head(tag: u32, length: usize, into: &mut impl BufMut) {
     encode_varint(length as u64, into);
 }
 
-/// The length of a field with content of this length.
+/// The encoded length of a length-delimited field with `length` bytes of content.
 fn field_len(tag: u32, length: usize) -> usize {
     key_len(tag) + encoded_len_varint(length as u64) + length
 }
 
-/// The numbers of the fields: `kvs` of the answer, `key` and `value` of a row.
+/// Protobuf field numbers: `RangeResponse.kvs`, `KeyValue.key` and `KeyValue.value`.
 const ROWS: u32 = 2;
 const KEY: u32 = 1;
 const VALUE: u32 = 5;

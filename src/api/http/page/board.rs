@@ -1,7 +1,7 @@
-//! The status of all members, shared by all who look at it.
+//! Caches the cluster status for all open status pages.
 //!
-//! **Always:** the members are asked once a second at most, however many pages are open, and only
-//! while one is. The number of streams is limited, so that probes find a free connection.
+//! Members are polled at most once per second, however many pages are open, and only while one is.
+//! The number of event streams is limited, so that connections remain available for probes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,24 +22,24 @@ use crate::proto::client::Refusal;
 use crate::server::{Overview, Right, Service};
 use crate::task;
 
-/// See the module.
+/// The cached cluster status, and the limits that all status pages share.
 pub(in crate::api::http) struct Board {
     last: Mutex<Last>,
-    /// Long answers are made one after the other.
+    /// Serializes history requests, because their responses are large.
     history: Mutex<()>,
     streams: Arc<Semaphore>,
 }
 
 #[derive(Default)]
 struct Last {
-    /// The last status, and its time.
+    /// The cached status JSON and the time at which it was built.
     status: Option<(Instant, Bytes)>,
     heard: BTreeMap<u64, Heard>,
 }
 
 #[derive(Serialize)]
 struct History {
-    /// The time of the answer.
+    /// The time of the response, in Unix milliseconds.
     now_ms: u64,
     series: Vec<Series>,
     events: Vec<Happened>,
@@ -53,7 +53,7 @@ impl Default for Board {
 }
 
 impl Board {
-    /// The present status as JSON.
+    /// Returns the current cluster status as JSON.
     pub(super) async fn status(&self, service: &Arc<Service>) -> Bytes {
         let mut last = self.last.lock().await;
         if let Some((at, json)) = &last.status
@@ -74,7 +74,7 @@ impl Board {
         json
     }
 
-    /// What the members have seen since a time in milliseconds since 1970, as JSON.
+    /// Returns the members' samples and events since a time in Unix milliseconds, as JSON.
     pub(super) async fn history(&self, service: &Arc<Service>, since_ms: u64) -> Bytes {
         let _turn = self.history.lock().await;
         let (told, own) = (service.look(HISTORY).await.members, service.node_id());
@@ -84,13 +84,13 @@ impl Board {
         write(&History { now_ms: series::now_ms(&told, own), series, events })
     }
 
-    /// A place for a stream.
+    /// Acquires a permit for an event stream.
     pub(super) fn place(&self) -> Result<OwnedSemaphorePermit, Refusal> {
         Arc::clone(&self.streams).try_acquire_owned().map_err(|_| Refusal::BUSY)
     }
 }
 
-/// Tells the status of each second, as long as the visitor stays and has the right.
+/// Streams the status once per second, while the client stays connected and authorized.
 pub(super) fn follow(
     right: Right,
     board: &Arc<Board>,
@@ -101,7 +101,7 @@ pub(super) fn follow(
     let (board, overview) = (Arc::clone(board), Arc::clone(overview));
     task::spawn(async move {
         let _place = place;
-        // Another one after a repair.
+        // Look the service up each time: a repair replaces it.
         while let Some(service) = overview.service().filter(|service| right.holds(service)) {
             let next = Instant::now() + EVERY;
             let status = board.status(&service).await;
@@ -116,10 +116,10 @@ pub(super) fn follow(
 }
 
 const EVERY: Duration = Duration::from_secs(1);
-/// A status is told again if it is younger.
+/// How long a cached status is reused.
 const FRESH: Duration = Duration::from_millis(900);
-/// Figures that come with a status: a few seconds, so that a page misses none.
+/// The span of samples that is sent with each status. It overlaps, so that a page misses none.
 const RECENT: Duration = Duration::from_secs(5);
 const HISTORY: Duration = Duration::from_secs(600);
-/// Half of the connections.
+/// The maximum number of event streams: half of the HTTP port's connection limit.
 const STREAMS_MAX: usize = 32;

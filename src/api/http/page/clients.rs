@@ -1,4 +1,4 @@
-//! The clients that are connected, with their connections to each member.
+//! Lists the connected clients for the status page, with their connections to each member.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,16 +8,16 @@ use serde::Serialize;
 use crate::health::Seen;
 use crate::text;
 
-/// A client as the page shows it.
+/// A connected client, as shown on the status page.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Client {
     name: String,
     role: String,
-    /// The ids of members, each with the number of connections.
+    /// Pairs of a member ID and the number of the client's connections to that member.
     connections: Vec<(u64, u64)>,
 }
 
-/// The clients of all members, those with the most connections first.
+/// Merges the clients of all members, ordered by descending number of connections.
 pub(super) fn of(told: &[Seen]) -> Vec<Client> {
     let mut all: BTreeMap<(String, String), Vec<(u64, u64)>> = BTreeMap::new();
     for told in told {

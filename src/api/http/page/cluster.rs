@@ -1,7 +1,7 @@
-//! The cluster as the page shows it, made of the reports of its members.
+//! Builds the cluster overview of the status page from the members' reports.
 //!
-//! **In and out:** [`view`] takes the facts, and what members told last if they do not answer. A
-//! [`View`] is the JSON of `/api/v1/status`.
+//! [`view`] takes the current reports, plus the last known report of each unreachable member. The
+//! resulting [`View`] is the JSON of `/api/v1/status`.
 
 use std::collections::BTreeMap;
 
@@ -14,31 +14,31 @@ use super::member::{Heard, Node, node};
 use super::series::{self, Happened, Series};
 use crate::health::{Facts, Finding, Judgement, Severity, Writes, judge};
 
-/// The cluster as one node sees it.
+/// The cluster status as seen by one node.
 #[derive(Debug, Serialize)]
 pub(super) struct View {
     cluster: String,
-    /// The node that answers.
+    /// The ID of the responding node.
     node: u64,
-    /// The time of the answer, in milliseconds since 1970.
+    /// The time of the response, in Unix milliseconds.
     now_ms: u64,
     takes_writes: bool,
-    /// What becomes of a write that adds data.
+    /// What currently happens to a write that adds data.
     writes: Writes,
-    /// So many voters may fail, and writes go on.
+    /// The number of voters that can fail without blocking writes.
     failure_tolerance: usize,
-    /// The most urgent first; never empty.
+    /// The health findings, most severe first; never empty.
     findings: Vec<Finding>,
-    /// The findings in the form that they had at first.
+    /// The findings in their original JSON format, kept for compatibility.
     health: Vec<Json>,
     nodes: Vec<Node>,
-    /// The last seconds.
+    /// The members' samples of the last few seconds.
     series: Vec<Series>,
     events: Vec<Happened>,
     clients: Vec<Client>,
 }
 
-/// The present state.
+/// Builds the current cluster status.
 pub(super) fn view(facts: &Facts, heard: &BTreeMap<u64, Heard>, own: u64, now: Instant) -> View {
     let Judgement { takes_writes, writes, tolerance, findings, .. } = judge(facts);
     let members = &facts.members;

@@ -1,4 +1,4 @@
-//! The files of the page. They are part of the program.
+//! The static files of the status page, embedded in the binary.
 
 use bytes::Bytes;
 use http::header::CACHE_CONTROL;
@@ -6,7 +6,7 @@ use http::{HeaderValue, Response, StatusCode};
 
 use crate::api::http::answer::{Body, whole};
 
-/// A file of the page.
+/// A static file of the status page.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api::http) struct File {
     path: &'static str,
@@ -19,10 +19,10 @@ impl File {
         FILES.into_iter().find(|file| file.path == path)
     }
 
-    /// They hold no data, so everybody may read them.
+    /// Serves the file. It contains no cluster data, so no authentication is required.
     pub(in crate::api::http) fn answer(self) -> Response<Body> {
         let mut response = whole(StatusCode::OK, self.kind, Bytes::from_static(self.bytes));
-        // An upgraded node has other files at the same paths.
+        // Force revalidation: after an upgrade the same paths serve different files.
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         response
     }
@@ -59,7 +59,7 @@ mod tests {
                     assert!(File::at(name).is_some(), "{name}");
                 }
             }
-            // What the policy of the page forbids, or would make markup of text.
+            // Constructs that the content security policy forbids, or that parse text as HTML.
             for word in
                 ["innerHTML", "outerHTML", "insertAdjacentHTML", "style=", "onclick=", "eval("]
             {

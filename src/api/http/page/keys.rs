@@ -1,9 +1,8 @@
-//! Keys for the page: a page of a list with folders, and one key with its older versions.
+//! The key browser of the status page: paginated key listings, and a key's version history.
 //!
-//! **In and out:** a reader of the store goes in. The JSON of `/api/v1/keys` and `/api/v1/key`
-//! comes out.
+//! Produces the JSON of `/api/v1/keys` and `/api/v1/key` from a store reader.
 //!
-//! **Always:** an answer has a limited length and takes limited work, whatever the store holds.
+//! The size of a response and the work to produce it are bounded, whatever the store contains.
 
 use std::ops::Bound;
 
@@ -15,15 +14,15 @@ use crate::proto::lease::LeaseId;
 use crate::proto::range::{KeyRange, prefix_end};
 use crate::store::{Range, Reader, Versioned};
 
-/// A part of a list.
+/// The parameters for one page of a key listing.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted<'a> {
-    /// The keys begin with it.
+    /// The prefix of the keys to list.
     pub(super) prefix: &'a [u8],
-    /// The `next` of the part before this one.
+    /// The key to resume from: the `next` of the previous page.
     pub(super) from: Option<&'a [u8]>,
     pub(super) limit: usize,
-    /// Keys that have it after the prefix become one folder.
+    /// Keys that contain this byte after the prefix are grouped into one folder row.
     pub(super) delimiter: Option<u8>,
 }
 
@@ -31,11 +30,11 @@ pub(super) struct Wanted<'a> {
 pub(super) struct List {
     revision: u64,
     rows: Vec<Row>,
-    /// Where the next part begins; none at the end.
+    /// The first key of the next page; `None` on the last page.
     next: Option<String>,
 }
 
-/// A key or a folder.
+/// A row of a key listing: a key, or a folder that stands for the keys with a common prefix.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(super) enum Row {
@@ -47,37 +46,37 @@ pub(super) enum Row {
 #[derive(Debug, Serialize)]
 pub(super) struct Value {
     key: String,
-    /// Its first bytes.
+    /// The first bytes of the value, in base64url.
     value: String,
-    /// The length of the whole value.
+    /// The full length of the value.
     bytes: usize,
     revision: u64,
     create_revision: u64,
     version: u64,
-    /// As `quicraft lease` writes it. A browser rounds long numbers.
+    /// The lease ID as `quicraft lease` prints it. A string, because JavaScript would round it.
     lease: Option<String>,
 }
 
-/// One key at one revision.
+/// A key at one revision, with its version history.
 #[derive(Debug, Serialize)]
 pub(super) struct Shown {
     revision: u64,
-    /// None if the key does not exist at this revision.
+    /// The key and its value; `None` if the key does not exist at this revision.
     row: Option<Value>,
-    /// The versions that can be read, newest first.
+    /// The versions that have not been compacted, newest first.
     versions: Vec<Old>,
-    /// Whether there are older ones that are not listed.
+    /// Whether `versions` omits older versions.
     more: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Old {
     revision: u64,
-    /// The length of its value; none if it removed the key.
+    /// The length of the value at this revision; `None` if the revision deleted the key.
     bytes: Option<usize>,
 }
 
-/// The keys and folders of a part of the list.
+/// Returns one page of keys and folders.
 pub(super) fn list(reader: &Reader, at: Revision, wanted: Wanted<'_>) -> List {
     let Wanted { prefix, from, limit, delimiter } = wanted;
     let end = prefix_end(prefix);
@@ -92,7 +91,7 @@ pub(super) fn list(reader: &Reader, at: Revision, wanted: Wanted<'_>) -> List {
         let row = match scan.next_within(&mut steps) {
             Ok(Some(row)) => row,
             Ok(None) => break,
-            // A long run of deleted keys: the next part goes on behind them.
+            // The scan limit was reached in a run of deleted keys: the next page resumes there.
             Err(seen) => {
                 next = Some([seen, &[0]].concat());
                 break;
@@ -117,7 +116,7 @@ pub(super) fn list(reader: &Reader, at: Revision, wanted: Wanted<'_>) -> List {
     List { revision: at.0, rows, next: next.as_deref().map(base64url) }
 }
 
-/// The key as it was at `at`, and its versions up to the newest.
+/// Returns the key at revision `at`, and its versions up to `newest`.
 pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) -> Shown {
     let row = reader.get(key, at).map(|found| value(key, &found, VALUE_BYTES));
     let oldest = reader.oldest();
@@ -131,7 +130,7 @@ pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) 
             let newest: Vec<Old> = all.iter().rev().take(VERSIONS_MAX).map(old).collect();
             (newest, all.len() > VERSIONS_MAX)
         }
-        // A key that is written all the time: its newest versions, up to its last creation.
+        // Too many versions to search: list the newest ones, back to the key's latest creation.
         None => {
             let versions = std::iter::successors(reader.get(key, newest), |newer| {
                 let before = Revision(newer.revision.0.saturating_sub(1));
@@ -146,7 +145,7 @@ pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) 
     Shown { revision: at.0, row, versions, more }
 }
 
-/// A key with the first bytes of its value.
+/// Describes a key, with its value truncated to `bytes_max`.
 pub(super) fn value(key: &[u8], found: &Versioned<'_>, bytes_max: usize) -> Value {
     let lease = LeaseId(found.lease);
     Value {
@@ -160,17 +159,17 @@ pub(super) fn value(key: &[u8], found: &Versioned<'_>, bytes_max: usize) -> Valu
     }
 }
 
-/// Bytes of a value in a list, as many as a line shows.
+/// The length to which values are truncated in a listing: about one line of text.
 pub(super) const PREVIEW_BYTES: usize = 120;
-/// Bytes of the value of one key.
+/// The length to which the value is truncated when a single key is shown.
 const VALUE_BYTES: usize = 64 << 10;
-/// Rows of a list; a request may ask for fewer.
+/// The maximum number of rows in one page of a listing.
 pub(super) const ROWS_MAX: usize = 1000;
-/// Keys that one part of a list visits, deleted ones included.
+/// The maximum number of keys that one page visits, including deleted keys.
 const STEPS_MAX: usize = 20_000;
-/// Versions of a key that are listed.
+/// The maximum number of versions that are listed for a key.
 const VERSIONS_MAX: usize = 50;
-/// Versions that are searched for.
+/// The maximum number of versions that the search for a key's history visits.
 const VERSIONS_STEPS_MAX: usize = 1000;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A member as the page shows it, made of its report.
+//! Builds a member's row on the status page from its report.
 
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
@@ -8,31 +8,32 @@ use crate::proto::client::{MemberKind, RoleName};
 use crate::proto::report::Report;
 use crate::text;
 
-/// The last report of a member.
+/// The last report received from a member.
 pub(super) struct Heard {
     pub(super) at: Instant,
     pub(super) report: Report,
 }
 
-/// A member. If it does not answer, its figures come from its last report.
+/// A member on the status page. For an unreachable member, the values are from its last report.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Node {
     pub(super) id: u64,
     pub(super) name: String,
-    /// `host:port` for clients.
+    /// The member's client address, as `host:port`.
     pub(super) address: String,
     #[serde(serialize_with = "kind")]
     pub(super) kind: MemberKind,
     pub(super) role: Option<&'static str>,
+    #[serde(rename = "answers")]
     pub(super) answers: bool,
-    /// Why it does not answer.
+    /// The reason why the member is unreachable.
     pub(super) error: Option<String>,
-    /// The age of its last report.
+    /// The age of the member's last report.
     pub(super) heard_ms_ago: Option<u64>,
     pub(super) term: Option<u64>,
-    /// Entries that it has not applied.
+    /// The number of committed entries that the member has not applied.
     pub(super) lag: Option<u64>,
-    /// If it is far behind and gets closer.
+    /// The estimated time to catch up, if the member is far behind and making progress.
     pub(super) caught_up_in_s: Option<u64>,
     pub(super) round_trip_us: Option<u64>,
     pub(super) sync_p99_us: Option<u64>,
@@ -43,7 +44,7 @@ pub(super) struct Node {
     pub(super) keys: Option<u64>,
     pub(super) revision: Option<u64>,
     pub(super) version: Option<String>,
-    /// The one that expires first.
+    /// The member's certificate that expires first.
     pub(super) certificate: Option<Certificate>,
 }
 
@@ -53,7 +54,7 @@ pub(super) struct Certificate {
     pub(super) days_left: i64,
 }
 
-/// The member that has told this, or that was heard before.
+/// Builds a member's row from its current report or, failing that, from its last one.
 pub(super) fn node(facts: &Facts, told: &Seen, heard: Option<&Heard>, now: Instant) -> Node {
     let member = &told.member;
     let node = Node {
@@ -97,7 +98,7 @@ pub(super) fn node(facts: &Facts, told: &Seen, heard: Option<&Heard>, now: Insta
     }
 }
 
-/// As `quicraft status` names it: that a learner has no vote is more important than its role.
+/// Returns the role as `quicraft status` shows it: `learner` takes precedence over the Raft role.
 fn role(kind: MemberKind, role: RoleName) -> &'static str {
     match (kind, role) {
         (_, RoleName::Repairing) => "repairing",

@@ -1,24 +1,22 @@
-//! The status page, and the API that it reads.
+//! The status page and its read-only JSON API.
 //!
-//! | path below `/api/v1/` | what it tells | options |
+//! | path under `/api/v1/` | returns | query parameters |
 //! |---|---|---|
-//! | `status` | all members, and their health in words | |
-//! | `history` | figures and events of the last ten minutes | `since`: milliseconds since 1970 |
-//! | `events` | a stream with the status of each second | |
-//! | `settings` | the settings of this node, in the form of `node.toml` | |
-//! | `keys` | keys and folders, in order | `prefix`, `from`, `limit`, `delimiter` |
-//! | `key` | a value, and the older versions of its key | `key`, `revision` |
-//! | `watch` | a stream with the changes of keys | `prefix`, `from_revision` |
+//! | `status` | all members, and the health findings | |
+//! | `history` | samples and events of the last ten minutes | `since`: Unix milliseconds |
+//! | `events` | a stream with the status, once per second | |
+//! | `settings` | this node's settings, in the format of `node.toml` | |
+//! | `keys` | keys and folders, in key order | `prefix`, `from`, `limit`, `delimiter` |
+//! | `key` | a key's value and version history | `key`, `revision` |
+//! | `watch` | a stream of key changes | `prefix`, `from_revision` |
 //!
-//! **In and out:** `board` asks all members. `cluster` makes the status of their reports, with
-//! `member`, `series` and `clients`. `keys` reads the store, `watch` follows it, and
-//! `stream` has the events for a browser. Keys and values are base64url, because they may hold any
-//! bytes.
+//! `status_cache` polls the members. `cluster` builds the status from their reports, using
+//! `member`, `series` and `clients`. `keys` reads the store, `watch` streams its changes, and
+//! `stream` implements server-sent events. Keys and values are encoded as base64url, because they
+//! may contain arbitrary bytes.
 //!
-//! **Always:** nothing here writes. Each answer needs the visitor's own rights. The page runs no
-//! script but its own, and shows keys and values as text only.
-//!
-//! **Left out:** who the visitor is (`access`).
+//! Every request is authorized with the permissions of the client, which `access` authenticates.
+//! The page runs only its own scripts, and renders keys and values only as text.
 
 mod board;
 mod clients;
@@ -50,7 +48,7 @@ use crate::server::{Caller, Overview, Service};
 pub(super) use board::Board;
 pub(super) use files::File;
 
-/// A path below `/api/v1/`.
+/// An endpoint under `/api/v1/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Topic {
     Status,
@@ -77,20 +75,20 @@ impl Topic {
     }
 }
 
-/// A question of a visitor who may read data, as far as the rights of the caller go.
+/// An authenticated API request, which may read what the caller's permissions allow.
 pub(super) struct Ask<'a> {
     pub(super) service: Arc<Service>,
     pub(super) caller: Caller,
-    /// When the rights end. A long answer ends then, too.
+    /// The expiry time of the credentials, at which a streaming response also ends.
     pub(super) until: Instant,
     pub(super) query: Query<'a>,
     pub(super) headers: &'a HeaderMap,
 }
 
-/// Answers a question about the node whose state these are.
+/// Handles an API request.
 ///
 /// # Errors
-/// What [`refused`] makes an answer of.
+/// The reason for rejecting the request; [`error_response`] converts it to a response.
 pub(super) async fn answer(
     topic: Topic,
     ask: Ask<'_>,
@@ -131,7 +129,7 @@ fn list(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
 }
 
 fn show(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
-    let key = bytes(ask.query, "key")?.ok_or_else(|| invalid("key is missing"))?;
+    let key = bytes(ask.query, "key")?.ok_or_else(|| invalid("missing parameter: key"))?;
     ask.caller.may(&[Access::key(Verb::Read, &key)])?;
     let ticket = ask.service.read_now()?;
     let at = ticket.at(number(ask.query, "revision")?)?;
@@ -144,27 +142,27 @@ fn as_json(answer: &impl Serialize) -> Response<Body> {
 
 fn write(answer: &impl Serialize) -> Bytes {
     let written = serde_json::to_vec(answer);
-    written.expect("a Vec takes any length, and the keys are texts").into()
+    written.expect("the response serializes to JSON").into()
 }
 
-/// The reason as text, with the code that says whether another try may help.
+/// Converts a rejection to a text response, whose status code shows whether a retry may help.
 pub(super) fn refused(refusal: Refusal) -> Response<Body> {
     let (status, reason) = match refusal {
         Refusal::Denied { role } => {
-            (StatusCode::FORBIDDEN, format!("the role {role} does not allow it"))
+            (StatusCode::FORBIDDEN, format!("permission denied for role {role}"))
         }
         Refusal::Compacted { oldest } => {
-            (StatusCode::GONE, format!("the oldest revision that can be read is {oldest}"))
+            (StatusCode::GONE, format!("revision has been compacted (oldest available: {oldest})"))
         }
         Refusal::Invalid { reason } => (StatusCode::BAD_REQUEST, reason),
         Refusal::TooLarge { limit } => {
-            (StatusCode::BAD_REQUEST, format!("a key has at most {limit} bytes"))
+            (StatusCode::BAD_REQUEST, format!("keys are limited to {limit} bytes"))
         }
         Refusal::Busy { .. } => {
-            (StatusCode::SERVICE_UNAVAILABLE, "too many requests are open".to_owned())
+            (StatusCode::SERVICE_UNAVAILABLE, "too many open requests".to_owned())
         }
         _ => {
-            let reason = "the node hears no leader, or repairs its log";
+            let reason = "the node has no leader or is repairing its WAL";
             (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
         }
     };
@@ -175,25 +173,27 @@ fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::Invalid { reason: reason.into() }
 }
 
-/// An option with bytes.
+/// Parses a base64url query parameter.
 fn bytes(query: Query<'_>, name: &str) -> Result<Option<Vec<u8>>, Refusal> {
-    let decode =
-        |text| from_base64url(text).ok_or_else(|| invalid(format!("{name} is no base64url")));
+    let decode = |text| {
+        from_base64url(text).ok_or_else(|| invalid(format!("{name} is not valid base64url")))
+    };
     query.all(name).next().map(decode).transpose()
 }
 
-/// An option with a number.
+/// Parses an integer query parameter.
 fn number(query: Query<'_>, name: &str) -> Result<Option<u64>, Refusal> {
-    let parse = |text: &str| text.parse().map_err(|_| invalid(format!("{name} is no number")));
+    let parse =
+        |text: &str| text.parse().map_err(|_| invalid(format!("{name} is not a valid number")));
     query.all(name).next().map(parse).transpose()
 }
 
-/// One character, which a browser may write as `%2F`.
+/// Parses the `delimiter` parameter: one byte, which may be percent-encoded (`%2F`).
 fn delimiter(query: Query<'_>) -> Result<Option<u8>, Refusal> {
     let Some(text) = query.all("delimiter").next() else { return Ok(None) };
     let escaped = text.strip_prefix('%').and_then(|hex| u8::from_str_radix(hex, 16).ok());
     let byte = escaped.or(text.as_bytes().first().copied().filter(|_| text.len() == 1));
-    byte.map(Some).ok_or_else(|| invalid("delimiter is not one byte"))
+    byte.map(Some).ok_or_else(|| invalid("delimiter must be a single byte"))
 }
 
 fn base64url(bytes: &[u8]) -> String {

@@ -1,6 +1,6 @@
-//! Figures of the last seconds or minutes, by member, for the plots and the list of events.
+//! Builds the per-member time series and the event list of the status page.
 //!
-//! **Always:** times are by the clock of the node that answers, whatever clocks the members have.
+//! All timestamps are converted to the responding node's clock, so clock skew does not matter.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use crate::health::Seen;
 use crate::proto::report::Sample;
 use crate::text;
 
-/// The figures of a member: a column for each, with a place for each second that it has told.
+/// A member's time series: one column per metric, with one element per sampled second.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Series {
     pub(super) id: u64,
     at_ms: Vec<u64>,
-    /// 1 for a second in which it led.
+    /// 1 for each second in which the member was the leader, otherwise 0.
     leads: Vec<u8>,
     writes: Vec<u64>,
-    /// The columns of [`OWN`], which are unknown for a second that only others have told.
+    /// The columns of [`LOCAL_METRICS`]; `None` for seconds that only other members reported.
     #[serde(flatten)]
     own: BTreeMap<&'static str, Vec<Option<u64>>>,
-    /// Times of the leader, and how many entries the member had not confirmed then.
+    /// The times of the leader's samples. `lag` has the member's unacknowledged entries at each.
     lag_at_ms: Vec<u64>,
     lag: Vec<u64>,
 }
 
-/// An event with the node that recorded it.
+/// A cluster event, with the node that recorded it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Happened {
     pub(super) at_ms: u64,
@@ -35,7 +35,7 @@ pub(super) struct Happened {
     text: String,
 }
 
-/// The figures of all members from this time on.
+/// Returns the time series of all members, starting at `since_ms`.
 pub(super) fn of(told: &[Seen], own: u64, since_ms: u64) -> Vec<Series> {
     let samples = clocks(told, own).flat_map(|(told, clock)| {
         let samples = told.report.iter().flat_map(|report| &report.samples);
@@ -43,7 +43,7 @@ pub(super) fn of(told: &[Seen], own: u64, since_ms: u64) -> Vec<Series> {
     });
     let mut samples: Vec<(u64, u64, &Sample)> = samples.collect();
     samples.retain(|&(_, at_ms, _)| at_ms >= since_ms);
-    // Several nodes may have led, in any order of their ids.
+    // Sort by time, because samples from successive leaders are merged into one lag series.
     samples.sort_by_key(|&(_, at_ms, _)| at_ms);
     told.iter().map(|told| Series::of(told.member.id, &samples)).collect()
 }
@@ -65,7 +65,7 @@ pub(super) fn events(told: &[Seen], own: u64) -> Vec<Happened> {
 }
 
 impl Series {
-    /// Of all samples, each with the member that has recorded it.
+    /// Builds one member's series from all samples, each a tuple of (reporter, time, sample).
     fn of(id: u64, samples: &[(u64, u64, &Sample)]) -> Series {
         let columns = OWN.map(|(name, _)| (name, Vec::new()));
         let mut series = Series { id, own: columns.into(), ..Series::default() };
@@ -93,8 +93,8 @@ impl Series {
         }
     }
 
-    /// Adds a second in which the member led, as a follower has seen it, if the member itself does
-    /// not tell it any more.
+    /// Adds a second in which a follower saw this member as the leader, unless the member has
+    /// reported that second itself.
     fn fill(&mut self, at_ms: u64, entries: u64) {
         let place = self.at_ms.partition_point(|&known| known < at_ms);
         let around = &self.at_ms[place.saturating_sub(1)..self.at_ms.len().min(place + 1)];
@@ -110,7 +110,7 @@ impl Series {
 
 type Figure = fn(&Sample) -> u64;
 
-/// What only the member itself knows of a second. Times are 0 for a second without any.
+/// The metrics that only the member itself reports. Latencies are 0 for an idle second.
 const OWN: [(&str, Figure); 8] = [
     ("reads", |sample| sample.reads.count),
     ("read_p50_us", |sample| sample.reads.p50_us),
@@ -118,34 +118,34 @@ const OWN: [(&str, Figure); 8] = [
     ("write_p50_us", |sample| sample.writes.p50_us),
     ("write_p99_us", |sample| sample.writes.p99_us),
     ("sync_p99_us", |sample| sample.syncs.p99_us),
-    // 100 is one whole processor.
+    // 100 means one fully used CPU.
     ("cpu_percent", |sample| sample.cpu_percent),
     ("memory_bytes", |sample| sample.memory_bytes),
 ];
 
-/// Samples of the same second are closer than this, whoever has recorded them.
+/// Samples less than this far apart belong to the same second, whichever node recorded them.
 const SECOND_MS: u64 = 800;
 
-/// The clock of another node.
+/// Simultaneous readings of this node's clock and another node's clock.
 struct Clock {
     ours_ms: u64,
     theirs_ms: u64,
 }
 
 impl Clock {
-    /// Our time for one of theirs.
+    /// Converts a time on the other node's clock to this node's clock.
     fn read(&self, at_ms: u64) -> u64 {
         self.ours_ms.saturating_sub(self.theirs_ms.saturating_sub(at_ms))
     }
 }
 
-/// The present time by the clock of the node that answers.
+/// Returns the current time on the responding node's clock.
 pub(super) fn now_ms(told: &[Seen], own: u64) -> u64 {
     let ours = told.iter().find(|told| told.member.id == own);
     ours.and_then(|told| told.report.as_ref().ok()).map_or(0, |report| report.now_ms)
 }
 
-/// Each member with its clock, which it has told with its report.
+/// Pairs each member with the clock reading from its report.
 fn clocks(told: &[Seen], own: u64) -> impl Iterator<Item = (&Seen, Clock)> {
     let ours_ms = now_ms(told, own);
     told.iter().map(move |told| {

@@ -1,6 +1,6 @@
-//! Events for a browser, for as long as it listens (server-sent events).
+//! Streams server-sent events to a browser until it disconnects.
 //!
-//! **Always:** one event waits at most. Who makes events waits until the browser has taken them.
+//! At most one event is queued, so a slow browser applies backpressure to the sender.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -14,26 +14,26 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::api::http::answer::{Body, whole};
 
-/// The maker's end of a stream.
+/// The sending half of an event stream.
 pub(super) struct Events(Sender<Bytes>);
 
-/// The browser has gone.
+/// The browser has disconnected.
 pub(super) struct Gone;
 
 struct Stream(Receiver<Bytes>);
 
-/// An answer that goes on, and the end that writes it.
+/// Creates a streaming response and the sender for its events.
 pub(super) fn open() -> (Events, Response<Body>) {
     let (sender, receiver) = channel(1);
     let response = whole(StatusCode::OK, "text/event-stream", "");
     let mut response = response.map(|_| Stream(receiver).boxed_unsync());
-    // A proxy must not collect events.
+    // Disable buffering in reverse proxies.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     (Events(sender), response)
 }
 
 impl Events {
-    /// Sends JSON. After a break the browser goes on behind the last `id`.
+    /// Sends a JSON event. After reconnecting, the browser resumes after the last `id`.
     pub(super) async fn send(&self, name: &str, id: Option<u64>, json: &[u8]) -> Result<(), Gone> {
         let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
         let head = format!("event: {name}\n{id}data: ");
@@ -41,13 +41,13 @@ impl Events {
         self.0.send(event.into()).await.map_err(|_| Gone)
     }
 
-    /// Keeps the stream open while there is nothing to tell.
+    /// Sends a keep-alive on an idle stream, optionally advancing the event `id`.
     pub(super) async fn rest(&self, id: Option<u64>) -> Result<(), Gone> {
         let id = id.map_or_else(|| ":".to_owned(), |id| format!("id: {id}"));
         self.0.send((id + "\n\n").into()).await.map_err(|_| Gone)
     }
 
-    /// Returns once the browser has gone.
+    /// Completes when the browser has disconnected.
     pub(super) async fn gone(&self) {
         self.0.closed().await;
     }

@@ -1,7 +1,7 @@
-//! `/api/v1/watch`: changes of keys as they happen, read from the store.
+//! `/api/v1/watch`: streams key changes to the status page.
 //!
-//! **Always:** no change is missed or told twice. The `id` of an event is the revision up to which
-//! everything was told, and a browser that lost the stream goes on behind it.
+//! Each change is sent exactly once. An event's `id` is the revision up to which all changes have
+//! been sent, so a browser that reconnects resumes after it.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::task;
 
 #[derive(Serialize)]
 struct Changes {
-    /// Everything up to this revision was told, unless more changes of it follow.
+    /// The revision up to which all changes have been sent, unless the next event continues it.
     until: u64,
     changes: Vec<Change>,
 }
@@ -33,11 +33,11 @@ struct Changes {
 struct Change {
     key: String,
     revision: u64,
-    /// None if the key was removed.
+    /// The key's new value; `None` if the key was deleted.
     row: Option<Value>,
 }
 
-/// Begins a watch.
+/// Starts a watch and returns its event stream.
 pub(super) async fn answer(ask: Ask<'_>, board: &Board) -> Result<Response<Body>, Refusal> {
     let Ask { service, caller, until, query, headers } = ask;
     let prefix = bytes(query, "prefix")?.unwrap_or_default();
@@ -59,7 +59,7 @@ pub(super) async fn answer(ask: Ask<'_>, board: &Board) -> Result<Response<Body>
     let (events, response) = stream::open();
     let node = Arc::downgrade(&service);
     task::spawn(async move {
-        // Ends if the browser is gone, and if this node can tell no more: another one may.
+        // Stops if the browser disconnects, or if this node can no longer serve the watch.
         let _ = tell(subscription, &events, (node, right)).await;
         drop((caller, place));
     });
@@ -71,7 +71,7 @@ async fn tell(
     events: &Events,
     (node, right): (Weak<Service>, Right),
 ) -> Result<(), Gone> {
-    // A node that was repaired has another service.
+    // A repair replaces the service, which ends the watch.
     while let Some(service) = node.upgrade().filter(|service| right.holds(service)) {
         let told = subscription.read(&service, |news| {
             let changes: Vec<Change> = news.changes.iter().map(change).collect();
@@ -103,5 +103,5 @@ fn change(change: &store::Change<'_>) -> Change {
     Change { key: base64url(key), revision: change.revision().0, row }
 }
 
-/// Some proxies close a connection that is silent for longer.
+/// The keep-alive interval. Some proxies close connections that are idle for longer.
 const REST: Duration = Duration::from_secs(15);

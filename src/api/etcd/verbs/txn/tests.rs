@@ -1,4 +1,4 @@
-//! Requests become flat steps, and flat results become answers of the same shape.
+//! Tests for flattening nested transaction requests and rebuilding their responses.
 
 use super::*;
 use crate::proto::command::Revision;
@@ -93,7 +93,11 @@ fn a_missing_operand_is_zero_and_a_lease_is_a_number_without_sign() {
     assert_eq!(compare(&with).unwrap().operand, Operand::Lease(LeaseId(u64::MAX)));
     let target_union = Some(TargetUnion::Version(5));
     let with = pb::Compare { key: key(), target, target_union, ..Default::default() };
-    assert_eq!(compare(&with).unwrap().operand, Operand::Lease(LeaseId::NONE), "not its own");
+    assert_eq!(
+        compare(&with).unwrap().operand,
+        Operand::Lease(LeaseId::NONE),
+        "an operand of another type is ignored"
+    );
 }
 
 #[test]
@@ -155,10 +159,10 @@ fn only_reads_may_allow_an_old_state() {
     assert!(!allows(vec![read("a", true), read("b", false)]));
     assert!(!allows(Vec::new()), "a transaction that only compares");
     let nested = pb::TxnRequest { success: vec![read("a", true)], ..Default::default() };
-    assert!(!allows(vec![inner(nested)]), "one in another");
+    assert!(!allows(vec![inner(nested)]), "a nested transaction");
 }
 
-/// Numbers are signed for clients of etcd, and no number of a key is negative.
+/// etcd operands are signed, but a key's revisions and version are never negative.
 #[test]
 fn a_comparison_with_a_negative_number_is_known_beforehand() {
     for (result, holds) in [
@@ -186,5 +190,5 @@ fn a_comparison_with_a_negative_number_is_known_beforehand() {
     };
     let request = lease(-7);
     let own = super::compare(&request).unwrap();
-    assert_eq!(own.operand, Operand::Lease(LeaseId((-7_i64) as u64)), "an id may be negative");
+    assert_eq!(own.operand, Operand::Lease(LeaseId((-7_i64) as u64)), "a lease ID may be negative");
 }

@@ -1,19 +1,19 @@
-// The keys: a list with folders, one value with its older versions, and live changes. It only reads.
+// The read-only key browser: a listing with folders, a value with its versions, and live updates.
 
 import {
   bytes,
+  create,
   decode,
-  dump,
   encode,
+  hexDump,
+  integer,
   line,
-  make,
   plain,
+  setText,
   size,
   utf8,
-  whole,
-  write,
 } from "./text.js";
-import { NoToken, Refused, ask, follow } from "./wire.js";
+import { NoToken, Rejected, get, subscribe } from "./wire.js";
 
 const find = (id) => document.getElementById(id);
 const [list, value, none, more, live] = ["list", "value", "none", "more", "live"].map(find);
@@ -21,28 +21,29 @@ const table = list.querySelector("table");
 const rows = () => Array.from(table.tBodies[0].rows);
 
 const SLASH = 0x2f;
-const PART = 100;
+const PAGE_ROWS = 100;
 
-/** The folder or the beginning of keys that is shown. */
+/** The key prefix that is being listed. */
 let prefix = new Uint8Array();
-/** Where the next part of the list begins, and the revision of the first one. */
+/** The first key of the next page, and the revision of the first page. */
 let [next, revision] = [null, 0];
-/** The shown key in base64url, its revision or null for the newest, and the form of its value. */
-let [shown, shownAt, form] = [null, null, "text"];
+/** The selected key in base64url, its revision (null for the latest), and the display format. */
+let [shown, shownAt, format] = [null, null, "text"];
 let watch = null;
 
 export function start() {
   const names = ["Key", "Value", "Size", "Revision"];
-  table.tHead.append(make("tr", {}, ...names.map((name) => make("th", { scope: "col" }, name))));
+  const headers = names.map((name) => create("th", { scope: "col" }, name));
+  table.tHead.append(create("tr", {}, ...headers));
   find("search").addEventListener("submit", (event) => event.preventDefault());
-  find("prefix").addEventListener("input", (event) => go(bytes(event.target.value)));
-  live.addEventListener("change", () => go(prefix));
+  find("prefix").addEventListener("input", (event) => navigate(bytes(event.target.value)));
+  live.addEventListener("change", () => navigate(prefix));
   more.addEventListener("click", () => load(next));
-  go(prefix);
+  navigate(prefix);
 }
 
-/** Shows the keys that begin like this, and follows their changes if the reader wants that. */
-async function go(to) {
+/** Lists the keys with this prefix, and watches them if live updates are enabled. */
+async function navigate(to) {
   prefix = to;
   const input = find("prefix");
   if (line(bytes(input.value)) !== line(to)) input.value = line(to);
@@ -51,76 +52,76 @@ async function go(to) {
   const own = (watch = new AbortController());
   await load(null);
   if (!live.checked || own.signal.aborted) return;
-  follow(`watch?prefix=${encode(prefix)}&from_revision=${revision + 1}`, {
+  subscribe(`watch?prefix=${encode(prefix)}&from_revision=${revision + 1}`, {
     signal: own.signal,
-    heard: (name, { changes }) => name === "changes" && changes.forEach(change),
-    // The history is gone, for instance. The list is read again.
-    lost: (error) =>
-      error instanceof Refused &&
+    onEvent: (name, { changes }) => name === "changes" && changes.forEach(change),
+    // If the watch is rejected, for example after a compaction, reload the list.
+    onError: (error) =>
+      error instanceof Rejected &&
       !(error instanceof NoToken) &&
-      setTimeout(() => watch === own && go(prefix), 1000),
+      setTimeout(() => watch === own && navigate(prefix), 1000),
   });
 }
 
-/** The folders above, each as a button. */
+/** Renders the breadcrumbs, with a button for each parent folder. */
 function showPath() {
   const ends = Array.from(prefix.keys(), (at) => at + 1).filter((end) => prefix[end - 1] === SLASH);
-  const parts = [0, ...ends].map((end, place, all) => {
-    const name = place ? line(prefix.subarray(all[place - 1], end - 1)) : "All keys";
-    return make("button", { type: "button", click: () => go(prefix.slice(0, end)) }, name);
+  const parts = [0, ...ends].map((end, index, all) => {
+    const name = index ? line(prefix.subarray(all[index - 1], end - 1)) : "All keys";
+    return create("button", { type: "button", click: () => navigate(prefix.slice(0, end)) }, name);
   });
   find("path").replaceChildren(...parts);
 }
 
-let asked = 0;
+let lastRequest = 0;
 
-/** Reads the part of the list that begins at `from`. Only the newest answer counts. */
-async function load(from, limit = PART) {
-  const number = ++asked;
+/** Loads the page that starts at `from`. Responses to superseded requests are ignored. */
+async function load(from, limit = PAGE_ROWS) {
+  const number = ++lastRequest;
   try {
-    const part = await ask("keys", { prefix: encode(prefix), from, limit, delimiter: "/" });
-    if (number !== asked) return;
-    const fresh = part.rows.map(row);
+    const page = await get("keys", { prefix: encode(prefix), from, limit, delimiter: "/" });
+    if (number !== lastRequest) return;
+    const fresh = page.rows.map(row);
     const focused = document.activeElement?.closest("#list tr")?.dataset.key;
     if (!from) {
       table.tBodies[0].replaceChildren();
-      revision = part.revision;
+      revision = page.revision;
     }
     table.tBodies[0].append(...fresh);
-    // The keyboard stays at its key when live changes make a new list.
+    // Keep the keyboard focus on the same key when live updates rebuild the list.
     const again = fresh.find((one) => one.dataset.key === focused);
     again?.querySelector("button").focus({ preventScroll: true });
-    next = part.next;
+    next = page.next;
     more.hidden = !next;
-    // The node has seen nothing but removed keys so far.
+    // An empty page means that the node has scanned only deleted keys so far.
     if (next && !fresh.length) return await load(next, limit);
-    write(
+    setText(
       none,
-      rows().length ? "" : prefix.length ? "No key begins like this." : "There are no keys yet.",
+      rows().length ? "" : prefix.length ? "No keys have this prefix." : "There are no keys yet.",
     );
   } catch (error) {
-    write(none, `The keys cannot be read: ${error.message}.`);
+    setText(none, `Cannot list the keys: ${error.message}.`);
   }
 }
 
 function row(entry) {
   const name = entry.folder ?? entry.key;
   const key = decode(name);
-  const open = () => (entry.folder ? go(key) : show(name));
+  const open = () => (entry.folder ? navigate(key) : show(name));
   const text = line(key.subarray(prefix.lastIndexOf(SLASH) + 1));
   const cells = [
-    make("td", {}, make("button", { type: "button", click: open }, text || "(empty)")),
+    create("td", {}, create("button", { type: "button", click: open }, text || "(empty)")),
   ];
   if (entry.folder) {
-    cells.push(make("td"), make("td"), make("td"));
+    cells.push(create("td"), create("td"), create("td"));
   } else {
-    const part = decode(entry.value);
-    const isCut = part.length < entry.bytes;
-    const preview = line(part, isCut) + (isCut ? " …" : "");
-    cells.push(make("td", { class: "preview" }, preview));
-    cells.push(make("td", {}, size(entry.bytes)), make("td", {}, whole(entry.revision)));
+    const data = decode(entry.value);
+    const isTruncated = data.length < entry.bytes;
+    const preview = line(data, isTruncated) + (isTruncated ? " …" : "");
+    cells.push(create("td", { class: "preview" }, preview));
+    cells.push(create("td", {}, size(entry.bytes)), create("td", {}, integer(entry.revision)));
   }
-  const element = make(
+  const element = create(
     "tr",
     { "data-key": name, class: entry.folder ? "folder" : "key" },
     ...cells,
@@ -129,32 +130,32 @@ function row(entry) {
   return element;
 }
 
-/** Shows a key as it was at a revision, or as it is now. */
+/** Shows a key at a given revision, or at the latest one. */
 async function show(key, at = null) {
   [shown, shownAt] = [key, at];
   const isWanted = () => shown === key && shownAt === at;
   rows().forEach((one) => one.setAttribute("aria-current", one.dataset.key === key));
   try {
-    const found = await ask("key", { key, revision: at });
+    const found = await get("key", { key, revision: at });
     if (isWanted()) showValue(key, found);
   } catch (error) {
-    const text = `The key cannot be read: ${error.message}.`;
-    if (isWanted()) value.replaceChildren(make("p", {}, text));
+    const text = `Cannot read the key: ${error.message}.`;
+    if (isWanted()) value.replaceChildren(create("p", {}, text));
   }
   value.hidden = shown === null;
 }
 
-/** Whether the shown key is being read after a change, and whether it has changed since. */
+/** Whether the selected key is being reloaded, and whether it has changed again since. */
 let [isReading, hasChanged] = [false, false];
 
-/** Reads the shown key again, one time after the other however often it changes. */
+/** Reloads the selected key, with at most one request in flight however often it changes. */
 async function refresh() {
   hasChanged = true;
   if (isReading) return;
   isReading = true;
   while (hasChanged) {
     hasChanged = false;
-    // An older version that somebody reads stays.
+    // Do not replace an older version that the user has selected.
     if (shown !== null && shownAt === null) await show(shown);
   }
   isReading = false;
@@ -162,31 +163,31 @@ async function refresh() {
 
 function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
   const data = decode(found?.value ?? "");
-  const isCut = data.length < (found?.bytes ?? 0);
+  const isTruncated = data.length < (found?.bytes ?? 0);
   const facts = found
     ? {
         Size: size(found.bytes),
-        Revision: whole(found.revision),
-        Created: whole(found.create_revision),
-        Version: whole(found.version),
+        Revision: integer(found.revision),
+        Created: integer(found.create_revision),
+        Version: integer(found.version),
       }
-    : { Removed: `not there at revision ${whole(at)}` };
+    : { Deleted: `does not exist at revision ${integer(at)}` };
   if (found?.lease) facts.Lease = found.lease;
-  const content = make("pre", { tabindex: 0 });
-  const forms = make("div", { role: "group", "aria-label": "Form" });
+  const content = create("pre", { tabindex: 0 });
+  const formats = create("div", { role: "group", "aria-label": "Format" });
   const choose = (name) => {
-    form = name;
-    write(content, FORMS[name](data, isCut));
-    for (const one of forms.children) one.setAttribute("aria-pressed", one.textContent === name);
+    format = name;
+    setText(content, FORMATS[name](data, isTruncated));
+    for (const one of formats.children) one.setAttribute("aria-pressed", one.textContent === name);
   };
   const button = (text, click, attributes = {}) =>
-    make("button", { type: "button", click, ...attributes }, text);
-  forms.append(...Object.keys(FORMS).map((name) => button(name, () => choose(name))));
-  choose(form);
+    create("button", { type: "button", click, ...attributes }, text);
+  formats.append(...Object.keys(FORMATS).map((name) => button(name, () => choose(name))));
+  choose(format);
   const old = versions.map((version) => {
-    const text = `${whole(version.revision)} · ${version.bytes === null ? "removed" : size(version.bytes)}`;
+    const text = `${integer(version.revision)} · ${version.bytes === null ? "deleted" : size(version.bytes)}`;
     const isShown = version.revision === (found?.revision ?? at);
-    return make(
+    return create(
       "li",
       {},
       button(text, () => show(key, version.revision), { "aria-pressed": isShown }),
@@ -195,28 +196,30 @@ function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
   const active = document.activeElement;
   const focused = value.contains(active) ? active.textContent : null;
   value.replaceChildren(
-    make(
+    create(
       "h3",
       {},
-      make("span", {}, line(decode(key))),
+      create("span", {}, line(decode(key))),
       button("×", close, { "aria-label": "Close" }),
     ),
-    make(
+    create(
       "dl",
       {},
       ...Object.entries(facts).flatMap(([name, text]) => [
-        make("dt", {}, name),
-        make("dd", {}, text),
+        create("dt", {}, name),
+        create("dd", {}, text),
       ]),
     ),
-    ...(found ? [forms, content] : []),
-    ...(isCut ? [make("p", {}, `The first ${size(data.length)} of ${size(found.bytes)}.`)] : []),
-    ...(old.length > 1 || !found
-      ? [make("h4", {}, "Versions by revision"), make("ol", {}, ...old)]
+    ...(found ? [formats, content] : []),
+    ...(isTruncated
+      ? [create("p", {}, `The first ${size(data.length)} of ${size(found.bytes)}.`)]
       : []),
-    ...(hasMore ? [make("p", {}, "Older versions are not listed.")] : []),
+    ...(old.length > 1 || !found
+      ? [create("h4", {}, "Versions by revision"), create("ol", {}, ...old)]
+      : []),
+    ...(hasMore ? [create("p", {}, "Older versions are not listed.")] : []),
   );
-  // The keyboard goes on at the same button.
+  // Restore the keyboard focus to the same button.
   const buttons = Array.from(value.querySelectorAll("button"));
   buttons.find((one) => one.textContent === focused)?.focus({ preventScroll: true });
 }
@@ -228,38 +231,38 @@ function close() {
   element?.querySelector("button").focus();
 }
 
-/** Keeps numbers as they are written. A browser rounds long ones. */
+/** A JSON reviver that preserves numbers verbatim, because JavaScript rounds large ones. */
 const exact = (_, value, context) =>
   typeof value === "number" && JSON.rawJSON && context ? JSON.rawJSON(context.source) : value;
 
-const FORMS = {
-  text(data, isCut) {
-    const text = utf8(data, isCut);
+const FORMATS = {
+  text(data, isTruncated) {
+    const text = utf8(data, isTruncated);
     return text === null ? line(data) : plain(text, "\n\t");
   },
-  JSON(data, isCut) {
+  JSON(data, isTruncated) {
     try {
       const text = utf8(data).replace(/^\ufeff/, "");
       return plain(JSON.stringify(JSON.parse(text, exact), null, 2), "\n");
     } catch {
-      return isCut ? "The value is too long to show as JSON." : "The value is not JSON.";
+      return isTruncated ? "The value is too large to show as JSON." : "The value is not JSON.";
     }
   },
-  hex: dump,
+  hex: hexDump,
 };
 
-/** Changes that wait for the next picture, the newest of each key. */
+/** The latest change of each key, pending until the next animation frame. */
 const changes = new Map();
-/** A tab in the background gets no pictures. It leaves out the oldest changes beyond these. */
+/** Background tabs get no animation frames, so the oldest changes beyond this limit are dropped. */
 const CHANGES_MAX = 1000;
-let hasLost = false;
+let hasDropped = false;
 
 function change(one) {
   if (!changes.size) requestAnimationFrame(showChanges);
   changes.set(one.key, one.row);
   if (changes.size <= CHANGES_MAX) return;
   changes.delete(changes.keys().next().value);
-  hasLost = true;
+  hasDropped = true;
 }
 
 function showChanges() {
@@ -267,38 +270,38 @@ function showChanges() {
   const fresh = [];
   for (const [key, now] of changes) {
     const element = known.get(key) ?? known.get(folderOf(key));
-    if (!element && now && !isBehind(key)) fresh.push(key);
+    if (!element && now && !isPastEnd(key)) fresh.push(key);
     if (!element) continue;
     if (element.dataset.key === key) {
       element.classList.toggle("removed", !now);
-      // The button stays, so that it keeps the focus.
+      // Keep the button element, so that it retains the focus.
       if (now)
         Array.from(row(now).cells)
           .slice(1)
-          .forEach((cell, at) => write(element.cells[at + 1], cell.textContent));
+          .forEach((cell, at) => setText(element.cells[at + 1], cell.textContent));
     }
     flash(element);
     if (key === shown) refresh();
   }
-  if (hasLost) {
-    // The new list has what was left out.
+  if (hasDropped) {
+    // Reload the list to pick up the dropped changes.
     fresh.push(changes.keys().next().value);
     refresh();
-    hasLost = false;
+    hasDropped = false;
   }
   changes.clear();
   if (fresh.length) reload(fresh);
 }
 
-/** Whether the key comes after the part of the list that is shown. */
-function isBehind(key) {
+/** Whether the key sorts after the pages that have been loaded. */
+function isPastEnd(key) {
   if (!next) return false;
   const [own, end] = [decode(key), decode(next)];
-  const at = own.findIndex((byte, place) => byte !== end[place]);
+  const at = own.findIndex((byte, index) => byte !== end[index]);
   return at < 0 ? own.length >= end.length : !(own[at] < end[at]);
 }
 
-/** The folder in the list that has this key. */
+/** Returns the listed folder that contains this key, or null. */
 function folderOf(key) {
   const all = decode(key);
   const end = all.indexOf(SLASH, prefix.length) + 1;
@@ -307,22 +310,22 @@ function folderOf(key) {
 
 function flash(element) {
   element.classList.remove("changed");
-  // Only a layout in between lets the animation begin anew.
+  // Force a reflow, so that the animation restarts.
   void element.offsetWidth;
   element.classList.add("changed");
 }
 
-/** New keys that the list does not show yet; null while nobody reads them. */
+/** New keys for the next reload; null if no reload is in progress. */
 let waiting = null;
 
-/** Reads the list again for new keys, at most twice a second, and marks them. */
+/** Reloads the list to show new keys, at most twice per second, and highlights them. */
 async function reload(keys) {
   if (waiting) return void waiting.push(...keys);
   waiting = [];
-  await load(null, Math.max(PART, Math.min(rows().length + keys.length, 1000)));
-  const places = new Set(keys.flatMap((key) => [key, folderOf(key)]));
+  await load(null, Math.max(PAGE_ROWS, Math.min(rows().length + keys.length, 1000)));
+  const names = new Set(keys.flatMap((key) => [key, folderOf(key)]));
   rows()
-    .filter((one) => places.has(one.dataset.key))
+    .filter((one) => names.has(one.dataset.key))
     .forEach(flash);
   setTimeout(() => {
     const left = waiting;

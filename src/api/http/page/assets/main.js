@@ -1,44 +1,44 @@
-// The page: the sentence, the members and the events. `plots.js` and `keys.js` have the rest.
+// Renders the health summary, members, events and clients. See also `plots.js` and `keys.js`.
 
 import { start as startKeys } from "./keys.js";
 import { Plots } from "./plots.js";
-import { ago, clock, make, size, time, whole, write } from "./text.js";
-import { NoToken, Unanswered, ask, follow } from "./wire.js";
+import { ago, clock, create, size, time, integer, setText } from "./text.js";
+import { NoToken, ApiError, get, subscribe } from "./wire.js";
 
 const find = (id) => document.getElementById(id);
 const plots = new Plots(find("plots"));
-/** When the node was last heard, by both clocks, and whether the figures since then are whole. */
-let [lastHeard, lastTold, isWhole] = [0, 0, false];
+/** The time of the last status on the browser's and node's clocks, and whether none was missed. */
+let [lastReceived, lastNodeTime, isComplete] = [0, 0, false];
 
-/** The class with the colour of a member; the same in the table and in all plots. */
+/** Returns the CSS class with a member's colour, which the table and all plots share. */
 const colour = (nodes, id) => `node-${nodes.findIndex((node) => node.id === id) % 8}`;
 
 function showHealth([first, ...others]) {
   document.title = `${find("cluster").textContent}: ${first.text}`;
   find("health").dataset.severity = first.severity;
-  write(find("sentence"), `${first.text}.`);
+  setText(find("sentence"), `${first.text}.`);
   const lines = others.map((finding) =>
-    make("li", { "data-severity": finding.severity }, `${finding.text}. `, ...more(finding)),
+    create("li", { "data-severity": finding.severity }, `${finding.text}. `, ...details(finding)),
   );
-  replace(find("command"), more(first));
+  replace(find("command"), details(first));
   replace(find("findings"), lines);
 }
 
-/** The next command of a finding, and its reasons. */
-function more({ severity, command, place, page, reasons = [] }) {
+/** Renders the suggested command and the reasons of a finding. */
+function details({ severity, command, place, page, reasons = [] }) {
   const where = page ? `${place}; docs/${page}` : place;
   const next = () =>
-    make("span", { class: "command" }, make("code", {}, command), make("small", {}, where));
-  const why = reasons.map((reason) => make("small", { class: "reason" }, reason));
+    create("span", { class: "command" }, create("code", {}, command), create("small", {}, where));
+  const why = reasons.map((reason) => create("small", { class: "reason" }, reason));
   if (command) return [next(), ...why];
-  return severity === "good" ? why : [...why, make("small", {}, `docs/${page}`)];
+  return severity === "good" ? why : [...why, create("small", {}, `docs/${page}`)];
 }
 
-/** Leaves the elements alone if nothing changes, so that a selection stays. */
+/** Replaces the children only if they differ, to preserve the user's selection. */
 function replace(parent, children) {
   const same =
     children.length === parent.children.length &&
-    children.every((child, place) => child.isEqualNode(parent.children[place]));
+    children.every((child, index) => child.isEqualNode(parent.children[index]));
   if (!same) parent.replaceChildren(...children);
 }
 
@@ -49,20 +49,20 @@ const state = (node) => {
   return node.lag >= 10000 ? "behind" : "up";
 };
 const certificate = ({ name, days_left: days }) =>
-  days < 0 ? "expired" : `${whole(days)} d${name === "ca" ? " (ca)" : ""}`;
+  days < 0 ? "expired" : `${integer(days)} d${name === "ca" ? " (ca)" : ""}`;
 
 const COLUMNS = [
   ["Node", (node) => node.name],
   ["Role", (node) => node.role ?? "–"],
   ["State", state],
-  ["Term", (node) => or(node.term, whole)],
-  ["Lag", (node) => or(node.lag, whole), "Entries that the node has not applied yet"],
-  ["Round trip", (node) => or(node.round_trip_us, time), "From the node that serves this page"],
-  ["Sync p99", (node) => or(node.sync_p99_us, time), "99 of 100 syncs of the log were faster"],
+  ["Term", (node) => or(node.term, integer)],
+  ["Lag", (node) => or(node.lag, integer), "Committed entries not applied yet"],
+  ["Round trip", (node) => or(node.round_trip_us, time), "From the node serving this page"],
+  ["fsync p99", (node) => or(node.sync_p99_us, time), "99th percentile of WAL fsync latency"],
   ["Disk free", (node) => or(node.disk_free_bytes, size)],
   ["Store", (node) => or(node.store_bytes, (bytes) => share(bytes, node.store_bytes_max))],
   ["Version", (node) => node.version ?? "–"],
-  ["Certificate", (node) => or(node.certificate, certificate), "The one that expires first"],
+  ["Certificate", (node) => or(node.certificate, certificate), "Time to the earliest expiry"],
   [
     "Last contact",
     (node) => or(node.heard_ms_ago, (ms) => (node.answers ? "now" : `${ago(ms)} ago`)),
@@ -75,28 +75,28 @@ const share = (bytes, max) =>
 function showMembers(view) {
   const table = find("members");
   if (!table.tHead.rows.length) {
-    const heads = COLUMNS.map(([name, , title]) => make("th", { scope: "col", title }, name));
-    table.tHead.append(make("tr", {}, ...heads));
+    const heads = COLUMNS.map(([name, , title]) => create("th", { scope: "col", title }, name));
+    table.tHead.append(create("tr", {}, ...heads));
   }
   const [body] = table.tBodies;
   const ids = view.nodes.map((node) => `${node.id}`);
   if (ids.join() !== Array.from(body.rows, (row) => row.dataset.id).join()) {
     body.replaceChildren(
       ...ids.map((id) =>
-        make(
+        create(
           "tr",
           { "data-id": id },
-          ...COLUMNS.map(([name]) => make("td", { "data-name": name })),
+          ...COLUMNS.map(([name]) => create("td", { "data-name": name })),
         ),
       ),
     );
   }
-  view.nodes.forEach((node, place) => {
-    const row = body.rows[place];
+  view.nodes.forEach((node, index) => {
+    const row = body.rows[index];
     row.className = `${colour(view.nodes, node.id)}${node.answers ? "" : " silent"}${node.role === "leader" ? " leads" : ""}`;
     row.dataset.state = state(node);
     row.title = node.error ?? "";
-    COLUMNS.forEach(([, text], column) => write(row.cells[column], text(node)));
+    COLUMNS.forEach(([, text], column) => setText(row.cells[column], text(node)));
   });
 }
 
@@ -108,13 +108,13 @@ function showEvents(events) {
       dataset.key === key && Math.abs(dataset.at - event.at_ms) < SAME_MS;
     if (Array.from(list.children).some(isSame)) continue;
     const at = new Date(event.at_ms);
-    // A line of the log may have fields behind its message.
+    // A log line may have structured fields after its message.
     const [, message, fields] = /^(.*?)((?: \w+=.*)?)$/.exec(event.text);
-    const line = make(
+    const line = create(
       "li",
       event.is_warning ? { class: "warning" } : {},
-      make("time", { datetime: at.toISOString() }, clock(event.at_ms)),
-      make("span", {}, message, make("small", {}, fields)),
+      create("time", { datetime: at.toISOString() }, clock(event.at_ms)),
+      create("span", {}, message, create("small", {}, fields)),
     );
     Object.assign(line.dataset, { at: event.at_ms, key });
     const older = Array.from(list.children).find(
@@ -125,25 +125,25 @@ function showEvents(events) {
   }
 }
 
-/** Who is connected, and to which members. */
+/** Renders the connected clients, with their connections per member. */
 function showClients({ clients, nodes }) {
   const names = new Map(nodes.map(({ id, name }) => [id, name]));
   const row = (tag, cells, scope) =>
-    make("tr", {}, ...cells.map((cell) => make(tag, { scope }, cell)));
+    create("tr", {}, ...cells.map((cell) => create(tag, { scope }, cell)));
   const table = find("clients");
   replace(table.tHead, clients.length ? [row("th", ["Client", "Role", "Connections"], "col")] : []);
   const rows = clients.map(({ name, role, connections }) => {
-    const to = connections.map(([id, count]) => `${names.get(id)} ${whole(count)}`);
+    const to = connections.map(([id, count]) => `${names.get(id)} ${integer(count)}`);
     return row("td", [name, role, to.join(" · ")]);
   });
   replace(table.tBodies[0], rows);
 }
 
-/** Those that the operator has chosen stand out among the defaults. */
+/** Renders the node's settings. Default values are dimmed, so that explicit ones stand out. */
 async function showSettings() {
-  const text = await ask("settings").catch((error) => `${error.message}`);
+  const text = await get("settings").catch((error) => `${error.message}`);
   const lines = text.split("\n").map((line) => {
-    return make("span", line.includes("# default") ? { class: "default" } : {}, `${line}\n`);
+    return create("span", line.includes("# default") ? { class: "default" } : {}, `${line}\n`);
   });
   find("settings")
     .querySelector("pre")
@@ -151,68 +151,69 @@ async function showSettings() {
 }
 
 function show(view) {
-  // A tab that slept has missed figures, and all have other times if the node's clock was set.
-  if (!isWhole || Math.abs(view.now_ms - lastTold) > GAP_MS) catchUp();
-  if (!lastHeard) startKeys();
-  [lastHeard, lastTold, isWhole] = [Date.now(), view.now_ms, true];
+  // Reload the history if the tab was suspended or the node's clock was stepped.
+  if (!isComplete || Math.abs(view.now_ms - lastNodeTime) > GAP_MS) loadHistory();
+  if (!lastReceived) startKeys();
+  [lastReceived, lastNodeTime, isComplete] = [Date.now(), view.now_ms, true];
   document.body.className = "known";
   const own = view.nodes.find((node) => node.id === view.node);
-  write(find("cluster"), view.cluster);
-  write(find("origin"), `as ${own?.name ?? "this node"} sees it at ${clock(view.now_ms)}`);
+  setText(find("cluster"), view.cluster);
+  setText(find("origin"), `as seen by ${own?.name ?? "this node"} at ${clock(view.now_ms)}`);
   showHealth(view.findings);
   showMembers(view);
   showEvents(view.events);
   showClients(view);
-  write(find("settings").querySelector("small"), `of ${own?.name ?? "this node"}`);
+  setText(find("settings").querySelector("small"), `of ${own?.name ?? "this node"}`);
   plots.members(view.nodes.map(({ id, name }) => ({ id, name, colour: colour(view.nodes, id) })));
   plots.add(view.series, view.now_ms);
-  write(find("plots-title"), plots.minutes > 1 ? `Last ${plots.minutes} minutes` : "Last minute");
+  setText(find("plots-title"), plots.minutes > 1 ? `Last ${plots.minutes} minutes` : "Last minute");
 }
 
-/** The page keeps the last state when the node is gone, and says so. */
-function showLoss(error) {
-  isWhole = false;
+/** Shows a connection error. The last known state stays visible, marked as stale. */
+function showError(error) {
+  isComplete = false;
   document.body.classList.add("stale");
   if (error instanceof NoToken) {
     const why =
-      "A token ends after an hour, and when its node restarts. " +
-      "Open the address that the command prints";
+      "A token expires after one hour or when its node restarts. " +
+      "Open the link that the command prints";
     showHealth([
       {
         severity: "unknown",
         text: "This page needs a new token",
         command: "quicraft ui",
-        place: "with a client's certificate",
+        place: "with a client certificate",
       },
       { severity: "unknown", text: why },
     ]);
   } else {
-    const since = lastHeard ? `since ${clock(lastHeard)}. Below is the last state` : "yet";
+    const since = lastReceived ? `since ${clock(lastReceived)}. Showing its last state` : "yet";
     const text =
-      error instanceof Unanswered
-        ? `No figures yet: ${error.message}`
-        : `The node that serves this page has not answered ${since}`;
-    const [command, place] = ["quicraft status", "asks all nodes"];
+      error instanceof ApiError
+        ? `No data yet: ${error.message}`
+        : `The node serving this page has not responded ${since}`;
+    const [command, place] = ["quicraft status", "queries all nodes"];
     showHealth([{ severity: "bad", text, command, place }]);
   }
 }
 
-/** Reads what happened before the stream began. */
-async function catchUp() {
+/** Loads the samples and events from before the stream started. */
+async function loadHistory() {
   try {
-    const past = await ask("history");
+    const past = await get("history");
     plots.add(past.series, past.now_ms, true);
     showEvents(past.events);
   } catch {
-    // The stream breaks too, and both begin again.
-    isWhole = false;
+    // Retry with the next status.
+    isComplete = false;
   }
 }
 
 const EVENTS_MAX = 200;
-/** Two answers tell the same event by clocks that differ. Equal ones within this time are one. */
+/** Equal events this close in time are duplicates: timestamps vary slightly between responses. */
 const SAME_MS = 1500;
-/** A status has the figures of the last five seconds. */
+/** Each status has five seconds of samples, so a longer gap requires reloading the history. */
 const GAP_MS = 4000;
 find("settings").addEventListener("toggle", ({ target }) => target.open && showSettings());
-follow("events", { heard: (name, view) => name === "status" && show(view), lost: showLoss });
+const onEvent = (name, view) => name === "status" && show(view);
+subscribe("events", { onEvent, onError: showError });

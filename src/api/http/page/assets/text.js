@@ -1,8 +1,8 @@
-// Text for people: numbers with units, and bytes from anywhere. Everything reaches the page as text
-// and never as markup.
+// Formats numbers and untrusted bytes for display. Everything is inserted into the page as text,
+// never as markup.
 
-/** An element with attributes and children; strings among the children become text. */
-export function make(tag, attributes = {}, ...children) {
+/** Creates an element with attributes and children. String children become text nodes. */
+export function create(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
     if (typeof value === "function") element.addEventListener(name, value);
@@ -12,8 +12,8 @@ export function make(tag, attributes = {}, ...children) {
   return element;
 }
 
-/** Changes the text only if it differs, so that marked text stays marked. */
-export function write(element, text) {
+/** Sets an element's text only if it differs, to preserve the user's selection. */
+export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
@@ -29,9 +29,9 @@ const scaled = (value, units, step) => {
 
 export const size = (bytes) => scaled(bytes, [" B", " KiB", " MiB", " GiB", " TiB"], 1024);
 export const count = (number) => scaled(number, ["", " k", " M", " G"], 1000);
-export const whole = (number) => number.toLocaleString("en");
+export const integer = (number) => number.toLocaleString("en");
 
-/** A time of microseconds. */
+/** Formats a duration in microseconds. */
 export const time = (us) =>
   us < 1e6
     ? scaled(us, [" µs", " ms"], 1000)
@@ -39,7 +39,7 @@ export const time = (us) =>
       ? `${Number((us / 1e6).toFixed(1))} s`
       : ago(us / 1000);
 
-/** A longer time of milliseconds. */
+/** Formats a duration in milliseconds as seconds, minutes, hours or days. */
 export const ago = (ms) => {
   const s = Math.round(ms / 1000);
   if (s < 60) return `${s} s`;
@@ -47,25 +47,25 @@ export const ago = (ms) => {
   return s < 172800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86400)} d`;
 };
 
-/** The time of day. */
+/** Formats a timestamp as the local time of day. */
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 
-/** Bytes of base64url. */
+/** Decodes base64url to bytes. */
 export const decode = (text) =>
   Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (one) => one.charCodeAt(0));
 
-/** Base64url of bytes. */
+/** Encodes bytes as base64url. */
 export const encode = (bytes) =>
   btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""))
     .replaceAll("+", "-")
     .replaceAll("/", "_")
     .replaceAll("=", "");
 
-/** The text of bytes in UTF-8; null if they are something else. A cut at the end is allowed. */
-export function utf8(bytes, isCut = false) {
+/** Decodes UTF-8, or returns null. With `isTruncated`, the last character may be incomplete. */
+export function utf8(bytes, isTruncated = false) {
   try {
     const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-    return decoder.decode(bytes, { stream: isCut });
+    return decoder.decode(bytes, { stream: isTruncated });
   } catch {
     return null;
   }
@@ -73,32 +73,32 @@ export function utf8(bytes, isCut = false) {
 
 const hex = (number, digits) => number.toString(16).padStart(digits, "0");
 
-/** Characters that are invisible, or change the text around them, as escapes. */
+/** Escapes invisible and control characters, except those in `kept`. */
 export const plain = (text, kept = "") =>
   text.replace(/[\p{C}\u2028\u2029]/gu, (one) =>
     kept.includes(one) ? one : `\\u{${hex(one.codePointAt(0), 2)}}`,
   );
 
-/** A key or the beginning of a value on one line. */
-export function line(bytes, isCut = false) {
-  const text = utf8(bytes, isCut);
+/** Formats a key or a value preview as one line of text. */
+export function line(bytes, isTruncated = false) {
+  const text = utf8(bytes, isTruncated);
   if (text !== null) return plain(text);
   return Array.from(bytes, (byte) =>
     byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : `\\x${hex(byte, 2)}`,
   ).join("");
 }
 
-/** The bytes of a text in which \xNN stands for any byte, as `line` writes it. */
+/** Parses text with \xNN escapes, as `line` produces them, into bytes. */
 export function bytes(text) {
   const parts = text.split(/\\x([0-9a-f]{2})/i);
-  const all = parts.map((part, place) =>
-    place % 2 ? [parseInt(part, 16)] : Array.from(new TextEncoder().encode(part)),
+  const all = parts.map((part, index) =>
+    index % 2 ? [parseInt(part, 16)] : Array.from(new TextEncoder().encode(part)),
   );
   return Uint8Array.from(all.flat());
 }
 
-/** Rows of 16 bytes: offset, bytes, text. */
-export function dump(bytes) {
+/** Formats a hex dump with 16 bytes per row. */
+export function hexDump(bytes) {
   const rows = [];
   for (let at = 0; at < bytes.length; at += 16) {
     const row = Array.from(bytes.subarray(at, at + 16));

@@ -1,84 +1,84 @@
-// The way to the node: the token, questions, and streams of events.
+// The client for the node's API: the UI token, requests, and event streams.
 
 const STORED = "quicraft-token";
 
-// `quicraft ui` puts the token behind the # of the address, so it reaches no log. It leaves the
-// address bar at once, and lives as long as the tab.
+// `quicraft ui` puts the UI token in the URL fragment, so it appears in no access log. It is
+// removed from the address bar immediately and kept for the lifetime of the tab.
 const given = new URLSearchParams(location.hash.slice(1)).get("token");
 if (given) {
   sessionStorage.setItem(STORED, given);
   history.replaceState(null, "", location.pathname);
 }
-// A new token in the same tab changes only what is behind the #, for which no browser loads a page.
+// Opening a new link in the same tab changes only the fragment, which does not reload the page.
 addEventListener("hashchange", () => location.reload());
 
-/** The node says why it has no answer. */
-export class Unanswered extends Error {}
-/** It would say so again. */
-export class Refused extends Unanswered {}
-/** It wants a token, or another one. */
-export class NoToken extends Refused {}
+/** An error response from the node. */
+export class ApiError extends Error {}
+/** A 4xx response: retrying would not help. */
+export class Rejected extends ApiError {}
+/** A 401 response: the UI token is missing or has expired. */
+export class NoToken extends Rejected {}
 
 async function open(path, headers, signal) {
   const token = sessionStorage.getItem(STORED);
   if (token) headers.Authorization = `Bearer ${token}`;
-  const answer = await fetch(`/api/v1/${path}`, { headers, signal, cache: "no-store" });
-  if (answer.ok) return answer;
-  if (answer.status === 401) throw new NoToken("the token has ended");
-  const reason = (await answer.text()).trim();
-  throw answer.status < 500 ? new Refused(reason) : new Unanswered(reason);
+  const response = await fetch(`/api/v1/${path}`, { headers, signal, cache: "no-store" });
+  if (response.ok) return response;
+  if (response.status === 401) throw new NoToken("the token has expired");
+  const reason = (await response.text()).trim();
+  throw response.status < 500 ? new Rejected(reason) : new ApiError(reason);
 }
 
-/** Asks once. Options without a value are left out. */
-export async function ask(path, options = {}) {
+/** Sends a GET request and returns its JSON. Null and undefined options are omitted. */
+export async function get(path, options = {}) {
   const given = Object.entries(options).filter(([, value]) => value != null);
-  const answer = await open(`${path}?${new URLSearchParams(given)}`, {});
-  return answer.json();
+  const response = await open(`${path}?${new URLSearchParams(given)}`, {});
+  return response.json();
 }
 
 /**
- * Follows a stream of events until `signal`. After a break it goes on behind the last event that
- * had an id, unless the node refuses. `lost` hears why a stream broke. EventSource cannot send a
- * token, so the few lines of the format are read here.
+ * Consumes server-sent events until `signal` aborts. After a failure, calls `onError` and resumes
+ * after the last event ID, unless the node has rejected the request. EventSource cannot send an
+ * Authorization header, so the event format is parsed here.
  */
-export async function follow(path, { signal, heard, lost }) {
+export async function subscribe(path, { signal, onEvent, onError }) {
   let id = null;
-  let pause = PAUSE_MIN;
+  let backoff = BACKOFF_MIN_MS;
   while (!signal?.aborted) {
-    // A machine without power or network closes no connection.
-    const silence = new AbortController();
-    let alarm;
+    // A host that loses power or its network never closes the connection, so use a timeout.
+    const idle = new AbortController();
+    let timer;
     const wait = () => {
-      clearTimeout(alarm);
-      alarm = setTimeout(() => silence.abort(new Error("the node is silent")), SILENCE_MAX);
+      clearTimeout(timer);
+      timer = setTimeout(() => idle.abort(new Error("the node timed out")), IDLE_TIMEOUT_MS);
     };
     try {
       wait();
-      const end = AbortSignal.any([silence.signal, ...(signal ? [signal] : [])]);
-      const answer = await open(path, id === null ? {} : { "Last-Event-ID": id }, end);
-      for await (const event of events(answer.body)) {
+      const end = AbortSignal.any([idle.signal, ...(signal ? [signal] : [])]);
+      const response = await open(path, id === null ? {} : { "Last-Event-ID": id }, end);
+      for await (const event of events(response.body)) {
         wait();
-        pause = PAUSE_MIN;
+        backoff = BACKOFF_MIN_MS;
         if (event.id !== undefined) id = event.id;
-        if (event.data) hand(heard, event);
+        if (event.data) dispatch(onEvent, event);
       }
-      lost?.(new Error("the node ended the stream"));
+      onError?.(new Error("the node closed the stream"));
     } catch (error) {
       if (signal?.aborted) return;
-      lost?.(error);
-      if (error instanceof Refused) return;
+      onError?.(error);
+      if (error instanceof Rejected) return;
     } finally {
-      clearTimeout(alarm);
+      clearTimeout(timer);
     }
-    await new Promise((over) => setTimeout(over, pause));
-    pause = Math.min(pause * 2, PAUSE_MAX);
+    await new Promise((resolve) => setTimeout(resolve, backoff));
+    backoff = Math.min(backoff * 2, BACKOFF_MAX_MS);
   }
 }
 
-/** A mistake in the page must not look like a broken stream. */
-function hand(heard, { name, data }) {
+/** Calls the event handler. An exception in it must not be mistaken for a stream failure. */
+function dispatch(onEvent, { name, data }) {
   try {
-    heard(name, JSON.parse(data));
+    onEvent(name, JSON.parse(data));
   } catch (error) {
     reportError(error);
   }
@@ -110,7 +110,7 @@ async function* events(body) {
   }
 }
 
-const PAUSE_MIN = 250;
-const PAUSE_MAX = 5000;
-/** A node says something every 15 seconds at least. */
-const SILENCE_MAX = 20_000;
+const BACKOFF_MIN_MS = 250;
+const BACKOFF_MAX_MS = 5000;
+/** A node sends an event or a keep-alive at least every 15 seconds. */
+const IDLE_TIMEOUT_MS = 20_000;

@@ -1,4 +1,4 @@
-//! The view of a cluster with a member that is silent, and one whose clock is wrong.
+//! Tests for the cluster status with an unreachable member and with skewed clocks.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ fn a_silent_member_keeps_its_last_figures_and_times_are_those_of_this_node() {
     assert_eq!(json["series"][0]["write_p99_us"], serde_json::json!([900, 900]));
     assert_eq!(json["series"][1]["lag"], serde_json::json!([50, 40]));
     assert_eq!(json["nodes"][2]["kind"], "voter");
-    // Ann has connections to two members that answer.
+    // Ann is connected to the two reachable members.
     assert_eq!(
         json["clients"][0],
         serde_json::json!({ "name": "ann", "role": "admin", "connections": [[1, 3], [2, 3]] })
@@ -121,7 +121,7 @@ fn followers_tell_who_led_and_how_much_was_written_when_the_leader_cannot() {
         }
     }
     let first = |all: &[Seen]| serde_json::to_value(&series::of(all, 2, 0)[0]).unwrap();
-    assert_eq!(first(&all)["writes"], serde_json::json!([7, 7]), "its own word counts");
+    assert_eq!(first(&all)["writes"], serde_json::json!([7, 7]), "own samples take precedence");
     all[0].report = Err(Silence::default());
     let told = first(&all);
     assert_eq!(told["at_ms"], serde_json::json!([998_000, 999_000]));

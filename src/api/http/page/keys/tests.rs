@@ -1,4 +1,4 @@
-//! Lists with folders, and the versions of a key, on a store of their own.
+//! Tests for key listings with folders and for version histories, on a standalone store.
 
 use super::*;
 use crate::api::http::page::from_base64url;
@@ -33,7 +33,7 @@ impl World {
         self.write(Op::Put { key, value });
     }
 
-    /// All parts of a list, one after the other: `limit` rows each, folders with their slash.
+    /// Concatenates all pages of a listing, with `limit` rows per page. Folders end in a slash.
     fn rows(&self, prefix: &[u8], limit: usize, delimiter: Option<u8>) -> Vec<Vec<u8>> {
         let (mut rows, mut from) = (Vec::new(), None);
         loop {
