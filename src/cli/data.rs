@@ -66,7 +66,7 @@ pub(super) enum DataCommand {
     /// Conditions: exists KEY, missing KEY, or PROPERTY KEY OPERATOR OPERAND, where PROPERTY is
     /// value, version, revision, created or lease, and OPERATOR is =, !=, < or >.
     /// Operations: put, append, touch, del, get, scan, or a nested `if`.
-    /// In place of KEY, conditions and del accept --prefix PREFIX; del also accepts --from and --to.
+    /// Instead of KEY, conditions and del accept --prefix PREFIX; del also accepts --from and --to.
     /// The transaction can also be given as JSON; see docs/commands.md.
     ///
     /// Prints the branch taken (`then` or `else`) and the revision, followed by the results. Exits

@@ -35,7 +35,7 @@ use crate::disk::survive_file_limits;
 #[command(name = "quicraft", version = env!("QUICRAFT_VERSION"), about)]
 #[command(arg_required_else_help = true)]
 #[command(
-    after_help = "Connection and output flags, such as --certs and -o, can go before or after the command."
+    after_help = "Flags such as --endpoints, --certs and -o can go before or after the command."
 )]
 struct Cli {
     #[command(subcommand)]

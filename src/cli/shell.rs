@@ -39,8 +39,9 @@ use crate::text;
 #[command(
     name = "",
     no_binary_name = true,
-    help_template = "{subcommands}\n\nA value is text or @FILE. Quote with 'literal text' or \"escapes such \
-         as \\n and \\xff\". # starts a comment. Run COMMAND --help for details."
+    help_template = "{subcommands}\n\nA value is text or @FILE. Quote as 'literal' or \
+                     \"with \\n \\xff escapes\"; # starts a comment. \
+                     Run COMMAND --help for details."
 )]
 struct Line {
     /// Output format for this command
@@ -276,7 +277,7 @@ async fn timed(command: DataCommand, client: &Client, output: &Output) {
         // Poll the command first: if it handles Ctrl-C itself, its result takes precedence.
         biased;
         result = command.run(client, output) => result,
-        _ = tokio::signal::ctrl_c() => Err(Failure::usage("interrupted: the command may or may not have taken effect")),
+        _ = tokio::signal::ctrl_c() => Err(Failure::usage("interrupted: outcome unknown")),
     };
     let took = begin.elapsed();
     match result {
