@@ -1,8 +1,8 @@
-//! Quicraft is a durable, replicated, ordered key-value store. This crate holds its client library
-//! and the program `quicraft`, which is node, client and certificate authority in one.
+//! Quicraft is a durable, replicated, ordered key-value store. This crate contains its client
+//! library and the `quicraft` binary, which is the server, the CLI and the CA tool.
 //!
-//! `quicraft cluster` starts a cluster on this machine, and makes a client's certificate in
-//! `certs`. This program reads and writes it when it runs in the same directory:
+//! `quicraft cluster` starts a local cluster and issues a client certificate in `certs`. Run from
+//! the same directory, this program writes to the cluster and reads from it:
 //!
 //! ```no_run
 //! use quicraft::client::{Client, Error, ScanRequest};
@@ -20,22 +20,20 @@
 //! }
 //! ```
 //!
-//! It needs `tokio` with the features `macros` and `rt`. For a cluster elsewhere, the builder takes
-//! endpoints and certificates: see [`client`]. The folder `examples` has more programs.
+//! It needs `tokio` with the `macros` and `rt` features. To connect to a remote cluster, pass
+//! endpoints and certificates to the builder: see [`client`]. The `examples` directory has more.
 //!
-//! Without the feature `server`, which is on by default, the crate is the client library alone and
-//! has fewer dependencies.
+//! Disable the default `server` feature to build only the client library, with fewer dependencies.
 //!
-//! A service of one's own can use the same transport and the same certificates: see [`quic`] and
-//! [`pki`].
+//! Your own services can reuse the transport and the certificates: see [`quic`] and [`pki`].
 //!
 //! # For contributors
 //!
-//! The modules of the node are public for the project's own tests, and hidden here. They may change
-//! in any release. `ARCHITECTURE.md` explains them. From the bottom up they are `raft`, `disk`,
-//! `bolt`, `metrics`, `diagnostics`, `proto`, `health`, `auth`, `wal`, `store`, `migration`,
-//! `watch`, `tls`, `enrollment`, `node`, `server`, `api`, `config` and `cli`. This shows the
-//! documentation of all of them:
+//! The server's modules are public only for the project's tests. They are hidden here and may
+//! change in any release. `ARCHITECTURE.md` explains them. From the lowest layer up, they are
+//! `raft`, `disk`, `bolt`, `metrics`, `diagnostics`, `proto`, `health`, `auth`, `wal`, `store`,
+//! `migration`, `watch`, `tls`, `enrollment`, `node`, `server`, `api`, `config` and `cli`. To
+//! include them in the documentation, run:
 //!
 //! ```sh
 //! RUSTDOCFLAGS="--cfg interior" cargo doc --no-deps --document-private-items --open

@@ -1,11 +1,11 @@
-//! A lock that a panic does not break.
+//! A mutex that ignores poisoning.
 //!
-//! A node ends at any panic. In a program with a client, a panic ends one task, and the others must
-//! go on: no state here is halfway changed when its holder can panic.
+//! A node aborts on any panic. In a client program a panic ends only one task, and other tasks must
+//! continue. This is safe because no lock holder can panic with its state half updated.
 
 use std::sync::{MutexGuard, PoisonError};
 
-/// The lock of the standard library without its errors.
+/// `std::sync::Mutex` without poison errors.
 #[derive(Debug, Default)]
 pub(crate) struct Mutex<T>(std::sync::Mutex<T>);
 

@@ -1,20 +1,20 @@
-//! Tasks whose work is in a box.
+//! Spawns boxed tasks.
 //!
-//! So a program has tokio's long code for a task once, and not again for each kind of work.
+//! Boxing means that tokio's large task code is instantiated once, not once per future type.
 
 use std::pin::Pin;
 
 use tokio::task::JoinHandle;
 
-/// A future in a box. Its code is compiled once, where the box is made. The code of an `async`
-/// function is compiled again in each crate that calls it.
+/// A boxed future. Its code is compiled once, where the box is created, whereas the code of an
+/// `async` function is compiled again in each crate that calls it.
 pub(crate) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Like [`Boxed`], for the commands of the CLI, which never move between threads.
 #[cfg(feature = "server")]
 pub(crate) type LocalBoxed<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// Begins a task of the present runtime.
+/// Spawns a task on the current runtime.
 pub(crate) fn spawn<T: Send + 'static>(
     work: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
@@ -22,7 +22,7 @@ pub(crate) fn spawn<T: Send + 'static>(
     tokio::spawn(work)
 }
 
-/// Begins work that may block, on a thread of its own.
+/// Runs blocking work on the runtime's blocking thread pool.
 #[cfg(feature = "server")]
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,

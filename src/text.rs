@@ -1,21 +1,17 @@
-//! Text from outside, made safe to show.
+//! Sanitizes untrusted text for display.
 //!
-//! **In and out:** text from any source goes in: a name in a certificate, the reason of a closed
-//! connection, an address, a key. Text on one line comes out, without control sequences that a
-//! terminal would obey.
+//! Text such as a certificate name, a close reason, an address or a key is reduced to one line of
+//! bounded length, without terminal control sequences. Invisible characters are escaped, as in `\n`
+//! or `\u{202e}`. Printable text is unchanged, so sanitizing is idempotent.
 //!
-//! **Always:** the length is bounded. Plain text stays as it is, so text may pass twice. Invisible
-//! characters are written as escapes, such as `\n` or `\u{202e}`.
-//!
-//! **More:** all log lines and error lines pass here on their way out, see `diagnostics` and
-//! `cli/tools/stderr.rs`.
+//! All log and error output passes through here; see `diagnostics` and the CLI's `stderr` module.
 
-/// Longest part of a message: a name, an address, a reason from outside.
+/// The maximum length of an untrusted fragment of a message, such as a name or an address.
 const PART_CHARS_MAX: usize = 256;
-/// Longest log line or error line. The longest regular ones name all members of a cluster.
+/// The maximum length of a log or error line. The longest regular lines list all members.
 const LINE_CHARS_MAX: usize = 8192;
 
-/// The parts of `0.1.0 (27ed185)`: the version of a program, and the commit that it was built from.
+/// Splits a version string such as `0.1.0 (27ed185)` into the version and the commit.
 pub fn release(version: &str) -> (&str, &str) {
     match version.split_once(' ') {
         Some((version, commit)) => (version, commit.trim_matches(['(', ')'])),
@@ -23,31 +19,31 @@ pub fn release(version: &str) -> (&str, &str) {
     }
 }
 
-/// A part of a message that comes from outside.
+/// Sanitizes an untrusted fragment of a message.
 pub fn part(text: &str) -> String {
     cut(text, PART_CHARS_MAX)
 }
 
-/// A whole line with any content.
+/// Sanitizes a complete line.
 pub fn line(text: &str) -> String {
     cut(text, LINE_CHARS_MAX)
 }
 
-/// Whether a terminal shows the character as itself. It is no control character, it is visible, and
-/// it does not reverse the direction of the text around it.
+/// Whether a terminal displays the character as is: it is visible, is not a control character, and
+/// does not change the direction of the surrounding text.
 pub fn is_plain(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // The standard library has the tables. A combining mark is escaped only without a letter before
-    // it.
+    // Use the standard library's tables. Prepend a letter, because a leading combining mark is
+    // always escaped.
     let mut letter_and_mark = [b'a'; 5];
     let end = 1 + c.encode_utf8(&mut letter_and_mark[1..]).len();
     let pair = std::str::from_utf8(&letter_and_mark[..end]);
     pair.is_ok_and(|pair| pair.escape_debug().count() == 2)
 }
 
-/// The text with escapes, cut to a number of characters.
+/// Escapes the text and truncates it to `chars_max` characters.
 fn cut(text: &str, chars_max: usize) -> String {
     let mut safe = String::with_capacity(text.len().min(chars_max));
     let mut room = chars_max - 1;

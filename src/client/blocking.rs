@@ -1,4 +1,4 @@
-//! The client for programs without async.
+//! A blocking client for programs that do not use async.
 //!
 //! ```no_run
 //! # fn example() -> Result<(), quicraft::client::Error> {
@@ -6,15 +6,14 @@
 //!
 //! let client = Client::connect(quicraft::client::Client::builder())?;
 //! client.put("greeting", "hello")?;
-//! // Everything else is a call of the async client, and `wait` gives its result.
+//! // For all other operations, call the async client and block with `wait`.
 //! client.wait(client.write("greeting").if_value("hello").put("bye"))?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! **In and out:** calls block their thread. Connections and leases live in a thread of their own.
-//!
-//! **Always:** a call from inside of an async runtime panics.
+//! Calls block the calling thread, and panic if made from within an async runtime. Connections and
+//! lease keep-alives run on a background thread.
 
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -31,15 +30,15 @@ use super::{
     Transacted, Txn, Value, Watch, WatchStream,
 };
 
-/// A connection to a cluster. Clones share it. With the last one, locks and leases that it has made
-/// are no longer kept alive.
+/// A blocking client. Clones share its connections. When the last clone is dropped, its locks and
+/// leases are no longer kept alive.
 #[derive(Clone, Debug)]
 pub struct Client {
     client: super::Client,
     running: Arc<Running>,
 }
 
-/// The thread with the runtime. It ends when this is dropped.
+/// The background thread that drives the runtime. The thread exits when this is dropped.
 #[derive(Debug)]
 struct Running {
     runtime: Handle,
@@ -48,12 +47,14 @@ struct Running {
 
 impl Running {
     fn start() -> Result<Running, Error> {
-        let local = |error: std::io::Error| Error::Local(format!("cannot start: {error}"));
+        let local = |error: std::io::Error| {
+            Error::Local(format!("cannot start the client's runtime: {error}"))
+        };
         let runtime = RuntimeBuilder::new_current_thread().enable_all().build().map_err(local)?;
         let (started, start) = mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
-            // The other end waits for it.
+            // Cannot fail: the spawning thread is waiting on the receiver.
             let _ = started.send(runtime.handle().clone());
             let _ = runtime.block_on(stopped);
         };
@@ -78,7 +79,7 @@ impl Client {
         Ok(Client { client, running: Arc::new(running) })
     }
 
-    /// Waits for the result of any call of the async client.
+    /// Blocks on any call of the async client and returns its result.
     pub fn wait<F: Future>(&self, call: F) -> F::Output {
         self.running.runtime.block_on(call)
     }
@@ -111,7 +112,7 @@ impl Client {
         self.wait(self.client.append(key, value))
     }
 
-    /// Removes a key.
+    /// Deletes a key.
     ///
     /// # Errors
     /// As [`super::Client::put`].
@@ -128,7 +129,7 @@ impl Client {
         Ok(Rows { stream, running: Arc::clone(&self.running) })
     }
 
-    /// Begins a watch, such as `client.changes(client.watch(prefix("config/")))`.
+    /// Starts a watch, such as `client.changes(client.watch(prefix("config/")))`.
     ///
     /// # Errors
     /// As [`Watch::start`].
@@ -145,7 +146,7 @@ impl Client {
         self.wait(self.client.transact(txn))
     }
 
-    /// Makes a lease and keeps it alive.
+    /// Grants a lease and keeps it alive.
     ///
     /// # Errors
     /// As [`super::Client::lease`].
@@ -153,7 +154,7 @@ impl Client {
         self.wait(self.client.lease(ttl))
     }
 
-    /// Takes a lock. `client.wait(lock.release())` gives it back.
+    /// Acquires a lock. Release it with `client.wait(lock.release())`.
     ///
     /// # Errors
     /// As [`super::Client::lock`].
@@ -161,13 +162,13 @@ impl Client {
         self.wait(self.client.lock(name))
     }
 
-    /// Ends the session and the connections.
+    /// Closes the session and the connections.
     pub fn close(self) {
         self.wait(self.client.close());
     }
 }
 
-/// The async client. [`Client::wait`] gives the results of its calls.
+/// Exposes the async client. Pass its futures to [`Client::wait`].
 impl Deref for Client {
     type Target = super::Client;
 
@@ -176,7 +177,7 @@ impl Deref for Client {
     }
 }
 
-/// The rows of a scan. It ends after the first error.
+/// An iterator over the rows of a scan. It ends after the first error.
 #[derive(Debug)]
 pub struct Rows {
     stream: ScanStream,
@@ -191,7 +192,7 @@ impl Iterator for Rows {
     }
 }
 
-/// The changes of a watch. It ends after an error, unless that is [`Error::Compacted`].
+/// An iterator over the changes of a watch. It ends after any error but [`Error::Compacted`].
 #[derive(Debug)]
 pub struct Changes {
     stream: WatchStream,

@@ -1,4 +1,4 @@
-//! The client library: a cluster as one ordered key-value store.
+//! The native Rust client for a Quicraft cluster.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), quicraft::client::Error> {
@@ -13,33 +13,31 @@
 //! # }
 //! ```
 //!
-//! **In and out:** a [`Builder`] takes endpoints and certificates, from files or from memory.
-//! [`Client`] reads and writes keys. An [`Error`] says what the caller can do and, for a write,
-//! whether it may have happened.
+//! A [`Builder`] takes endpoints and certificates, from files or from memory, and returns a
+//! [`Client`]. An [`Error`] indicates whether to retry, and whether a write may have been applied.
 //!
-//! | to | call |
+//! | Task | API |
 //! |---|---|
-//! | read and write one key | [`Client::get`], [`Client::put`], [`Client::append`],
-//! [`Client::delete`] |
-//! | write it under a condition, with a lease, or for its old value | [`Client::write`] |
-//! | read many keys in order | [`Client::scan`] |
-//! | do several steps together, or none | [`Client::txn`] |
-//! | hear of each change | [`Client::watch`] |
-//! | let keys end with this process | [`Client::lease`] |
-//! | let one process at a time do something | [`Client::lock`], [`Client::elect`] |
-//! | do all that without async | [`blocking`] |
+//! | Read and write one key | [`Client::get`], [`Client::put`], [`Client::append`], [`Client::delete`] |
+//! | Compare-and-swap, attach a lease, or get the previous value | [`Client::write`] |
+//! | Read a range of keys in order | [`Client::scan`] |
+//! | Run an atomic transaction | [`Client::txn`] |
+//! | Watch for changes | [`Client::watch`] |
+//! | Expire keys when this process exits | [`Client::lease`] |
+//! | Take a distributed lock, or elect a leader | [`Client::lock`], [`Client::elect`] |
+//! | Use the client without async | [`blocking`] |
 //!
-//! **Always:**
-//! - A write is applied at most once, however often it was sent, and exactly once when it returns
-//!   `Ok`.
-//! - A read sees every write that was acknowledged before the read began, unless the caller asks
-//!   for a local one.
-//! - Every operation ends by its deadline, and every queue is bounded.
+//! # Guarantees
+//!
+//! - A write is applied at most once despite retries, and exactly once if it returns `Ok`.
+//! - Reads are linearizable unless the caller requests a local read: a read sees every write that
+//!   was acknowledged before the read started.
+//! - Every operation returns by its deadline, and every queue is bounded.
 //! - A client is cheap to clone. All clones share its connections and its session.
 
 #![warn(missing_docs)]
 
-// Each room uses only those after it: `coordination`, `cluster`, `requests`, `connections`, `data`.
+// Layers, highest first: `coordination`, `cluster`, `requests`, `connections`, `data`.
 pub mod blocking;
 mod cluster;
 mod connections;
@@ -105,7 +103,7 @@ pub use crate::proto::inspect::{LogLevel, NoLevel};
 pub use crate::proto::lease::{LeaseId, LeaseInfo};
 pub use crate::proto::txn::{Filter, Sort};
 
-/// The number of a write in the history of the whole cluster. Later writes have higher numbers.
+/// The position of a write in the cluster-wide history. Later writes have higher revisions.
 pub type Revision = u64;
 
 /// The result of a delete.
@@ -118,7 +116,7 @@ pub struct Deleted {
     pub existed: bool,
 }
 
-/// A connection to a cluster. Clones share it.
+/// A client of a cluster. Clones share its connections and its session.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -129,32 +127,32 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     routes: Arc<Routes>,
-    /// The session of all writes but the first. The second write opens it. It is replaced if the
-    /// cluster has forgotten it.
+    /// The session that deduplicates all writes except the first. It is opened by the second write,
+    /// and replaced if the cluster has expired it.
     session: Mutex<Arc<OnceCell<Arc<Session>>>>,
-    /// Whether the first write has begun, which has no session.
+    /// Whether the client's first write, which uses no session, has started.
     has_written: AtomicBool,
-    /// The last requests of guards that were dropped.
+    /// Background tasks that revoke the leases of dropped leases and locks.
     farewells: Mutex<JoinSet<()>>,
 }
 
 impl Client {
-    /// Begins with default options. Choose endpoints, certificates and a time limit, then call
-    /// [`Builder::connect`].
+    /// Returns a builder with default options. Set the endpoints, certificates and timeout, then
+    /// call [`Builder::connect`].
     pub fn builder() -> Builder {
         Builder::default()
     }
 
-    /// Connects to the first endpoint that answers, within `options.timeout`. All are tried at the
-    /// same time. If the members of its cluster have other addresses than the endpoints, the other
-    /// endpoints get a moment to answer, too: they may be of another cluster.
+    /// Dials all endpoints concurrently and uses the first that responds within `options.timeout`.
+    /// If some endpoints are not member addresses of the responding cluster, waits briefly for
+    /// those endpoints too, to detect whether they belong to another cluster.
     ///
     /// # Errors
-    /// [`Error::Credentials`] for certificates that cannot be used. [`Error::Endpoint`] for an
-    /// invalid endpoint. [`Error::Rejected`] if a node or this client does not accept the other
-    /// one's certificate. [`Error::OtherVersions`] if a node speaks other versions of the protocol.
-    /// [`Error::OtherCluster`] if the endpoints are of two clusters. [`Error::Unreachable`] if no
-    /// endpoint answers.
+    /// [`Error::Credentials`] if the certificates cannot be loaded. [`Error::Endpoint`] for an
+    /// invalid endpoint. [`Error::Rejected`] if either side rejects the other's certificate.
+    /// [`Error::OtherVersions`] if a node supports no compatible protocol version.
+    /// [`Error::OtherCluster`] if the endpoints belong to different clusters.
+    /// [`Error::Unreachable`] if no endpoint responds.
     pub async fn connect(options: Options) -> Result<Client, Error> {
         Client::open(Builder::from(options)).await
     }
@@ -182,28 +180,29 @@ impl Client {
         })
     }
 
-    /// A client with the same connections and session, and another time limit for each operation,
-    /// all its retries included; [`TIMEOUT_MAX`] at most.
+    /// Returns a client that shares these connections and this session but has a different
+    /// per-operation timeout. The timeout includes retries and is capped at [`TIMEOUT_MAX`].
     pub fn with_timeout(&self, timeout: Duration) -> Client {
         Client { timeout: timeout.min(TIMEOUT_MAX), ..self.clone() }
     }
 
-    /// How long one operation may take.
+    /// The timeout of each operation, including its retries.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Reads a key. The result includes every write that any client had acknowledged before.
+    /// Reads a key. The read is linearizable: it sees every write acknowledged before the call.
     ///
     /// # Errors
-    /// Any [`Error`] that does not concern a write.
+    /// Any [`Error`] that is not specific to writes.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
         self.read(key.as_ref(), To::Leader, None).await
     }
 
-    /// Reads a key from one node, `node` or any, without asking a majority. The value may be old.
+    /// Reads a key from `node`, or from any node, without a quorum check. The value may be stale.
     ///
-    /// # Errors [`Error::WrongNode`] if another node answers at its address; otherwise as
+    /// # Errors
+    /// [`Error::WrongNode`] if a different node is at `node`'s address; otherwise as
     /// [`Client::get`].
     pub async fn get_local(
         &self,
@@ -213,11 +212,11 @@ impl Client {
         self.read(key.as_ref(), node.map_or(To::Any, To::Node), None).await
     }
 
-    /// Reads a key as it was just after an older revision.
+    /// Reads a key as of a past revision.
     ///
     /// # Errors
-    /// [`Error::Compacted`] for a revision that is gone, [`Error::Invalid`] for a future one;
-    /// otherwise as [`Client::get`].
+    /// [`Error::Compacted`] if the revision has been compacted, [`Error::Invalid`] if it is in the
+    /// future; otherwise as [`Client::get`].
     pub async fn get_at(
         &self,
         key: impl AsRef<[u8]>,
@@ -245,7 +244,7 @@ impl Client {
         }
     }
 
-    /// Takes a snapshot with every write that is acknowledged by now.
+    /// Takes a snapshot that includes every write acknowledged before the call.
     ///
     /// # Errors
     /// As [`Client::get`]. Later errors come from [`SnapshotStream::next`].
@@ -257,24 +256,23 @@ impl Client {
     /// The former name of [`Client::snapshot`].
     ///
     /// # Errors
-    /// As there.
-    #[deprecated(note = "it is called `snapshot`")]
+    /// As [`Client::snapshot`].
+    #[deprecated(note = "renamed to `snapshot`")]
     pub async fn save_snapshot(&self) -> Result<SnapshotStream, Error> {
         self.snapshot().await
     }
 
-    /// The members of the cluster, as its nodes report them.
+    /// The cluster's members, as last reported by its nodes.
     pub fn members(&self) -> Vec<MemberInfo> {
         self.inner.routes.members()
     }
 
-    /// The id of the leader, as far as this client knows.
+    /// The ID of the last known leader.
     pub fn leader(&self) -> Option<u64> {
         *self.inner.routes.leader.borrow()
     }
 
-    /// Ends the session and the connections. Operations that are under way on other clones end with
-    /// an error.
+    /// Closes the session and the connections. Operations in progress on other clones fail.
     pub async fn close(&self) {
         self.end().await;
     }
@@ -284,14 +282,14 @@ impl Client {
             let mut farewells = std::mem::take(&mut *self.inner.farewells.lock());
             let ended = async { while farewells.join_next().await.is_some() {} };
             let _ = timeout(FAREWELL_TIMEOUT, ended).await;
-            // Without an answer in time, the session ends by itself after an idle hour.
+            // If this times out, the session expires after an idle hour.
             let _ = timeout(CLOSE_SESSION_TIMEOUT, self.close_session()).await;
             self.inner.routes.close().await;
         })
     }
 
-    /// Asks a question that changes nothing and has one answer, with the client's timeout. `take`
-    /// gives the result, or `None` for an answer that does not fit. `what` names the question.
+    /// Sends a read-only request that has a single response. `take` extracts the result, or returns
+    /// `None` for an unexpected response. `what` describes the request in error messages.
     async fn question<T>(
         &self,
         kind: FrameKind,
@@ -304,7 +302,7 @@ impl Client {
         take(answered.first).ok_or_else(|| unexpected(answered.node_id, what))
     }
 
-    /// Asks a question that changes nothing, with the client's timeout.
+    /// Encodes and sends a read-only request, with the client's timeout.
     async fn ask(
         &self,
         kind: FrameKind,
@@ -317,7 +315,7 @@ impl Client {
         self.ask_reading(&Request { kind, to, bytes: body.len(), encode: &encode }).await
     }
 
-    /// Sends a request that changes nothing, with the client's timeout.
+    /// Sends a read-only request and retries it until the client's timeout.
     fn ask_reading<'a>(&'a self, request: &'a Request<'a>) -> Boxed<'a, Result<Answered, Error>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.timeout;
@@ -331,7 +329,7 @@ impl Client {
         })
     }
 }
-/// How long a client that is closed waits for them.
+/// How long [`Client::close`] waits for background lease revocations.
 const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -340,5 +338,5 @@ fn check_key(key: &[u8]) -> Result<(), Error> {
 }
 
 fn unexpected(node_id: u64, question: &str) -> Error {
-    Error::Protocol { node_id, what: format!("no answer to {question}") }
+    Error::Protocol { node_id, what: format!("expected a response to {question}") }
 }

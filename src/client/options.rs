@@ -1,4 +1,4 @@
-//! Options of a client, and the forms of an endpoint.
+//! Client options and endpoint parsing.
 
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
@@ -10,27 +10,27 @@ use crate::proto::address::check_address;
 use crate::proto::limits::WAIT_MAX;
 use crate::text;
 
-/// Options of a client that takes its certificates from files. [`Client::builder`] needs none.
+/// Options for a client that loads its certificates from files; see also [`Client::builder`].
 ///
-/// Its fields are these for good, so that programs may name them all. What comes later belongs to
-/// [`Builder`].
+/// This struct will never gain fields, so it is safe to construct with a struct literal. New
+/// options are added to [`Builder`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// One or more nodes, in the forms of [`Builder::endpoints`].
+    /// One or more node addresses, in any format that [`Builder::endpoints`] accepts.
     pub endpoints: Vec<String>,
     /// Directory with `ca.crt`, `NAME.crt` and `NAME.key`.
     pub certs: PathBuf,
     /// The name in the client's certificate.
     pub name: String,
-    /// How long one operation may take, all its retries included; [`TIMEOUT_MAX`] at most.
+    /// The timeout of each operation, including its retries. Capped at [`TIMEOUT_MAX`].
     pub timeout: Duration,
 }
 
-/// The longest time for one operation: a month. A longer one counts as this.
+/// The maximum operation timeout: one month. Longer timeouts are reduced to this value.
 pub const TIMEOUT_MAX: Duration = WAIT_MAX;
 
 impl Default for Options {
-    /// A cluster on this machine, as `quicraft cluster` starts it.
+    /// Options for a local cluster started by `quicraft cluster`.
     fn default() -> Options {
         Options {
             endpoints: vec!["127.0.0.1:7001".into()],
@@ -41,14 +41,14 @@ impl Default for Options {
     }
 }
 
-/// Builds a client; made by [`Client::builder`]. [`Options::default`] has the defaults.
+/// A client builder, created by [`Client::builder`]. See [`Options::default`] for the defaults.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// use std::time::Duration;
 /// use quicraft::client::{Client, Credentials};
 ///
-/// // From memory, as a secret store gives them; `certs` reads files.
+/// // Load certificates from memory, as from a secret store. Use `certs` for files.
 /// let credentials = Credentials::from_pem(
 ///     std::env::var("CLUSTER_CA")?,
 ///     std::env::var("CLUSTER_CERTIFICATE")?,
@@ -78,17 +78,17 @@ impl From<Options> for Builder {
 }
 
 impl Builder {
-    /// The addresses of nodes. One that answers is enough, since it names the others. Each is
-    /// `HOST:PORT`, `HOST` for port 7001, or either with `https://` or `quicraft://` before it. All
-    /// addresses of a host name are tried.
+    /// Sets the node addresses. One reachable node is enough, because the client discovers the
+    /// other members from it. Each endpoint is `HOST:PORT` or `HOST` (port 7001), optionally
+    /// prefixed with `https://` or `quicraft://`. All IP addresses of a host name are tried.
     #[must_use]
     pub fn endpoints<E: Into<String>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Builder {
         self.options.endpoints = endpoints.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Takes the certificates from `ca.crt`, `NAME.crt` and `NAME.key` in a directory. Changed
-    /// files are read again, so a client may live longer than its certificate.
+    /// Loads the certificates from `ca.crt`, `NAME.crt` and `NAME.key` in a directory. The files
+    /// are reloaded when they change, so certificates can be rotated without a restart.
     #[must_use]
     pub fn certs(mut self, dir: impl Into<PathBuf>, name: impl Into<String>) -> Builder {
         (self.options.certs, self.options.name) = (dir.into(), name.into());
@@ -96,35 +96,35 @@ impl Builder {
         self
     }
 
-    /// Takes these certificates instead of files.
+    /// Uses in-memory certificates instead of files.
     #[must_use]
     pub fn credentials(mut self, credentials: Credentials) -> Builder {
         self.credentials = Some(credentials);
         self
     }
 
-    /// The time limit of one operation, all its retries included, and of [`Builder::connect`];
-    /// [`TIMEOUT_MAX`] at most.
+    /// Sets the timeout of [`Builder::connect`] and of each operation, including its retries.
+    /// Capped at [`TIMEOUT_MAX`].
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Builder {
         self.options.timeout = timeout;
         self
     }
 
-    /// Stays with the endpoints, whichever node leads: for a load balancer, or a cluster behind an
-    /// address translation. Any node takes any read and write, and asks the leader itself. Without
-    /// it the client goes to the leader, which is faster, and asks other nodes if it cannot get
-    /// there.
+    /// Connects only to the endpoints, whichever node is the leader. Use this behind a load
+    /// balancer or NAT: any node accepts reads and writes and forwards them to the leader. By
+    /// default the client connects directly to the leader, which is faster, and falls back to other
+    /// nodes if the leader is unreachable.
     ///
-    /// Changes of the cluster itself are for the leader only. A pinned client makes them if its
-    /// endpoint leads. A request for one certain node still goes to that node.
+    /// Membership changes are not forwarded, so they succeed only if a pinned client's endpoint is
+    /// the leader. Requests addressed to a specific node still go to that node.
     #[must_use]
     pub fn pinned(mut self) -> Builder {
         self.is_pinned = true;
         self
     }
 
-    /// Connects to the first endpoint that answers. All are tried at the same time.
+    /// Dials all endpoints concurrently and uses the first that responds.
     ///
     /// # Errors
     /// As [`Client::connect`].
@@ -133,17 +133,17 @@ impl Builder {
     }
 }
 
-/// The port for clients, unless an endpoint names another.
+/// The default client port.
 const PORT: u16 = 7001;
 
-/// An endpoint as `HOST:PORT`.
+/// Normalizes an endpoint to `HOST:PORT`.
 pub(super) fn address_of(endpoint: &str) -> Result<String, Error> {
     let bad = |reason: String| Error::Endpoint { endpoint: text::part(endpoint), reason };
     let place = match endpoint.split_once("://") {
         Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "https" | "quicraft") => {
             rest.strip_suffix('/').unwrap_or(rest)
         }
-        Some(_) => return Err(bad("before :// may stand https or quicraft".to_owned())),
+        Some(_) => return Err(bad("the scheme must be https or quicraft".to_owned())),
         None => endpoint,
     };
     let address = match place.parse::<Ipv6Addr>() {
@@ -179,6 +179,6 @@ mod tests {
             assert!(matches!(error, Error::Endpoint { .. }), "{bad}: {error}");
         }
         let error = address_of("0.0.0.0:7001").unwrap_err().to_string();
-        assert!(error.starts_with("0.0.0.0:7001 is no endpoint: it means every"), "{error}");
+        assert!(error.starts_with("invalid endpoint 0.0.0.0:7001: "), "{error}");
     }
 }

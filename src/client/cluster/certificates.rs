@@ -1,4 +1,4 @@
-//! Requests of an administrator about certificates.
+//! Certificate management requests: revocation, renewal and CA rotation.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::proto::inspect::Inspect;
 use crate::proto::users::CertificateOwner;
 
 impl Client {
-    /// Lets no node take the certificates of this owner any more that were made until now.
+    /// Revokes all certificates issued to `owner` so far.
     ///
     /// # Errors
     /// As [`Client::manage`].
@@ -22,28 +22,28 @@ impl Client {
         self.question(FrameKind::Inspect, To::Leader, &question, what, done).await
     }
 
-    /// Takes a step towards another authority at one node, and returns what that trusts.
+    /// Runs one CA rotation step on one node, and returns the CAs that the node then trusts.
     ///
     /// # Errors
-    /// As [`Client::status`]; [`Error::Invalid`] with the reason if the node cannot do it.
+    /// As [`Client::status`]; [`Error::Invalid`] with the reason if the node rejects the step.
     pub(crate) async fn step_to_authority(
         &self,
         node_id: u64,
         step: AuthorityStep,
     ) -> Result<Authorities, Error> {
         let question = Inspect::Certificates(CertificateRequest::Authority(step));
-        let what = "a question for its authorities";
+        let what = "a CA rotation request";
         let state = |answer: Answer| serde_json::from_slice(&answer.only_file()?).ok();
         self.question(FrameKind::Inspect, To::Node(node_id), &question, what, state).await
     }
 
-    /// Another certificate for this client and its key, behind the trusted authorities.
+    /// Renews this client's certificate. Returns the trusted CAs and the new certificate.
     ///
     /// # Errors
     /// As [`Client::status`].
     pub(crate) async fn new_certificate(&self, public_key: Vec<u8>) -> Result<[Bytes; 2], Error> {
         let question = Inspect::Certificates(CertificateRequest::Renew { public_key });
-        let what = "a request for a certificate";
+        let what = "a certificate renewal request";
         let files = |answer| match answer {
             Answer::Report(files) => {
                 let files: Vec<Bytes> = files.into_iter().map(|(_, text)| text).collect();

@@ -1,4 +1,4 @@
-//! Requests about the cluster itself: its members, their state, certificates.
+//! Cluster-level requests: membership, node status and certificates.
 
 pub(super) mod admin;
 #[cfg(feature = "server")]

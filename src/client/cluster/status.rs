@@ -1,4 +1,4 @@
-//! What nodes say of themselves: their status, and their health.
+//! Node status and health requests.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,45 +24,45 @@ use crate::task::Boxed;
 pub struct NodeStatus {
     /// The member.
     pub member: MemberInfo,
-    /// Its status, or why it did not answer.
+    /// The member's status, or the reason it could not be fetched.
     pub status: Result<Status, Error>,
 }
 
-/// The health of the node at an endpoint, as it judges itself.
+/// The self-reported health of the node at one endpoint.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EndpointHealth {
     /// The endpoint.
     pub address: String,
-    /// The result of each check, or why there was no answer.
+    /// The result of each health check, or the reason the request failed.
     pub checks: Result<Vec<Finding>, Error>,
 }
 
-/// The right to read from a node with a browser for a while.
+/// A temporary token that gives a browser read access to a node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BrowserPass {
-    /// Where the node is served.
+    /// The URL of the node's HTTP port.
     pub url: String,
-    /// For the header `Authorization: Bearer`.
+    /// The token for the `Authorization: Bearer` header.
     pub token: String,
-    /// How long it lasts.
+    /// How long the token is valid.
     pub ttl: Duration,
-    /// Whether only the node's own machine reaches the URL, and this may be another one.
+    /// Whether the URL is a loopback address on what may be a different machine.
     pub is_remote: bool,
 }
 
 impl Client {
-    /// The status of one node. Only that node is asked, again and again until the deadline.
+    /// Fetches the status of one node, retrying that node until the deadline.
     ///
     /// # Errors
-    /// [`Error::NoSuchNode`], [`Error::WrongNode`] if another node answers at its address, or
-    /// [`Error::Timeout`] if it does not answer.
+    /// [`Error::NoSuchNode`], [`Error::WrongNode`] if a different node is at its address, or
+    /// [`Error::Timeout`] if it does not respond.
     pub async fn status(&self, node_id: u64) -> Result<Status, Error> {
         self.status_of(To::Node(node_id)).await
     }
 
-    /// The status of the node that answers local reads.
+    /// Fetches the status of the node that serves this client's local reads.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -81,8 +81,8 @@ impl Client {
         })
     }
 
-    /// The status of all nodes, in the order of their ids. Each is asked once, and has at most a
-    /// second to answer.
+    /// Fetches the status of all nodes, ordered by ID. Each node is queried once, with a timeout of
+    /// at most one second.
     pub async fn status_all(&self) -> Vec<NodeStatus> {
         self.status_within(self.timeout.min(STATUS_TIMEOUT)).await
     }
@@ -91,14 +91,14 @@ impl Client {
         self.look_within(limit, false).await.into_iter().map(|look| look.status).collect()
     }
 
-    /// The status of all nodes, with everything that each knows of itself and of the others.
+    /// Fetches the status of all nodes, along with each node's view of itself and its peers.
     pub async fn look_at_all(&self) -> Vec<Look> {
         let (limit, begun) = (self.timeout.min(STATUS_TIMEOUT), Instant::now());
         let looks = self.look_within(limit, true).await;
         if begun.elapsed() < limit / 4 {
             return looks;
         }
-        // One did not answer. What the others said at first does not know that yet.
+        // A node timed out, which the earlier responses do not reflect yet, so query again.
         let again = self.look_within(limit / 4, true).await;
         let newest = |first: Look| {
             let id = first.status.member.id;
@@ -130,7 +130,7 @@ impl Client {
         })
     }
 
-    /// Asks the node at each endpoint whether clients may come to it.
+    /// Checks whether the node at each endpoint is ready to serve clients.
     pub async fn health(&self) -> Vec<EndpointHealth> {
         let mut asked = JoinSet::new();
         for (place, address) in self.inner.routes.endpoints().into_iter().enumerate() {
@@ -138,7 +138,7 @@ impl Client {
             asked.spawn(async move {
                 let checks = match inspect(&routes, &address, &Inspect::Health, limit).await {
                     Ok((_, Answer::Health(checks))) => Ok(checks),
-                    Ok((node_id, _)) => Err(unexpected(node_id, "a question for its health")),
+                    Ok((node_id, _)) => Err(unexpected(node_id, "a health request")),
                     Err(error) => Err(error),
                 };
                 (place, EndpointHealth { address, checks })
@@ -149,20 +149,20 @@ impl Client {
         all.into_iter().map(|(_, health)| health).collect()
     }
 
-    /// What the node at an endpoint knows of itself and of the other members, as JSON.
+    /// Fetches, as JSON, the view that the node at `endpoint` has of itself and its peers.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if it does not answer, and others if its version is older.
+    /// [`Error::Unreachable`] if the node does not respond; other errors if its version is too old.
     pub async fn facts(&self, endpoint: &str) -> Result<Bytes, Error> {
         let asked = inspect(&self.inner.routes, endpoint, &Inspect::Facts, self.timeout).await;
         let (node_id, answer) = asked?;
-        answer.only_file().ok_or_else(|| unexpected(node_id, "a question for facts"))
+        answer.only_file().ok_or_else(|| unexpected(node_id, "a node state request"))
     }
 
-    /// Asks for a token with which a browser may read from the node at one of the endpoints.
+    /// Requests a token that gives a browser read access to the node at one of the endpoints.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the node serves no browsers, [`Error::Unreachable`] if none answers.
+    /// [`Error::Invalid`] if the node has no HTTP port, [`Error::Unreachable`] if none responds.
     pub async fn browser_pass(&self) -> Result<BrowserPass, Error> {
         let (pass, endpoint) = self.ask_for_pass(&Inspect::Pass).await?;
         let (host, is_remote) = host(&pass.address, &endpoint);
@@ -171,7 +171,7 @@ impl Client {
         Ok(BrowserPass { url, token: pass.token, ttl, is_remote })
     }
 
-    /// Asks one endpoint after the other for a token. Also returns the one that gave it.
+    /// Requests a token from each endpoint in turn. Also returns the endpoint that issued it.
     pub(in crate::client) async fn ask_for_pass(
         &self,
         question: &Inspect,
@@ -180,7 +180,7 @@ impl Client {
         for address in self.inner.routes.endpoints() {
             match inspect(&self.inner.routes, &address, question, self.timeout).await {
                 Ok((_, Answer::Pass(pass))) => return Ok((pass, address)),
-                Ok((node_id, _)) => return Err(unexpected(node_id, "a question for a token")),
+                Ok((node_id, _)) => return Err(unexpected(node_id, "a token request")),
                 Err(error) => last = error,
             }
         }
@@ -188,23 +188,23 @@ impl Client {
     }
 }
 
-/// A member with everything that it knows.
+/// A member's status, along with its view of the cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Look {
     /// The member and its status.
     pub status: NodeStatus,
-    /// What it knows of itself and of the others, as JSON; none from an older version.
+    /// The member's view of itself and its peers, as JSON. `None` from an older version.
     pub facts: Option<Bytes>,
-    /// It does not answer, and its machine says that no process has its port.
+    /// Whether the member is unreachable because nothing is listening on its port.
     pub is_closed: bool,
 }
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 const FACTS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Asks a member for its status, and perhaps for its facts. An error comes with whether the port is
-/// closed.
+/// Fetches a member's status and, optionally, its facts. The flag in an error is true if nothing is
+/// listening on the member's port.
 async fn look(
     routes: &Arc<Routes>,
     member: &MemberInfo,
@@ -218,7 +218,7 @@ async fn look(
     if !wants_facts {
         return Ok((status, None));
     }
-    // A disk that hangs may hold them up. An older version does not know the question.
+    // The facts are optional: a hung disk may delay them, and older versions do not support them.
     let facts = ask_once(&link, FrameKind::Inspect, &Inspect::Facts, ABOUT_ITSELF);
     let facts = timeout(FACTS_TIMEOUT, facts).await.ok().and_then(Result::ok);
     Ok((status, facts.and_then(Answer::only_file)))
@@ -231,7 +231,7 @@ async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> 
     }
 }
 
-/// Asks the node at an address about itself, once.
+/// Sends one `Inspect` request to the node at `address`, without retries.
 async fn inspect(
     routes: &Arc<Routes>,
     address: &str,
@@ -249,10 +249,10 @@ async fn inspect(
 }
 
 const STATUS: &str = "a status request";
-const ABOUT_ITSELF: &str = "a question about itself";
+const ABOUT_ITSELF: &str = "an inspect request";
 
-/// Where a browser reaches a node that listens there for browsers, and at `endpoint` for clients.
-/// Also whether it can do so only on the node's machine, which is not known to be this one.
+/// Returns the `HOST:PORT` at which a browser can reach a node's HTTP listener `listens`, and
+/// whether that is a loopback address although the client's `endpoint` is remote.
 fn host(listens: &str, endpoint: &str) -> (String, bool) {
     let endpoint = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
     let ip = endpoint.trim_matches(['[', ']']).parse::<std::net::IpAddr>();

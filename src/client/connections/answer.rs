@@ -1,4 +1,4 @@
-//! The replies of nodes, decoded.
+//! Decodes reply frames into owned responses.
 
 use bytes::Bytes;
 
@@ -12,67 +12,75 @@ use crate::proto::inspect::{Finding, Pass, ReportFile};
 use crate::proto::lease::LeaseReply;
 use crate::proto::{Malformed, decode};
 
-/// The end of a scan.
+/// The summary of a completed scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScanEnd {
-    /// The number of all rows.
+    /// The total number of rows.
     pub rows: u64,
-    /// The revision of all rows.
+    /// The revision at which the rows were read.
     pub revision: u64,
     /// Whether the limit ended the scan before the end of the range.
     pub more: bool,
 }
 
-/// A reply that owns its content. Values and rows share the frame's buffer.
+/// An owned, decoded reply. Values and rows share the frame's buffer.
 #[derive(Debug)]
 pub(in crate::client) enum Answer {
-    /// To a request for the members.
+    /// The node's handshake reply, with the member list.
     Hello(Box<HelloReply>),
-    /// To a write.
+    /// The outcome of a write.
     Outcome(Outcome),
-    /// To a get.
+    /// The value found by a get.
     Value(Value),
-    /// To a get.
+    /// The key of a get does not exist.
     NotFound,
-    /// To a scan, with its revision.
-    ScanBegins { revision: u64 },
-    /// To a scan: keys, values, revisions.
+    /// The first reply to a scan.
+    ScanBegins {
+        revision: u64,
+    },
+    /// One page of a scan.
     Rows(Vec<Row>),
-    /// To a scan.
+    /// The last reply to a scan.
     ScanEnd(ScanEnd),
-    /// To a status request.
     Status(Box<Status>),
-    /// To any request.
+    /// The request was rejected.
     Refused(Refusal),
-    /// To a get: ask on a stream of its own.
+    /// The result is too large for the shared stream: repeat the request on a dedicated stream.
     Large,
-    /// To a change of the cluster: the member.
+    /// An administrative request succeeded. Holds the ID of the affected member.
     Managed(u64),
-    /// To a request for a snapshot: wait.
+    /// The snapshot is still being taken.
     SnapshotPending,
-    /// To a request for a snapshot.
-    SnapshotBegins { index: u64, bytes: u64 },
-    /// To a request for a snapshot.
+    /// The log index and size of the snapshot whose chunks follow.
+    SnapshotBegins {
+        index: u64,
+        bytes: u64,
+    },
     SnapshotChunk(Bytes),
-    /// To a transaction: the results as a flat list, see [`StepResult::own`].
+    /// A transaction's results as a flat list; see [`StepResult::from_wire`].
     Transacted(Transacted),
-    /// To a question about leases.
     Lease(LeaseReply),
-    /// To a watch.
-    WatchBegins { from: u64 },
-    /// To a watch: see [`Reply::Changes`].
-    Changes { until: u64, goes_on: bool, changes: Vec<Change> },
-    /// To a question to a node about itself.
+    /// The first reply to a watch.
+    WatchBegins {
+        from: u64,
+    },
+    /// A batch of watch events; see [`Reply::Changes`].
+    Changes {
+        until: u64,
+        goes_on: bool,
+        changes: Vec<Change>,
+    },
+    /// The results of a node's health checks.
     Health(Vec<Finding>),
-    /// The right to read from a node over HTTP.
+    /// A join token, or a token for the node's HTTP port.
     Pass(Pass),
-    /// To a request for a report: names and contents.
+    /// The names and contents of the requested files.
     Report(Vec<(String, Bytes)>),
 }
 
 impl Answer {
-    /// The revision of a write, and whether the key existed.
+    /// Extracts the revision of a write, and whether the key existed.
     pub(in crate::client) fn written(self) -> Option<Deleted> {
         match self {
             Answer::Outcome(Outcome::Written { revision, existed }) => {
@@ -82,7 +90,7 @@ impl Answer {
         }
     }
 
-    /// The content of a report of one file.
+    /// Extracts the contents of a report that consists of exactly one file.
     pub(in crate::client) fn only_file(self) -> Option<Bytes> {
         match self {
             Answer::Report(mut files) if files.len() == 1 => Some(files.remove(0).1),
@@ -90,7 +98,6 @@ impl Answer {
         }
     }
 
-    /// Decodes a reply.
     pub(in crate::client) fn from_frame(frame: &Frame) -> Result<Answer, Malformed> {
         if frame.kind != FrameKind::Reply {
             return Err(Malformed("reply frame"));
@@ -151,9 +158,9 @@ mod tests {
         crate::proto::encode(&Reply::Value { meta, value: b"v" }, &mut body);
         let frame = Frame { kind: FrameKind::Reply, request_id: 1, body: body.into() };
         let Answer::Value(value) = Answer::from_frame(&frame).unwrap() else {
-            panic!("another answer");
+            panic!("unexpected response");
         };
-        let (3, bytes) = (value.revision, value.bytes) else { panic!("another revision") };
+        let (3, bytes) = (value.revision, value.bytes) else { panic!("wrong revision") };
         assert_eq!(bytes.as_ptr(), frame.body[frame.body.len() - 1..].as_ptr());
     }
 }

@@ -1,17 +1,17 @@
-//! One connection to one node. Requests go out, and each reply goes to the task that asked.
+//! A connection to one node, which multiplexes requests and routes each reply to its caller.
 //!
-//! **In and out:** a request comes from any task. Its reply comes out, or [`Lost`] if the
-//! connection ended first. Small requests share one stream: a batch of them is one write, and
-//! replies are matched by request id. Large requests and scans have a stream each. Large requests
-//! share [`LONG_BYTES_MAX`]: the parts of too many would fill the connection's window, and none
-//! would get whole.
+//! Small requests share one stream: they are written in batches, and replies are matched by request
+//! ID. Large requests and scans each get a dedicated stream. Large requests share a budget of
+//! [`LARGE_BYTES_MAX`], because too many partial requests would fill the connection's flow-control
+//! window and none could complete.
 //!
-//! **Always:** a request ends with its reply, with its connection, or when its caller is gone. At
-//! most [`IN_FLIGHT_MAX`] requests wait, and further callers are held back. The caller's `is_sent`
-//! becomes true once the node may get the whole request.
+//! # Invariants
 //!
-//! **Left out:** the node's address (`routes`), reactions to a loss (`retry`), slow nodes
-//! (`watchdog`).
+//! - A request ends with its reply, with [`ConnectionLost`], or when its caller cancels it.
+//! - At most [`IN_FLIGHT_MAX`] requests are pending; further callers wait.
+//! - The caller's `is_sent` is set as soon as the node may receive the complete request.
+//!
+//! See `routes` for node selection, `retry` for retries, and `watchdog` for failure detection.
 
 mod alone;
 
@@ -33,30 +33,30 @@ use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError};
 use crate::text;
 
-/// Requests of one connection that may wait for a reply. Further callers are held back.
+/// The maximum number of pending requests per connection. Further callers wait.
 const IN_FLIGHT_MAX: usize = 8192;
-/// Bytes of large requests that may wait for a reply. One may be larger, and then goes alone. A
-/// node holds four times as many incomplete bytes for a client.
+/// The maximum total size of pending large requests. A single larger request is sent alone. A node
+/// buffers four times this much in partial requests per client.
 const LONG_BYTES_MAX: u32 = 4 << 20;
-/// How long to wait for room in a full send queue.
+/// The delay before retrying when the send queue is full.
 const FULL_WAIT: Duration = Duration::from_millis(1);
 
-/// A request got no answer because its connection ended.
+/// The connection closed before a request got its response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(in crate::client) struct Lost {
-    /// The reason, for people.
+    /// A human-readable reason.
     pub(in crate::client) reason: String,
 }
 
-/// A connection after its `Hello`.
+/// A connection that has completed the `Hello` exchange.
 #[derive(Debug)]
 pub(in crate::client) struct Link {
-    /// Its address, as it was dialled.
+    /// The address that was dialed.
     pub(in crate::client) address: String,
-    /// The name in the certificate of the node at the other end.
+    /// The node name in the peer's certificate.
     pub(in crate::client) node_name: String,
-    /// The node's introduction.
+    /// The node's reply to our `Hello`.
     pub(in crate::client) hello: HelloReply,
     connection: quinn::Connection,
     writer: FrameWriter,
@@ -65,35 +65,35 @@ pub(in crate::client) struct Link {
     room: Semaphore,
     long_room: Semaphore,
     someone_waits: Notify,
-    /// Asks for signs of life while watches wait here.
+    /// The task that pings the node while this connection has watches.
     pub(in crate::client) pulse: SharedTask,
 }
 
-/// The requests that wait for a reply.
+/// The requests that are waiting for a reply.
 #[derive(Debug)]
 struct Waiting {
-    /// Why the connection has ended, if it has.
+    /// Why the connection was closed, if it was.
     over: Option<String>,
     next_id: u64,
     replies: IdMap<oneshot::Sender<Frame>>,
-    /// Requests that wait on streams of their own.
+    /// The number of pending requests on dedicated streams.
     alone: usize,
     heard_at: Instant,
     progress_at: Instant,
 }
 
-/// How long nothing has arrived while requests were waiting.
+/// How long a connection with pending requests has received nothing.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::client) struct Quiet {
-    /// Since the last frame of any kind, answers to the watchdog included.
+    /// The time since the last frame of any kind, including replies to watchdog pings.
     pub(in crate::client) heard: Duration,
-    /// Since the last answer to a caller's request.
+    /// The time since the last reply to a caller's request.
     pub(in crate::client) progress: Duration,
 }
 
 impl Link {
-    /// Takes over a connection whose `Hello` was answered. The caller runs [`Link::read`] and the
-    /// writer.
+    /// Wraps a connection that has completed the `Hello` exchange. The caller must run
+    /// [`Link::read`] and drive the writer.
     pub(in crate::client) fn new(
         address: String,
         node_name: String,
@@ -125,13 +125,11 @@ impl Link {
         })
     }
 
-    /// The node at the other end.
     pub(in crate::client) fn node_id(&self) -> u64 {
         self.hello.node_id
     }
 
-    /// Whether the node at the other end is this member, by its certificate and by its
-    /// introduction.
+    /// Checks that the peer is `member`, by both its certificate and its `Hello` reply.
     pub(in crate::client) fn leads_to(&self, member: &MemberInfo) -> Result<(), DialError> {
         if (self.node_id(), &self.node_name) == (member.id, &member.name) {
             return Ok(());
@@ -141,7 +139,6 @@ impl Link {
         Err(DialError::other(&self.address, asked, found))
     }
 
-    /// The address of its packets.
     pub(in crate::client) fn remote_address(&self) -> SocketAddr {
         self.connection.remote_address()
     }
@@ -151,7 +148,7 @@ impl Link {
         self.is_open.load(Ordering::Acquire)
     }
 
-    /// Sends a request, whose body `encode` appends, on the shared stream and waits for its reply.
+    /// Sends a request on the shared stream and waits for its reply. `encode` appends the body.
     pub(in crate::client) async fn call(
         &self,
         kind: FrameKind,
@@ -162,7 +159,7 @@ impl Link {
         self.exchange(kind, encode, false, is_sent).await
     }
 
-    /// Asks for the node's status, ahead of all queues. The watchdog uses it.
+    /// Sends a status request that bypasses the in-flight limit. Used by the watchdog.
     pub(in crate::client) async fn ping(&self) -> Result<Frame, Lost> {
         self.exchange(FrameKind::Status, &|_| (), true, &mut false).await
     }
@@ -179,12 +176,12 @@ impl Link {
         self.push(kind, id, encode).await?;
         *is_sent = true;
         let answer = reply.await;
-        // The task that answered or gave up has removed it from the map.
+        // Whoever completed or aborted the request has already removed it from the map.
         forget.is_answered = true;
         answer.map_err(|_| self.lost())
     }
 
-    /// Sends a request on a stream of its own, and returns the stream for reading.
+    /// Sends a request on a dedicated stream, and returns the stream for reading replies.
     pub(in crate::client) async fn open(
         &self,
         kind: FrameKind,
@@ -192,7 +189,7 @@ impl Link {
         is_sent: &mut bool,
     ) -> Result<Alone<'_>, Lost> {
         let room = match u32::try_from(body.len()).unwrap_or(u32::MAX).min(LONG_BYTES_MAX) {
-            // A scan does not wait behind long writes.
+            // Small requests, such as scans, do not wait behind large writes.
             bytes if bytes as usize <= LARGE_BYTES => None,
             bytes => Some(self.long_room.acquire_many(bytes).await.map_err(|_| self.lost())?),
         };
@@ -206,30 +203,30 @@ impl Link {
         send.write_all(&header).await.map_err(|error| lost(&error))?;
         for part in body.chunks(LARGE_BYTES) {
             send.write_all(part).await.map_err(|error| lost(&error))?;
-            // Beyond the window, QUIC takes bytes only while the node reads. A node with too many
-            // incomplete requests reads no questions of the watchdog until one is complete.
+            // A completed write shows that the node is alive, because of flow control. This matters
+            // because a node with too many partial requests does not read the watchdog's pings.
             self.waiting.lock().heard_at = Instant::now();
         }
-        // Before this, a reset of the stream leaves the node with a part, and no node uses a part.
+        // Until now, a reset would leave the node with a partial request, which it discards.
         *is_sent = true;
         send.finish().map_err(|error| lost(&error))?;
         whole.is_whole = true;
         Ok(alone)
     }
 
-    /// Passes replies on until the connection ends.
+    /// Dispatches replies to their callers until the connection closes.
     pub(in crate::client) async fn read(&self, mut reader: FrameReader) {
         let reason = loop {
             match read(&mut reader).await {
                 Ok(Some(frames)) => self.hand_out(frames),
-                Ok(None) => break "the node ended the connection".to_owned(),
+                Ok(None) => break "the node closed the connection".to_owned(),
                 Err(reason) => break reason,
             }
         };
         self.close(&reason);
     }
 
-    /// Ends the connection. All waiting requests get [`Lost`].
+    /// Closes the connection. All pending requests fail with [`ConnectionLost`].
     pub(in crate::client) fn close(&self, reason: &str) {
         self.is_open.store(false, Ordering::Release);
         let abandoned = {
@@ -244,14 +241,14 @@ impl Link {
         self.someone_waits.notify_one();
     }
 
-    /// Ends all requests that wait on the shared stream, and keeps the connection. They go to
-    /// another node instead.
+    /// Aborts all pending requests on the shared stream, so that they are retried on another node.
+    /// The connection stays open.
     pub(in crate::client) fn give_up_waiting(&self) {
         let abandoned = std::mem::take(&mut self.waiting.lock().replies);
         drop(abandoned);
     }
 
-    /// Returns when a request waits for an answer; false when the connection has ended.
+    /// Waits until a request is pending. Returns false if the connection has closed.
     pub(in crate::client) async fn somebody_waits(&self) -> bool {
         loop {
             let noticed = self.someone_waits.notified();
@@ -265,7 +262,7 @@ impl Link {
         }
     }
 
-    /// How long it has been quiet, if a request waits.
+    /// How long nothing has been received, or `None` if no request is pending.
     pub(in crate::client) fn quiet(&self) -> Option<Quiet> {
         let waiting = self.waiting.lock();
         if waiting.replies.is_empty() && waiting.alone == 0 {
@@ -296,7 +293,7 @@ impl Link {
             drop(waiting);
             return Err(self.lost());
         }
-        // Ids of pings are even: their answers show life, but no progress.
+        // Pings have even IDs, so that their replies count as liveness but not as progress.
         let id = waiting.next_id * 2 + u64::from(!ping);
         waiting.next_id += 1;
         if !ping {
@@ -313,8 +310,8 @@ impl Link {
         Waits(self)
     }
 
-    /// The first waiting request wakes the watchdog. The quiet time begins now, since nothing was
-    /// asked before.
+    /// On the first pending request, wakes the watchdog and resets the idle timers, since no reply
+    /// was expected before.
     fn begin_waiting(&self, waiting: &mut Waiting) {
         if waiting.replies.is_empty() && waiting.alone == 0 {
             waiting.heard_at = Instant::now();
@@ -334,7 +331,7 @@ impl Link {
             if frame.request_id % 2 == 1 {
                 waiting.progress_at = now;
             }
-            // The caller may have given up, so an unknown id is no error.
+            // The caller may have canceled the request, so an unknown ID is not an error.
             if let Some(sender) = waiting.replies.remove(&frame.request_id) {
                 let _ = sender.send(frame);
             }
@@ -345,11 +342,13 @@ impl Link {
         let reason = self.waiting.lock().over.clone();
         let reason = reason
             .or_else(|| self.connection.close_reason().map(|why| quic::explain(&why).to_string()));
-        Lost { reason: reason.unwrap_or_else(|| "another node was asked".into()) }
+        Lost {
+            reason: reason.unwrap_or_else(|| "the request was redirected to another node".into()),
+        }
     }
 }
 
-/// Removes a request whose caller is gone.
+/// Removes a request from the pending map if its caller cancels it.
 struct Forget<'a> {
     link: &'a Link,
     id: u64,
@@ -368,12 +367,12 @@ fn lost(error: &dyn std::fmt::Display) -> Lost {
     Lost { reason: text::part(&error.to_string()) }
 }
 
-/// Reads a node's replies from a stream.
+/// Creates a reader for a node's reply frames.
 pub(in crate::client) fn reader(stream: quinn::RecvStream) -> FrameReader {
     FrameReader::new(stream, FRAME_BYTES_MAX)
 }
 
-/// The next frames; `None` at the end of the stream. The error is for people.
+/// Reads the next batch of frames, or `None` at the end of the stream.
 pub(in crate::client) async fn read(
     reader: &mut FrameReader,
 ) -> Result<Option<Vec<Frame>>, String> {

@@ -1,4 +1,4 @@
-//! Reasons why a node could not be reached, and their meaning for requests.
+//! Dial errors, and their classification for retries.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,61 +8,58 @@ use crate::proto::client::ClusterMark;
 use crate::proto::greeting::Versions;
 use crate::quic::{self, Disconnect, Rejection};
 
-/// The node that a request needs.
+/// The node to which a request must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client) enum To {
     /// The leader, or any node that may know the leader.
     Leader,
     /// Any node.
     Any,
-    /// This node and no other.
+    /// Only the node with this ID.
     Node(u64),
 }
 
 /// Why a node could not be reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::client) struct DialError {
-    /// Its address.
     pub(in crate::client) address: String,
-    /// The reason.
     pub(in crate::client) reason: String,
-    /// Whether a certificate was refused. Another try at this node will fail too.
+    /// Whether either side rejected a certificate, so that retrying this node is futile.
     pub(in crate::client) rejected: bool,
-    /// Whether the node refused our certificate. Every other node will do the same.
+    /// Whether the node rejected our certificate, as every other node will.
     pub(in crate::client) refused: bool,
-    /// Whether no packet came back in time.
+    /// Whether the dial timed out without any response.
     pub(in crate::client) silent: bool,
-    /// Whether the machine there says that no process has the port.
+    /// Whether the host reported that nothing is listening on the port.
     pub(in crate::client) closed: bool,
-    /// Why another try at this node cannot do better.
+    /// Set if the node is not the expected one or is incompatible, so that a retry is futile.
     pub(in crate::client) misfit: Option<Misfit>,
 }
 
-/// A node that this client cannot use.
+/// Why this client cannot use a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) enum Misfit {
-    /// No member has this id.
+    /// No member has this ID.
     NoMember(u64),
-    /// It speaks only these versions of the protocol.
+    /// The node supports only these protocol versions.
     Versions(Versions),
-    /// Another node answers than the one that was asked.
+    /// A different node than the expected one responded.
     Node { asked: String, found: String },
-    /// The node is of another cluster than the one that this client talks to.
+    /// The node belongs to a different cluster than the one this client uses.
     Cluster(Box<Elsewhere>),
 }
 
-/// The cluster of a node that is of another one than the nodes that answered before.
+/// A cluster that differs from the one this client is already connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) struct Elsewhere {
     pub(in crate::client) mark: ClusterMark,
-    /// The names of its members.
+    /// The names of the foreign cluster's members.
     pub(in crate::client) found: String,
     /// The names of the members that this client knows.
     pub(in crate::client) known: String,
 }
 
 impl DialError {
-    /// No node answers there.
     pub(in crate::client) fn unreachable(
         address: impl Into<String>,
         reason: impl Into<String>,
@@ -75,30 +72,29 @@ impl DialError {
         DialError { misfit: Some(misfit), ..DialError::unreachable(address, reason) }
     }
 
-    /// No packet came back.
+    /// The dial timed out without any response.
     pub(in crate::client) fn silent(address: &str) -> DialError {
-        DialError { silent: true, ..DialError::unreachable(address, "no answer in time") }
+        DialError { silent: true, ..DialError::unreachable(address, "timed out") }
     }
 
-    /// The cluster has no such node.
     pub(in crate::client) fn no_member(node_id: u64) -> DialError {
-        let (node, reason) = (format!("node {node_id}"), "no member of the cluster");
+        let (node, reason) = (format!("node {node_id}"), "not a member of the cluster");
         DialError::misfit(&node, reason, Misfit::NoMember(node_id))
     }
 
-    /// Another node answers than the one that was asked.
+    /// A different node than the expected one responded.
     pub(in crate::client) fn other(address: &str, asked: String, found: String) -> DialError {
         let reason = format!("it is {found}, not {asked}");
         DialError::misfit(address, reason, Misfit::Node { asked, found })
     }
 
-    /// A node of another cluster answers.
+    /// The node that responded belongs to a different cluster.
     pub(in crate::client) fn elsewhere(address: &str, elsewhere: Elsewhere) -> DialError {
-        let reason = format!("it is of another cluster, that of {}", elsewhere.found);
+        let reason = format!("it belongs to another cluster, with members {}", elsewhere.found);
         DialError::misfit(address, reason, Misfit::Cluster(Box::new(elsewhere)))
     }
 
-    /// How long the address is left alone.
+    /// How long to wait before dialing the address again.
     pub(in crate::client) fn down_for(&self) -> Duration {
         match self.misfit {
             Some(Misfit::Versions(_) | Misfit::Cluster(_)) => MISFIT_FOR,
@@ -107,8 +103,8 @@ impl DialError {
         }
     }
 
-    /// Whether no other node can take the request. A node that was replaced, or whose certificate
-    /// has expired, does not keep a request from the others.
+    /// Whether the request must fail instead of trying another node. One node that was replaced or
+    /// has an expired certificate does not prevent trying the other nodes.
     pub(in crate::client) fn is_final(&self, to: To) -> bool {
         match to {
             To::Node(_) => self.is_misfit(),
@@ -116,7 +112,7 @@ impl DialError {
         }
     }
 
-    /// The error for a request to this node and no other.
+    /// Converts to the error for a request that is addressed to this specific node.
     pub(in crate::client) fn into_error(self) -> Error {
         let DialError { address, reason, rejected, misfit, .. } = self;
         match misfit {
@@ -132,7 +128,7 @@ impl DialError {
         }
     }
 
-    /// Whether a node answers and no other try at it will do better.
+    /// Whether the failure is permanent, so that retrying this node is futile.
     pub(in crate::client) fn is_misfit(&self) -> bool {
         self.rejected || self.misfit.is_some()
     }
@@ -141,8 +137,8 @@ impl DialError {
         matches!(self.misfit, Some(Misfit::Cluster(_)))
     }
 
-    /// One error for all addresses of a name. A node that answers and does not fit is more
-    /// informative than a dead address.
+    /// Combines the errors for all IP addresses of a host name. A permanent failure takes
+    /// precedence, because it is more informative than an unreachable address.
     pub(in crate::client) fn of_all(address: &str, errors: Vec<DialError>) -> DialError {
         if let Some(error) = errors.iter().find(|error| error.is_misfit()) {
             return error.clone();
@@ -189,11 +185,11 @@ impl fmt::Display for DialError {
     }
 }
 
-/// Long enough that a thousand waiting requests make no thousand dials.
+/// The redial delay after a failure, which keeps waiting requests from causing a dial storm.
 const DOWN_FOR: Duration = Duration::from_millis(50);
-/// Each try costs a timeout, and the others hand writes on.
+/// The redial delay after a timeout. Each dial costs a timeout, and other nodes forward writes.
 const SILENT_FOR: Duration = Duration::from_secs(1);
-/// Until all others were tried, so that a request ends if no node speaks our versions.
+/// The redial delay for an incompatible node: long enough to try all nodes, and fail if none fits.
 const MISFIT_FOR: Duration = Duration::from_secs(5);
 
 fn is_final(disconnect: &Disconnect) -> bool {

@@ -1,8 +1,8 @@
-//! The way of a request to a node, and of its answers back.
+//! The connection layer, which delivers requests to nodes and returns their responses.
 //!
-//! `retry` sends a request to one node after another until it is answered. `routes` knows the nodes
-//! and the leader. `connection` carries any number of requests to one node, and detects a dead one
-//! early. `transport` is the way down to QUIC.
+//! `retry` tries one node after another until it gets a response. `routes` tracks the members and
+//! the leader, and detects dead nodes. `connection` multiplexes requests to one node. `transport`
+//! dials over QUIC.
 
 pub(super) mod answer;
 pub(super) mod connection;

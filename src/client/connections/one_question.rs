@@ -1,4 +1,4 @@
-//! A question to one node, and to no other one if it does not answer.
+//! A request to one specific node, without retries or failover.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use crate::client::{Error, unexpected};
 use crate::proto::encode;
 use crate::proto::frame::FrameKind;
 
-/// Asks the node at the other end; `what` names the question.
+/// Sends one request on `link`. `what` describes the request in error messages.
 pub(in crate::client) async fn ask_once(
     link: &Link,
     kind: FrameKind,
@@ -20,7 +20,7 @@ pub(in crate::client) async fn ask_once(
     let frame = called.map_err(|lost| unreachable(lost.reason))?;
     match Answer::from_frame(&frame) {
         Ok(Answer::Refused(refusal)) => Err(Error::from_refusal(&refusal)
-            .unwrap_or_else(|| unreachable("it is too busy".to_owned()))),
+            .unwrap_or_else(|| unreachable("the node is too busy".to_owned()))),
         Ok(answer) => Ok(answer),
         Err(_) => Err(unexpected(link.node_id(), what)),
     }

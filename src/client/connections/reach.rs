@@ -1,4 +1,4 @@
-//! The first connection of a client: to any endpoint, unless the endpoints are of two clusters.
+//! A client's initial connection, and the check that all endpoints belong to one cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::dial_error::DialError;
 use crate::client::{Client, Error};
 
 impl Client {
-    /// Connects to all endpoints at the same time, and returns when one of them is enough.
+    /// Dials all endpoints concurrently, and returns once the client is connected to their cluster.
     pub(in crate::client) async fn reach_any(&self, deadline: Instant) -> Result<(), Error> {
         let mut dials = JoinSet::new();
         let mut silent = self.inner.routes.endpoints();
@@ -34,7 +34,7 @@ impl Client {
                 Ok(Err(error)) => failures.push(error),
                 Err(_) => {}
             }
-            // An endpoint that the members do not name may be of another cluster.
+            // Keep waiting while an endpoint is not a known member: it may be in another cluster.
             if self.inner.routes.has_all_endpoints() {
                 return Ok(());
             }
@@ -52,7 +52,7 @@ impl Client {
         Err(Error::Unreachable { tried })
     }
 
-    /// Whether all endpoints lead to members, whose addresses may be spelt otherwise.
+    /// Whether every endpoint resolves to the address of a member.
     async fn knows_all_endpoints(&self) -> bool {
         if self.inner.routes.has_all_endpoints() {
             return true;
@@ -71,5 +71,5 @@ impl Client {
     }
 }
 
-/// How long the other endpoints may take to show that they are of another cluster.
+/// How long to wait after the first connection for other endpoints to reveal another cluster.
 const OTHERS_PATIENCE: Duration = Duration::from_millis(300);

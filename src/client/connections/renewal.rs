@@ -1,6 +1,6 @@
-//! Renews a client's certificate that came for a join token, over a connection that it has.
+//! Automatically renews a client certificate that was issued for a join token.
 //!
-//! **Always:** one try at a time for all connections. If it fails, the old certificate stays.
+//! Only one connection attempts a renewal at a time. On failure, the old certificate stays in use.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::proto::frame::FrameKind;
 use crate::proto::inspect::Inspect;
 use crate::quic::Keyring;
 
-/// Renews the certificate whenever it is due, for as long as the connection lives.
+/// Renews the certificate whenever it is due, for the lifetime of the connection.
 pub(in crate::client) async fn run(files: Option<Arc<Files>>, keyring: Keyring, link: Arc<Link>) {
     let Some(files) = files else { return std::future::pending().await };
     loop {
@@ -26,17 +26,17 @@ pub(in crate::client) async fn run(files: Option<Arc<Files>>, keyring: Keyring, 
         let certificate = old.certificate();
         let left = certificate.renewal_in();
         if !left.is_zero() {
-            // Not in one sleep, because the machine may sleep too.
+            // Sleep in steps, because the monotonic clock stops while the machine is suspended.
             sleep(left.min(LOOK_EVERY)).await;
         } else if let Err(why) = renew(&files, &keyring, &old, &link, public_key).await {
             let name = &files.name;
-            tracing::warn!("the certificate of {name} is not renewed: {why}");
+            tracing::warn!("cannot renew the certificate of {name}: {why}");
             sleep(certificate.renewal_pause()).await;
         }
     }
 }
 
-/// Asks the node at the other end for a new certificate.
+/// Requests a new certificate from the connected node and installs it.
 async fn renew(
     files: &Files,
     keyring: &Keyring,
@@ -47,22 +47,22 @@ async fn renew(
     let _alone = files.renewing.lock().await;
     files.follow(keyring);
     if !keyring.current().are(old) {
-        // Another connection or another process has done it.
+        // Another connection or process has already renewed the certificate.
         return Ok(());
     }
     let question = Inspect::Certificates(CertificateRequest::Renew { public_key });
-    let what = "a request for a new certificate";
+    let what = "a certificate renewal request";
     let answer = ask_once(link, FrameKind::Inspect, &question, what).await;
     let answer = answer.map_err(|error| error.to_string())?;
-    let Answer::Report(new) = answer else { return Err("the node gives none".to_owned()) };
+    let Answer::Report(new) = answer else { return Err("no certificate in response".to_owned()) };
     let [(_, authorities), (_, certificate)] = &new[..] else {
-        return Err("the node gives too little".to_owned());
+        return Err("the response is incomplete".to_owned());
     };
     let replaced = pki::replace(&files.certs, &files.name, authorities, certificate);
     replaced.map_err(|error| error.to_string())?;
     files.follow(keyring);
     match keyring.current().are(old) {
-        true => Err("the new one cannot be used".to_owned()),
+        true => Err("the new certificate is not usable".to_owned()),
         false => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! The replies to a request that has many of them, on a stream of its own.
+//! The reply stream of a streaming request (scan, snapshot or watch).
 
 use std::sync::Arc;
 use std::vec::IntoIter;
@@ -10,19 +10,19 @@ use crate::proto::Malformed;
 use crate::proto::frame::Frame;
 use crate::quic::FrameReader;
 
-/// The replies after the first one, as they arrive.
+/// The replies that follow the first reply to a streaming request.
 #[derive(Debug)]
 pub(in crate::client) struct Replies {
     pub(in crate::client) reader: FrameReader,
-    /// Those that have arrived and were not taken yet.
+    /// Frames that have been received but not yet decoded.
     pub(in crate::client) arrived: IntoIter<Frame>,
-    /// The node that answers.
+    /// The ID of the responding node.
     pub(in crate::client) node_id: u64,
-    /// For a watch: its connection ends soon after its node, for as long as this lives.
+    /// For a watch, keeps the task running that pings the node to detect its failure.
     pub(in crate::client) _guard: Option<Arc<Beating>>,
 }
 
-/// Why there is no reply.
+/// Why a reply could not be read.
 #[derive(thiserror::Error, Debug)]
 pub(in crate::client) enum Failure {
     #[error(transparent)]
@@ -32,7 +32,7 @@ pub(in crate::client) enum Failure {
 }
 
 impl Replies {
-    /// The next one; `None` at the end of the stream. Cancel safe.
+    /// Returns the next reply, or `None` at the end of the stream. Cancel safe.
     pub(in crate::client) async fn next(&mut self) -> Result<Option<Answer>, Failure> {
         loop {
             if let Some(frame) = self.arrived.next() {

@@ -1,14 +1,13 @@
-//! Sends one request until it is answered: it chooses the next node and the time to wait.
+//! The retry loop of a request: node selection, redirects and backoff.
 //!
-//! **In and out:** an encoded request goes in. Its answer comes out, or an error that no further
-//! try can resolve.
+//! # Invariants
 //!
-//! **Always:** a request is sent again only with the same meaning: a write keeps its session and
-//! number, so the cluster applies it once. [`Attempts`] knows at each moment whether the fate of a
-//! sending is unknown. While no node leads, one request at a time searches for the leader, and the
-//! others wait for its result. Otherwise a thousand waiting tasks would disturb an election.
+//! - A retried write keeps its session and sequence number, so the cluster applies it once.
+//! - [`Attempts`] always reflects whether any attempt has an unknown outcome.
+//! - While there is no leader, only one request at a time searches for it and the rest wait, so
+//!   that thousands of waiting tasks do not disturb the election.
 //!
-//! **Left out:** the deadline (`Client::within`), new sessions (`write`).
+//! Callers enforce the deadline, and `write` replaces expired sessions.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
@@ -31,31 +30,31 @@ use crate::proto::{Malformed, decode, encode};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// Redirects that are followed at once. Two nodes that name each other must not cause a busy loop.
+/// The number of redirects followed without a delay. Prevents a busy loop between two nodes.
 const REDIRECTS_MAX: u32 = 2;
 
-/// The state of all sendings of one request.
+/// The retry state of one request.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Attempts {
-    /// The node may have the present sending, or may still get it.
+    /// Whether the node may have received the current attempt, or may still receive it.
     in_flight: bool,
-    /// An earlier sending has an unknown fate.
+    /// Whether an earlier attempt has an unknown outcome.
     pub(in crate::client) unresolved: bool,
-    /// The last obstacle.
+    /// The error of the last failed attempt.
     pub(in crate::client) last: Option<String>,
     backoff: Backoff,
     redirects: u32,
-    /// The leader is known but unreachable: another node shall forward the write.
+    /// Whether to have another node forward the write, because the leader is unreachable.
     by_detour: bool,
 }
 
 impl Attempts {
-    /// Whether the request may have been carried out, or may still be.
+    /// Whether the request may have been executed, or may still be.
     fn may_have_happened(&self) -> bool {
         self.in_flight || self.unresolved
     }
 
-    /// The error for a request whose time is up.
+    /// The error for a request whose deadline has passed.
     pub(in crate::client) fn timeout(self) -> Error {
         Error::Timeout { may_have_happened: self.may_have_happened(), last: self.last }
     }
@@ -63,28 +62,25 @@ impl Attempts {
 
 /// One request, ready to be sent any number of times.
 pub(in crate::client) struct Request<'a> {
-    /// Its kind.
     pub(in crate::client) kind: FrameKind,
-    /// The node that must answer it.
     pub(in crate::client) to: To,
-    /// The length of its encoding, or a little less.
+    /// A lower estimate of the encoded size.
     pub(in crate::client) bytes: usize,
-    /// Appends its encoding. It is called for each sending, since `answered_below` changes
-    /// meanwhile.
+    /// Appends the encoded body. Called for each attempt, because `answered_below` can change.
     pub(in crate::client) encode: &'a (dyn Fn(&mut Vec<u8>) + Send + Sync),
 }
 
-/// An answer to a request.
+/// A node's response to a request.
 pub(in crate::client) struct Answered {
     /// The first reply.
     pub(in crate::client) first: Answer,
-    /// Scans, snapshots and watches have more.
+    /// The remaining replies of a scan, snapshot or watch.
     pub(in crate::client) rest: Option<Replies>,
-    /// The node that answered.
+    /// The ID of the responding node.
     pub(in crate::client) node_id: u64,
 }
 
-/// Sends the request until it gets a final answer.
+/// Retries the request until it gets a response or a permanent error.
 pub(in crate::client) async fn ask(
     routes: &Arc<Routes>,
     request: &Request<'_>,
@@ -115,7 +111,7 @@ pub(in crate::client) async fn ask(
             Ok(answered) => {
                 let Answer::Refused(refusal) = &answered.first else {
                     attempts.in_flight = false;
-                    // Each node serves watches, whoever leads.
+                    // Any node serves watches, so a watch response does not identify the leader.
                     let is_led = request.to == To::Leader
                         && request.kind != FrameKind::Watch
                         && !routes.is_pinned;
@@ -160,7 +156,7 @@ async fn send(
         let frame = link.call(kind, request.encode, is_sent).await?;
         match Answer::from_frame(&frame)? {
             Answer::Large => {
-                // A transaction was applied, also if the node refuses to tell its results.
+                // A transaction has been applied, even if fetching its results is now rejected.
                 attempts.unresolved = true;
                 is_found = true;
             }
@@ -189,9 +185,9 @@ async fn send(
     Ok(Answered { first, rest, node_id })
 }
 
-/// The same request for a node that has just found a long answer. A read becomes a local one: the
-/// node has applied everything that the answer must show, and need not ask a majority again. A
-/// transaction keeps its number, so the node only reads its results.
+/// Rewrites a request for refetching a large result from the same node. A read becomes local,
+/// because the node has already applied everything that the result must include. A transaction
+/// keeps its sequence number, so the node only returns its results.
 fn asked_here(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
     let consistency = Consistency::Local;
     let mut local = Vec::new();
@@ -209,7 +205,7 @@ fn asked_here(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
     Ok(local)
 }
 
-/// Waits as the refusal demands, or returns the error that it finally means.
+/// Backs off or redirects after a temporary rejection. Returns the error for a permanent one.
 async fn on_refusal(
     routes: &Arc<Routes>,
     to: To,
@@ -227,8 +223,8 @@ async fn on_refusal(
                     attempts.redirects += 1;
                 }
                 _ => {
-                    // The leader is known and out of reach, so this node shall forward the write.
-                    // Otherwise another node may know a newer leader.
+                    // If the leader is known but unreachable, have this node forward the write.
+                    // Otherwise try another node, which may know a newer leader.
                     attempts.by_detour = elsewhere.is_some();
                     if elsewhere.is_none() {
                         routes.turn();
@@ -246,13 +242,13 @@ async fn on_refusal(
             attempts.unresolved = true;
             pause(routes, to, attempts).await;
         }
-        other => return Err(Error::from_refusal(other).expect("the others are final")),
+        other => return Err(Error::from_refusal(other).expect("all other rejections are final")),
     }
     Ok(())
 }
 
-/// Waits a little before the next try. The task that searches for the leader waits for its backoff,
-/// the others wait for a leader, or longer.
+/// Waits before the next attempt. The task that searches for the leader backs off briefly; other
+/// tasks wait until a leader is found or the maximum backoff elapses.
 async fn pause(routes: &Routes, to: To, attempts: &mut Attempts) {
     attempts.redirects = 0;
     let wait = attempts.backoff.next();
@@ -264,7 +260,7 @@ async fn pause(routes: &Routes, to: To, attempts: &mut Attempts) {
     let known = *leader.borrow_and_update();
     match routes.scout.try_acquire() {
         Ok(_scouting) => {
-            // No other task searches for the leader now. Short waits find the new one soon.
+            // This is the only task searching, so short delays are cheap and find the leader soon.
             sleep(wait.min(BACKOFF_MIN * 4)).await;
         }
         Err(_) => {
@@ -274,14 +270,14 @@ async fn pause(routes: &Routes, to: To, attempts: &mut Attempts) {
     }
 }
 
-/// Doubles from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], each with jitter.
+/// Exponential backoff with jitter, from [`BACKOFF_MIN`] to [`BACKOFF_MAX`].
 #[derive(Debug, Default)]
 pub(in crate::client) struct Backoff {
     doublings: u32,
 }
 
 impl Backoff {
-    /// The next pause.
+    /// Returns the next delay.
     pub(in crate::client) fn next(&mut self) -> Duration {
         let full = (BACKOFF_MIN * (1 << self.doublings)).min(BACKOFF_MAX);
         self.doublings = (self.doublings + 1).min(5);
@@ -289,12 +285,12 @@ impl Backoff {
     }
 }
 
-/// A random time from half of `full` to `full`, to keep clients apart.
+/// A random duration between `full / 2` and `full`, which desynchronizes clients.
 fn jitter(full: Duration) -> Duration {
     full / 2 + full.mul_f64((draw_number() % 1024) as f64 / 2048.0)
 }
 
-/// A random number. Hash seeds are random enough for what needs one here.
+/// A non-cryptographic random number, derived from the standard library's hash seeds.
 pub(in crate::client) fn draw_number() -> u64 {
     RandomState::new().build_hasher().finish()
 }

@@ -1,13 +1,11 @@
-//! The addresses of the nodes, the leader, and one connection to each node that is needed.
+//! Routing and connection pooling: tracks the members and the leader, and keeps at most one
+//! connection per address.
 //!
-//! **In and out:** hints from replies go in (`Hello`, `NotLeader`). A [`Link`] comes out, to the
-//! leader, to one node or to any.
+//! Hints in replies (`Hello`, `NotLeader`) update the routes. Each address has at most one dial in
+//! progress, shared by all tasks that need it. An address that just failed is not redialed for a
+//! while, so waiting requests do not cause a dial storm.
 //!
-//! **Always:** each address has at most one dial at a time, and all tasks that need it share it. An
-//! address that just failed is not tried again for a while, so a thousand waiting requests cause no
-//! thousand dials.
-//!
-//! **Left out:** waiting while there is no leader (`retry`).
+//! Waiting for a leader is handled by `retry`.
 
 mod state;
 mod watchdog;
@@ -29,27 +27,26 @@ use crate::proto::client::ClusterMark;
 use crate::proto::client::{HelloReply, MemberInfo};
 use crate::task;
 
-/// How long a possible leader may take to answer a dial before others are asked. The dial goes on
-/// meanwhile.
+/// How long to wait for a dial to a possible leader before trying other nodes. The dial continues
+/// in the background.
 const LEADER_PATIENCE: Duration = Duration::from_millis(300);
-/// How long a dial goes on without a waiting task. The next request may need it.
+/// How long a dial continues with no task waiting for it, in case the next request needs it.
 const ALONE_FOR: Duration = Duration::from_secs(2);
 
-/// The client's picture of the cluster.
+/// The client's view of the cluster, and its connection pool.
 #[derive(Debug)]
 pub(in crate::client) struct Routes {
     transport: Transport,
-    /// Whether only the endpoints are asked, whichever node leads.
+    /// Whether requests go only to the endpoints, whichever node is the leader.
     pub(in crate::client) is_pinned: bool,
-    /// The leader, as far as known. Tasks that wait for a leader watch it.
+    /// The last known leader. Tasks that wait for a leader subscribe to it.
     pub(in crate::client) leader: watch::Sender<Option<u64>>,
-    /// Held by the request that searches for the leader.
+    /// Held by the one request that is searching for the leader.
     pub(in crate::client) scout: Semaphore,
     state: Mutex<State>,
 }
 
 impl Routes {
-    /// Begins with the given addresses only.
     pub(in crate::client) fn new(
         transport: Transport,
         endpoints: Vec<String>,
@@ -60,7 +57,7 @@ impl Routes {
         Arc::new(Routes { transport, is_pinned, leader, scout, state })
     }
 
-    /// A connection to a node that can take the request.
+    /// Returns a connection to a node that can serve a request for this target.
     pub(in crate::client) async fn link(self: &Arc<Self>, to: To) -> Result<Arc<Link>, DialError> {
         if let To::Node(node) = to {
             let member = self.state.lock().members.get(&node).cloned();
@@ -68,7 +65,7 @@ impl Routes {
             let linked = timeout(PATIENCE, self.link_to_member(&member)).await;
             return linked.unwrap_or_else(|_| Err(DialError::silent(&member.client_address)));
         }
-        // A pinned client stays with its endpoints, whoever leads.
+        // A pinned client uses only its endpoints, whichever node is the leader.
         let is_led = to == To::Leader && !self.is_pinned;
         let leader = self.leader.borrow().filter(|_| is_led);
         if let Some(link) = self.known_link(leader) {
@@ -90,8 +87,8 @@ impl Routes {
         result
     }
 
-    /// An open connection to the leader, whatever address was dialled for it. A member's own
-    /// address may be unreachable from here. For a pinned client, the one that was taken last.
+    /// Returns any open connection to the leader, whose advertised address may be unreachable from
+    /// here. For a pinned client, returns the most recently used connection.
     fn known_link(&self, leader: Option<u64>) -> Option<Arc<Link>> {
         let mut state = self.state.lock();
         if self.is_pinned {
@@ -107,7 +104,7 @@ impl Routes {
         found
     }
 
-    /// A connection to this member. If another node answers at its address, that is an error.
+    /// Returns a connection to this member. Fails if a different node is at its address.
     pub(in crate::client) async fn link_to_member(
         self: &Arc<Self>,
         member: &MemberInfo,
@@ -117,7 +114,7 @@ impl Routes {
         link.leads_to(member).map(|()| link)
     }
 
-    /// A shared connection to this address, made if there is none.
+    /// Returns the shared connection to this address, dialing if necessary.
     pub(in crate::client) async fn link_to(
         self: &Arc<Self>,
         address: String,
@@ -147,10 +144,10 @@ impl Routes {
             Ok(result) => result.clone(),
             Err(_) => None,
         };
-        result.unwrap_or_else(|| Err(DialError::unreachable(address, "dialling was given up")))
+        result.unwrap_or_else(|| Err(DialError::unreachable(address, "the dial was canceled")))
     }
 
-    /// Dials in a task of its own, so that a caller who gives up does not end it for the others.
+    /// Runs as a separate task, so that one caller's cancellation does not affect other callers.
     async fn dial(
         self: Arc<Self>,
         address: String,
@@ -179,7 +176,7 @@ impl Routes {
             }
             Err(error) => {
                 if error.is_of_another_cluster() {
-                    tracing::warn!("not used: {error}");
+                    tracing::warn!("ignoring node at {error}");
                 }
                 let until = Instant::now() + error.down_for();
                 state.slots.insert(address, Slot::Down { until, error: error.clone() });
@@ -196,22 +193,24 @@ impl Routes {
         done.send_replace(Some(result));
     }
 
-    /// Ends connections with nodes of another cluster.
+    /// Closes connections to nodes that belong to another cluster.
     fn leave(&self, strangers: Vec<Arc<Link>>) {
         for stranger in strangers {
-            tracing::warn!("not used any more: {} is of another cluster", stranger.address);
+            tracing::warn!(
+                "disconnecting from {}: it belongs to another cluster",
+                stranger.address
+            );
             self.leader_is_lost(stranger.node_id());
             stranger.close(OF_ANOTHER_CLUSTER);
         }
     }
 
-    /// While the result lives, the connection ends soon after its node.
+    /// Pings the node while the result is held, and closes the connection if the node is dead.
     pub(in crate::client) fn guard(link: &Arc<Link>) -> Arc<Beating> {
         link.pulse.hold(|| watchdog::guard(Arc::clone(link)))
     }
 
-    /// Sets the leader. False if that node is known to be down, or is no member: the hint is old
-    /// then.
+    /// Records the leader. Returns false for a stale hint: the node is down or is not a member.
     pub(in crate::client) fn leader_is(&self, leader: u64) -> bool {
         {
             let state = self.state.lock();
@@ -224,12 +223,12 @@ impl Routes {
         true
     }
 
-    /// Forgets the leader, if it is still this one.
+    /// Forgets the leader, unless a different leader has been recorded since.
     pub(in crate::client) fn leader_is_lost(&self, leader: u64) {
         self.leader.send_if_modified(|known| known.take_if(|known| *known == leader).is_some());
     }
 
-    /// Takes a node's view of the cluster. True if that node leads, and no node has applied more.
+    /// Merges a node's view of the cluster. Returns true if it is the leader and is up to date.
     pub(in crate::client) fn hear(&self, hello: &HelloReply) -> bool {
         let learnt = self.state.lock().learn("", hello);
         let Ok(strangers) = learnt else { return false };
@@ -244,28 +243,28 @@ impl Routes {
         hello.leader == Some(hello.node_id) && hello.applied_index == self.applied_index()
     }
 
-    /// All members, as the nodes report them.
+    /// All members, as last reported by the nodes.
     pub(in crate::client) fn members(&self) -> Vec<MemberInfo> {
         self.state.lock().members.values().cloned().collect()
     }
 
-    /// The addresses that the user gave.
+    /// The endpoints configured by the user.
     pub(in crate::client) fn endpoints(&self) -> Vec<String> {
         self.state.lock().endpoints.clone()
     }
 
-    /// Whether the cluster that answers has all endpoints. Otherwise they may be of two clusters.
+    /// Whether every endpoint is known to belong to the connected cluster.
     pub(in crate::client) fn has_all_endpoints(&self) -> bool {
         self.state.lock().is_right()
     }
 
-    /// What the nodes say of the cluster.
+    /// The cluster identity reported by the nodes.
     #[cfg(feature = "server")]
     pub(in crate::client) fn mark(&self) -> ClusterMark {
         self.state.lock().mark.clone()
     }
 
-    /// The longest value that the cluster accepts.
+    /// The maximum value size that the cluster accepts.
     pub(in crate::client) fn value_bytes_max(&self) -> Option<u64> {
         self.state.lock().value_bytes_max
     }
@@ -275,12 +274,11 @@ impl Routes {
         self.state.lock().applied_index
     }
 
-    /// Whether no request can be sent any more.
     pub(in crate::client) fn is_closed(&self) -> bool {
         self.state.lock().closed
     }
 
-    /// Ends all connections and makes no more.
+    /// Closes all connections and prevents new ones.
     pub(in crate::client) async fn close(&self) {
         self.transport.renewed().await;
         self.close_links();
@@ -306,8 +304,8 @@ impl Routes {
         if let Some(member) = leader.and_then(|leader| state.members.get(&leader)) {
             return Ok((member.client_address.clone(), Some(member.name.clone())));
         }
-        // In turn. The endpoints are included, because the members' own addresses may be
-        // unreachable from here.
+        // Rotate through the candidates. Include the endpoints, because the members' advertised
+        // addresses may be unreachable from here.
         let mut choices: Vec<(String, Option<String>)> = Vec::new();
         let members = state.members.values().filter(|_| !self.is_pinned);
         choices.extend(
@@ -319,18 +317,18 @@ impl Routes {
             }
         }
         if choices.is_empty() {
-            return Err(DialError::unreachable(String::new(), "no endpoint is known"));
+            return Err(DialError::unreachable(String::new(), "no known endpoints"));
         }
         if choices.iter().any(|(address, _)| !state.is_down(address)) {
             choices.retain(|(address, _)| !state.is_down(address));
         } else if let Some(error) = state.disagreement(&choices) {
             return Err(DialError { refused: true, ..error });
         }
-        // All requests stay with a node that works; `retry` moves on after a failure.
+        // All requests stick to one working node; `retry` rotates to the next after a failure.
         Ok(choices.swap_remove(state.next % choices.len()))
     }
 
-    /// The next request without a better hint goes to another node.
+    /// Sends subsequent requests that have no leader hint to the next node.
     pub(in crate::client) fn turn(&self) {
         let mut state = self.state.lock();
         state.next = state.next.wrapping_add(1);
@@ -345,9 +343,9 @@ impl Drop for Routes {
 }
 
 const CLOSED: &str = "the client was closed";
-const OF_ANOTHER_CLUSTER: &str = "it is of another cluster";
+const OF_ANOTHER_CLUSTER: &str = "it belongs to another cluster";
 
-/// Returns once no task has waited for a dial for a while.
+/// Completes once no task has been waiting for the dial for [`ABANDONED_DIAL_TIMEOUT`].
 async fn abandoned(dial: &watch::Sender<Dialled>) {
     loop {
         dial.closed().await;

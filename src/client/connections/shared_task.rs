@@ -1,7 +1,7 @@
-//! A task that runs while somebody needs it.
+//! A reference-counted background task.
 //!
-//! A watch may hear nothing for hours, and QUIC takes long to notice a dead node. So the watches of
-//! a connection share a task that asks the node for signs of life (`routes::watchdog`).
+//! A watch may be idle for hours, and QUIC is slow to detect a dead node, so the watches of a
+//! connection share one task that pings the node (`routes::watchdog`).
 
 use std::sync::{Arc, Weak};
 
@@ -10,16 +10,16 @@ use tokio::task::AbortHandle;
 use crate::lock::Mutex;
 use crate::task;
 
-/// The place of the task.
+/// A task that runs while at least one [`TaskGuard`] exists.
 #[derive(Debug, Default)]
 pub(in crate::client) struct SharedTask(Mutex<Weak<Beating>>);
 
-/// The task runs until the last clone of this is dropped.
+/// Aborts the shared task when the last reference is dropped.
 #[derive(Debug)]
 pub(in crate::client) struct Beating(AbortHandle);
 
 impl SharedTask {
-    /// Joins those who need the task. The first one starts it.
+    /// Returns a guard that keeps the task running, and spawns the task if necessary.
     pub(in crate::client) fn hold<T>(&self, task: impl FnOnce() -> T) -> Arc<Beating>
     where
         T: Future<Output = ()> + Send + 'static,

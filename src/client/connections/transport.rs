@@ -1,12 +1,9 @@
-//! The way down to QUIC: dials a node, says hello, reads frames.
+//! The client's QUIC transport: dials a node, exchanges `Hello`, and starts the connection's tasks.
 //!
-//! **In and out:** an address goes in, perhaps with the name that the node there must have. A
-//! connection on which the node has answered our `Hello` comes out, or a [`DialError`] for people.
+//! A connection is established only once the node has replied to our `Hello`, because in TLS 1.3
+//! the server verifies the client certificate after the client has finished its handshake.
 //!
-//! **Always:** "connected" means that the node has answered. In TLS 1.3 the other side judges our
-//! certificate only after the handshake is over for us.
-//!
-//! **Left out:** the choice of the node (`routes`).
+//! Node selection is handled by `routes`.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -30,17 +27,17 @@ use crate::proto::greeting::Hello;
 use crate::quic::{self, FrameWriter, Keyring, PortKind, WriterDriver};
 use crate::task;
 
-/// How long all addresses of a name may be silent before they are dialled anew, because QUIC
-/// repeats its first packet at growing intervals. The time doubles with each round, so that it
-/// exceeds the longest path in the end.
+/// The initial timeout before all addresses of a host name are redialed, which avoids QUIC's
+/// growing retransmission intervals. It doubles with each round, so that it eventually exceeds any
+/// round-trip time.
 const ROUND_MIN: Duration = Duration::from_secs(2);
-/// Bytes that wait to be sent on one connection; callers are held back above it.
+/// The capacity of a connection's send queue. Callers wait while the queue is full.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
-/// How long a closed port may take to be reported as such.
+/// How long to wait for an ICMP error that reports a closed port.
 const REFUSED_TIMEOUT: Duration = Duration::from_millis(20);
-/// How long the notice about a closed connection may take to leave. The nodes do not depend on it.
+/// How long to wait for close frames to be sent. Nodes do not depend on receiving them.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
-/// A node makes a certificate in a millisecond, and the disk may be slow.
+/// How long closing waits for a certificate renewal, which is fast unless the disk is slow.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The socket and the certificates that all connections of a client share.
@@ -52,8 +49,8 @@ pub(in crate::client) struct Transport {
 }
 
 impl Transport {
-    /// Opens a socket. Must be called inside a tokio runtime. Certificates without `files` are
-    /// never replaced.
+    /// Opens a socket. Must be called inside a tokio runtime. Without `files`, the credentials are
+    /// never reloaded.
     pub(in crate::client) fn new(
         credentials: Credentials,
         files: Option<Files>,
@@ -64,13 +61,13 @@ impl Transport {
         Ok(Transport { endpoint, keyring: Keyring::new(credentials), files })
     }
 
-    /// A transport with certificates from files.
+    /// Creates a transport that loads its certificates from files.
     pub(in crate::client) fn of_files(certs: &Path, name: &str) -> Result<Transport, Error> {
         let (credentials, files) = Files::open(certs, name)?;
         Transport::new(credentials, Some(files))
     }
 
-    /// The certificates, read again if their files have changed.
+    /// Returns the credentials, reloading them if their files have changed.
     fn credentials(&self) -> Arc<Credentials> {
         if let Some(files) = &self.files {
             files.follow(&self.keyring);
@@ -78,8 +75,8 @@ impl Transport {
         self.keyring.current()
     }
 
-    /// Connects to node `name` at `address`, or to any node of the cluster. It goes on while no
-    /// packet comes back, and the caller decides when to give up.
+    /// Connects to node `name`, or any node of the cluster, at `address`. Keeps trying while there
+    /// is no response, so the caller must apply a timeout.
     pub(in crate::client) async fn dial(
         &self,
         address: &str,
@@ -128,7 +125,7 @@ impl Transport {
         let hello = match reply {
             Some(Ok(hello)) => hello,
             Some(Err(reason)) => return Err(DialError::unreachable(address, reason)),
-            None => return Err(DialError::unreachable(address, "it closed the connection")),
+            None => return Err(DialError::unreachable(address, "the node closed the connection")),
         };
         let node_name = quic::identity_of(&connection).map_err(|error| failed(&error))?;
         let node_name = node_name.name().to_owned();
@@ -148,21 +145,21 @@ impl Transport {
         Ok(link)
     }
 
-    /// Waits for the end of a renewal of the certificate that has begun.
+    /// Waits for a certificate renewal in progress to finish.
     pub(in crate::client) async fn renewed(&self) {
         if let Some(files) = &self.files {
             let _ = timeout(RENEWAL_TIMEOUT, files.renewing.lock()).await;
         }
     }
 
-    /// Waits a moment so that the notices about closed connections can leave.
+    /// Waits briefly for the close frames of closed connections to be sent.
     pub(in crate::client) async fn drain(&self) {
         let _ = timeout(DRAIN_TIMEOUT, self.endpoint.wait_idle()).await;
     }
 }
 
-/// Closes a connection whose `Hello` fails. Otherwise its writer would keep it until the idle
-/// timeout.
+/// Closes a connection whose `Hello` fails. Otherwise its writer task would keep it open until the
+/// idle timeout.
 struct Unfinished(Option<quinn::Connection>);
 
 impl Drop for Unfinished {
@@ -173,13 +170,13 @@ impl Drop for Unfinished {
     }
 }
 
-/// Whether the machine there reports at once that no process has the port.
+/// Whether the host promptly reports that nothing is listening on the port.
 pub(in crate::client) async fn is_refused(addr: SocketAddr) -> bool {
     let said = timeout(REFUSED_TIMEOUT, quic::unreachable(addr)).await;
     matches!(said, Ok(quic::Error::NothingListening { .. }))
 }
 
-/// Sends queued frames until the connection ends. The reader notices a forced end, and reports it.
+/// Sends queued frames until the connection closes. The reader detects and reports failures.
 async fn drive(driver: WriterDriver, send: quinn::SendStream) {
     if let Err(error) = driver.drive(send).await {
         tracing::debug!(%error, "the request stream ended");
@@ -190,6 +187,6 @@ fn hello_reply(frame: &Frame) -> Result<HelloReply, String> {
     match Answer::from_frame(frame) {
         Ok(Answer::Hello(hello)) => Ok(*hello),
         Ok(Answer::Refused(refusal)) => Err(crate::client::data::error::refusal_text(&refusal)),
-        Ok(_) | Err(_) => Err("it answers no hello: is this a client port of Quicraft?".into()),
+        Ok(_) | Err(_) => Err("invalid handshake reply: is this a Quicraft client port?".into()),
     }
 }

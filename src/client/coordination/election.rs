@@ -1,9 +1,7 @@
-//! Elections: one client at a time leads, and all others can see its value.
+//! Leader election: one client at a time is the leader, and publishes a value such as its address.
 //!
-//! **In and out:** a name and a value go in, such as an address. A [`Leadership`] comes out when it
-//! is this client's turn. [`Client::observe`] tells of each leader.
-//!
-//! **Always:** a leadership is a [`Lock`] with a value, and has all its properties.
+//! A [`Leadership`] is a [`Lock`] with a value, and has the same guarantees. [`Client::observe`]
+//! reports each new leader.
 
 use std::ops::Deref;
 
@@ -13,27 +11,26 @@ use crate::client::data::rows::Row;
 use crate::client::{Client, Error, Revision, key};
 use crate::proto::queue::Queue;
 
-/// The leadership of an election, which this client has.
+/// A guard for the leadership of an election that this client has won.
 #[derive(Debug)]
-#[must_use = "the leadership ends when this is dropped"]
+#[must_use = "the leadership is released when this is dropped"]
 pub struct Leadership {
     lock: Lock,
 }
 
-/// The leaders of an election, one after the other; made by [`Client::observe`].
+/// Follows the successive leaders of an election. Created by [`Client::observe`].
 #[derive(Debug)]
 pub struct Observer {
     client: Client,
     name: Vec<u8>,
-    /// The last leader that was told.
+    /// The leader found by the last check.
     last: Option<Row>,
-    /// The revision at which it led.
+    /// The revision of the last check.
     seen: Option<Revision>,
 }
 
 impl Client {
-    /// Runs for the leadership, and waits until this client leads. `value` is what others see of
-    /// it.
+    /// Campaigns in an election and waits until this client is the leader. Observers see `value`.
     ///
     /// # Errors
     /// As [`Client::lock`].
@@ -46,7 +43,7 @@ impl Client {
         Ok(Leadership { lock: Lock { place } })
     }
 
-    /// Takes the leadership, unless others have it or wait for it.
+    /// Becomes the leader without waiting. Returns `None` if there is a leader or other candidates.
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -59,8 +56,8 @@ impl Client {
         Ok(place.map(|place| Leadership { lock: Lock { place } }))
     }
 
-    /// The present leader of an election, or the holder of a lock: its key, its value, and the
-    /// revision that made it a candidate.
+    /// Returns the current leader of an election or the holder of a lock: its key, its value, and
+    /// the revision at which it became a candidate.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -75,10 +72,10 @@ impl Client {
 }
 
 impl Leadership {
-    /// Changes the value that others see.
+    /// Updates the value that observers see.
     ///
     /// # Errors
-    /// [`Error::Lost`] if this client does not lead any more; otherwise as [`Client::put`].
+    /// [`Error::Lost`] if this client is no longer the leader; otherwise as [`Client::put`].
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<Revision, Error> {
         let Place { client, key: own, .. } = &self.lock.place;
         let put = key(&**own).put(value).lease(self.lease());
@@ -86,7 +83,7 @@ impl Leadership {
         if done.succeeded { Ok(done.revision) } else { Err(Error::Lost) }
     }
 
-    /// Lets the next client lead.
+    /// Gives up the leadership, so that the next candidate is elected.
     ///
     /// # Errors
     /// As [`Lock::release`].
@@ -104,11 +101,11 @@ impl Deref for Leadership {
 }
 
 impl Observer {
-    /// The present leader at the first call, then each new leader, and each new value of a leader.
-    /// Waits while there is none. A leader that is followed by another one at once may be left out.
+    /// Returns the current leader on the first call, and afterwards each new leader or updated
+    /// value. Waits while there is no leader. A leader that is replaced quickly may be skipped.
     ///
     /// # Errors
-    /// As [`Client::get`]. The next call goes on.
+    /// As [`Client::get`]. The observer remains usable after an error.
     pub async fn next(&mut self) -> Result<Row, Error> {
         loop {
             if let Some(seen) = self.seen {

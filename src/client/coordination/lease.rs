@@ -1,15 +1,14 @@
 //! A lease that is kept alive in the background.
 //!
-//! **In and out:** a time goes in. A [`Lease`] comes out, whose id can be given to keys. A task
-//! renews it three times in each of its times, whichever node leads.
+//! A task sends three keep-alives per TTL, and follows leader changes.
 //!
-//! **Always:** the client counts the lease's time from the sending of the last renewal that
-//! succeeded. The cluster counts from its arrival, so the lease never ends there before it is lost
-//! here. A lease that was lost stays lost, also if the cluster is slow to end it. A process that
-//! was stopped for too long knows so at once, because no message is needed for it.
+//! The client measures the TTL from when it sent the last successful keep-alive, and the cluster
+//! from when it received it, so the client always considers the lease lost before the cluster
+//! expires it. A lost lease stays lost, even if the cluster is slow to expire it. The check is
+//! local, so a process that was paused for too long detects the loss immediately.
 //!
-//! **Left out:** machines that sleep. Their monotonic clock stands still meanwhile, so the loss is
-//! only found by the next renewal. A fencing revision protects from that, too (`lock`).
+//! The monotonic clock stops while a machine is suspended, so in that case only the next keep-alive
+//! detects the loss. A fencing revision protects against this (see `lock`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +21,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::client::{Client, Error, LeaseId};
 use crate::task;
 
-/// A lease that lives until it is closed, dropped or lost. Clones share it, and the last one ends
-/// it.
+/// A lease that is kept alive until it is closed, dropped or lost. Clones share the lease, and
+/// dropping the last clone revokes it.
 #[derive(Clone, Debug)]
 pub struct Lease {
     held: Arc<Held>,
@@ -36,14 +35,14 @@ struct Held {
     ttl: Duration,
     life: Arc<watch::Sender<Life>>,
     keeper: AbortHandle,
-    /// It ends the lease after a drop.
+    /// The runtime on which the lease is revoked after a drop.
     runtime: Handle,
 }
 
 /// The client's view of a lease.
 #[derive(Clone, Copy, Debug)]
 struct Life {
-    /// The lease is safe until then.
+    /// The earliest time at which the cluster can expire the lease.
     until: Instant,
     phase: Phase,
 }
@@ -51,16 +50,16 @@ struct Life {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Held,
-    /// Nobody may rely on it any more. The cluster may have it still.
+    /// The lease can no longer be relied on, though it may still exist in the cluster.
     Lost,
-    /// The cluster has ended it, or hears that it shall.
+    /// The lease no longer exists in the cluster, or is being revoked.
     Ended,
 }
 
 impl Client {
-    /// Makes a lease and keeps it alive. It ends with its keys when the result is closed or
-    /// dropped, or after `ttl` if this process ends or cannot reach the cluster. `ttl` counts in
-    /// whole seconds, 2 at least.
+    /// Grants a lease and keeps it alive. The lease and its keys are deleted when the result is
+    /// closed or dropped, or after `ttl` if this process exits or cannot reach the cluster. `ttl`
+    /// is rounded up to whole seconds (minimum 2).
     ///
     /// # Errors
     /// As [`Leases::grant`](crate::client::Leases::grant).
@@ -82,27 +81,27 @@ impl Client {
 }
 
 impl Lease {
-    /// Its id, for the keys that shall end with it.
+    /// The lease ID, for attaching keys.
     pub fn id(&self) -> LeaseId {
         self.held.id
     }
 
-    /// The time that each renewal gives it.
+    /// The TTL that each keep-alive restores.
     pub fn ttl(&self) -> Duration {
         self.held.ttl
     }
 
-    /// Whether it can still be relied on. This asks the clock and no node.
+    /// Whether the lease can still be relied on. Checks only the local clock.
     pub fn is_alive(&self) -> bool {
         self.held.life.borrow().is_alive()
     }
 
-    /// The moment up to which it can be relied on, if no further renewal succeeds.
+    /// The time until which the lease is valid if no further keep-alive succeeds.
     pub fn safe_until(&self) -> std::time::Instant {
         self.held.life.borrow().until.into_std()
     }
 
-    /// Returns when it can no longer be relied on: it was revoked, or its time is up.
+    /// Completes when the lease can no longer be relied on, because it was revoked or expired.
     pub async fn lost(&self) {
         let mut life = self.held.life.subscribe();
         loop {
@@ -119,12 +118,12 @@ impl Lease {
         }
     }
 
-    /// Ends the lease and removes its keys. Other clones lose it.
+    /// Revokes the lease and deletes its keys. Other clones see the lease as lost.
     ///
     /// # Errors
-    /// As [`Client::put`]. A lease that had ended before is no error.
+    /// As [`Client::put`]. It is not an error if the lease has already expired.
     pub async fn close(self) -> Result<(), Error> {
-        // One that was lost ends in the background, as after a drop.
+        // A lost lease is revoked in the background when it is dropped.
         if self.held.life.borrow().phase != Phase::Held || !self.held.end() {
             return Ok(());
         }
@@ -134,7 +133,7 @@ impl Lease {
         }
     }
 
-    /// Ends the lease, and goes on for as long as the cluster does not answer.
+    /// Revokes the lease, retrying for as long as the cluster is unavailable.
     pub(in crate::client) async fn close_for_certain(self) {
         while let Err(error) = self.held.client.leases().revoke(self.held.id).await {
             if !error.is_retryable() && error.outcome_known() {
@@ -147,7 +146,7 @@ impl Lease {
 }
 
 impl Held {
-    /// Nobody relies on it from here on. False if the cluster need not hear of it.
+    /// Stops the keep-alives and marks the lease as ended. Returns false if it already was.
     fn end(&self) -> bool {
         self.keeper.abort();
         self.life.send_if_modified(|life| life.pass_to(Phase::Ended))
@@ -160,7 +159,7 @@ impl Drop for Held {
             let (client, id) = (self.client.clone(), self.id);
             let mut farewells = self.client.inner.farewells.lock();
             while farewells.try_join_next().is_some() {}
-            // If this fails, the lease ends by itself.
+            // If the revocation fails, the lease expires.
             let revoke = async move { drop(client.leases().revoke(id).await) };
             farewells.spawn_on(revoke, &self.runtime);
         }
@@ -172,7 +171,7 @@ impl Life {
         self.phase == Phase::Held && Instant::now() < self.until
     }
 
-    /// Whether it was in an earlier phase.
+    /// Advances to `phase`. Returns whether the phase changed.
     fn pass_to(&mut self, phase: Phase) -> bool {
         let is_new = self.phase < phase;
         self.phase = self.phase.max(phase);
@@ -180,7 +179,7 @@ impl Life {
     }
 }
 
-/// Renews a lease until it is over.
+/// Sends keep-alives until the lease is lost or revoked.
 async fn keep(client: Client, id: LeaseId, ttl: Duration, life: Arc<watch::Sender<Life>>) {
     let client = client.with_timeout(ttl / RENEWALS);
     let mut pause = ttl / RENEWALS;
@@ -190,14 +189,14 @@ async fn keep(client: Client, id: LeaseId, ttl: Duration, life: Arc<watch::Sende
         let renewed = client.leases().keep(id).await;
         life.send_if_modified(|life| {
             match &renewed {
-                // Somebody may have seen it end while the answer was on its way.
+                // A caller may have seen the lease as lost while the response was in flight.
                 Ok(ttl) if life.is_alive() => {
                     life.until = sent + *ttl;
                     true
                 }
                 Ok(_) => life.pass_to(Phase::Lost),
                 Err(Error::LeaseUnknown) => life.pass_to(Phase::Ended),
-                // The cluster may be without a leader for a moment.
+                // The cluster may be temporarily without a leader.
                 Err(_) => false,
             }
         });
@@ -207,7 +206,7 @@ async fn keep(client: Client, id: LeaseId, ttl: Duration, life: Arc<watch::Sende
     life.send_if_modified(|life| life.pass_to(Phase::Lost));
 }
 
-/// Renewals in the time of a lease. So two may fail.
+/// Keep-alives per TTL, so that two in a row may fail.
 const RENEWALS: u32 = 3;
-/// The pause after a renewal that failed.
+/// The delay before retrying a failed keep-alive or revocation.
 const RETRY: Duration = Duration::from_millis(50);

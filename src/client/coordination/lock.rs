@@ -1,4 +1,4 @@
-//! Locks: one client at a time has a name.
+//! Distributed locks.
 //!
 //! ```no_run
 //! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
@@ -12,21 +12,21 @@
 //! # async fn work(_fence: u64) {}
 //! ```
 //!
-//! **In and out:** a name goes in, and a guard comes out. It has the lock until it is released or
-//! dropped, or until it is lost.
+//! A [`Lock`] guard holds the lock until it is released, dropped or lost. Waiters acquire the lock
+//! in FIFO order.
 //!
-//! **Always:** whoever came first has the lock first. A client loses its lock before the cluster
-//! gives it to the next one, by its own clock ([`Lease`](crate::client::Lease)). No clock helps a
-//! process that was stopped in the middle of a write to somewhere else. So each holder has a
-//! fencing revision, greater than all revisions before it: the written service refuses lower ones.
-//! Writes to this cluster can have the condition [`Lock::is_mine`] instead.
+//! By its own clock, a client loses the lock before the cluster grants it to the next waiter (see
+//! [`Lease`](crate::client::Lease)). That does not protect a process that is paused in the middle
+//! of a write to an external service. Each holder therefore has a fencing revision, greater than
+//! that of all earlier holders, and the external service should reject lower ones. Writes to this
+//! cluster can use the [`Lock::is_mine`] condition instead.
 
 use std::time::Duration;
 
 use super::queue::Place;
 use crate::client::{Client, Condition, Error, LeaseId, Revision};
 
-/// A lock that this client has.
+/// A guard for a distributed lock that this client holds.
 #[derive(Debug)]
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
@@ -34,22 +34,22 @@ pub struct Lock {
 }
 
 impl Client {
-    /// Takes a lock. Waits for as long as others have it. If the waiting is given up, nobody waits
-    /// for this client.
+    /// Acquires a lock, waiting for as long as other clients hold it. Dropping the future removes
+    /// this client from the wait queue.
     ///
-    /// If the cluster forgets this client while it waits, it waits again as the last one. So it
-    /// waits through any fault of the cluster.
+    /// If this client's lease expires while it waits, it rejoins the queue at the end, so the wait
+    /// survives any cluster outage.
     ///
-    /// If this process ends or cannot reach the cluster, the lock is free after 10 seconds;
-    /// [`Client::with_lock_ttl`] sets another time.
+    /// If this process exits or cannot reach the cluster, the lock is released after 10 seconds.
+    /// Use [`Client::with_lock_ttl`] to change that.
     ///
     /// # Errors
-    /// As [`Client::put`], if the waiting cannot begin.
+    /// As [`Client::put`], if the client cannot join the wait queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
         Ok(Lock { place: Place::wait(self, name.as_ref(), b"").await? })
     }
 
-    /// Takes a lock, unless others have it or wait for it. [`Client::leader_of`] says who.
+    /// Acquires a lock unless others hold or await it. [`Client::leader_of`] returns the holder.
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -58,61 +58,60 @@ impl Client {
         Ok(place.map(|place| Lock { place }))
     }
 
-    /// A client with the same connections and session, whose locks and elections are free this long
-    /// after their holder ended or was cut off. It counts in whole seconds, 2 at least.
+    /// Returns a client that shares these connections and this session, but whose locks and
+    /// elections use this lease TTL, rounded up to whole seconds (minimum 2).
     pub fn with_lock_ttl(&self, ttl: Duration) -> Client {
         Client { lock_ttl: ttl, ..self.clone() }
     }
 }
 
 impl Lock {
-    /// The revision at which this client took its place. It is greater than the revision of every
-    /// earlier holder.
+    /// The revision at which this client joined the wait queue. It is greater than that of every
+    /// earlier holder, so it can serve as a fencing token.
     pub fn fencing_revision(&self) -> Revision {
         self.place.revision
     }
 
-    /// The key that stands for this client: `NAME/LEASE`.
+    /// The key that represents this holder: `NAME/LEASE`.
     pub fn key(&self) -> &[u8] {
         &self.place.key
     }
 
-    /// The lease that keeps the lock. Other keys may end with it, too.
+    /// The lease that backs the lock. Other keys may be attached to it.
     pub fn lease(&self) -> LeaseId {
         self.place.lease.id()
     }
 
-    /// Whether the lock can still be relied on, by this process's clock. It does not notice that
-    /// somebody has removed the key; [`Lock::lost`] does.
+    /// Whether the lock can still be relied on, according to the local clock. Unlike
+    /// [`Lock::lost`], this does not detect that the lock's key was deleted.
     pub fn is_held(&self) -> bool {
         self.place.lease.is_alive()
     }
 
-    /// The moment up to which the lock can be relied on, if the cluster is not reached any more.
+    /// The time until which the lock is held if the cluster becomes unreachable.
     pub fn safe_until(&self) -> std::time::Instant {
         self.place.lease.safe_until()
     }
 
-    /// Returns when the lock can no longer be relied on: its time is up, or somebody has removed
-    /// its key or its lease.
+    /// Completes when the lock can no longer be relied on, because its lease expired or was
+    /// revoked, or its key was deleted.
     pub async fn lost(&self) {
         self.place.lost().await;
     }
 
-    /// Holds as long as this client has the lock: a condition for transactions, which then happen
-    /// only under the lock.
+    /// A transaction condition that holds only while this client holds the lock.
     pub fn is_mine(&self) -> Condition {
         self.place.condition()
     }
 
-    /// Gives the lock to the next client.
+    /// Releases the lock to the next waiter.
     ///
     /// # Errors
-    /// As [`Client::put`]. The lock is free after its time at the latest.
+    /// As [`Client::put`]. Even after an error, the lock is released when its TTL expires.
     pub async fn release(self) -> Result<(), Error> {
         self.place.lease.close().await
     }
 }
 
-/// How long a lock outlives its holder, if nothing else is said.
+/// The default TTL of a lock's lease.
 pub(in crate::client) const LOCK_TTL: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! Recipes over keys and leases: locks and elections. Both are places in a `queue`.
+//! Locks and elections, built from keys and leases on top of a shared wait `queue`.
 
 pub(super) mod election;
 pub(super) mod lease;

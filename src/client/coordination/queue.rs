@@ -1,14 +1,14 @@
-//! A queue for something that one client at a time may have: the way of locks and elections.
+//! The FIFO wait queue behind locks and elections.
 //!
-//! **In and out:** each client that waits has a key of its own, which ends with its lease. The key
-//! that was created first has its turn. Each waits only for the key before its own.
+//! Each waiter creates a key that is attached to its lease. The key with the lowest create revision
+//! is the holder, and every other waiter watches only its predecessor's key.
 //!
-//! **Always:**
-//! - Keys and order are the same as in etcd's tools ([`Queue`]), so both kinds of clients respect
-//!   each other. The revision that created a key is greater than the revisions of all who had their
-//!   turn before. It serves as the fencing revision.
-//! - A client that loses its place while it waits has nothing else to lose. So it takes the last
-//!   place again, for as long as its caller waits.
+//! # Invariants
+//!
+//! - The key layout and order match etcd's recipes ([`Queue`]), so native and etcd clients exclude
+//!   each other.
+//! - A key's create revision exceeds that of all earlier holders, and is the fencing revision.
+//! - A waiter that loses its entry holds nothing yet, so it can safely rejoin at the end.
 
 use std::time::Duration;
 
@@ -22,77 +22,72 @@ use crate::client::{
     key, range,
 };
 use crate::proto::queue::Queue;
-use crate::task::Boxed;
 
-/// A place in a queue.
+/// One client's entry in a wait queue.
 #[derive(Debug)]
 pub(in crate::client) struct Place {
     pub(in crate::client) client: Client,
-    /// Its own, so that the place is free as soon as it is dropped.
+    /// A dedicated lease, so that dropping the entry removes it from the queue.
     pub(in crate::client) lease: Lease,
     queue: Queue,
     pub(in crate::client) key: Vec<u8>,
     /// The revision that created the key.
     pub(in crate::client) revision: Revision,
-    /// Whether it was the first at its creation.
+    /// Whether the entry was at the head of the queue when it was created.
     is_first: bool,
 }
 
 impl Place {
-    /// Takes the last place of a queue, and waits for its turn. An error ends the waiting only
-    /// before there was a place, or if it would come again.
-    pub(in crate::client) fn wait<'a>(
-        client: &'a Client,
-        name: &'a [u8],
-        value: &'a [u8],
-    ) -> Boxed<'a, Result<Place, Error>> {
-        Box::pin(async move {
-            let mut has_waited = false;
-            loop {
-                let error = match Place::take(client, name, value).await {
-                    Ok(place) => match place.turn().await {
-                        Ok(()) => return Ok(place),
-                        Err(error) => {
-                            has_waited = true;
-                            // Before the new place is taken, which would be behind this one.
-                            place.lease.close_for_certain().await;
-                            error
-                        }
-                    },
-                    Err(error) => error,
-                };
-                let may_pass = error.is_retryable() || !error.outcome_known();
-                if error != Error::Lost && !(has_waited && may_pass) {
-                    return Err(error);
-                }
-                sleep(RETRY).await;
+    /// Joins a queue and waits to reach its head. Fails only if the client cannot join initially,
+    /// or if an error is permanent.
+    pub(in crate::client) async fn wait(
+        client: &Client,
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<Place, Error> {
+        let mut has_waited = false;
+        loop {
+            let error = match Place::take(client, name, value).await {
+                Ok(place) => match place.turn().await {
+                    Ok(()) => return Ok(place),
+                    Err(error) => {
+                        has_waited = true;
+                        // Remove the old entry first, or the new entry would wait behind it.
+                        place.lease.close_for_certain().await;
+                        error
+                    }
+                },
+                Err(error) => error,
+            };
+            let may_pass = error.is_retryable() || !error.outcome_known();
+            if error != Error::Lost && !(has_waited && may_pass) {
+                return Err(error);
             }
-        })
+            sleep(RETRY).await;
+        }
     }
 
-    /// Takes a place if it is the first one.
-    pub(in crate::client) fn take_first<'a>(
-        client: &'a Client,
-        name: &'a [u8],
-        value: &'a [u8],
-    ) -> Boxed<'a, Result<Option<Place>, Error>> {
-        Box::pin(async move {
-            let place = Place::take(client, name, value).await?;
-            if place.before().await?.0.is_none() {
-                return Ok(Some(place));
-            }
-            place.lease.close().await?;
-            Ok(None)
-        })
+    /// Joins a queue only if the new entry would be at its head.
+    pub(in crate::client) async fn take_first(
+        client: &Client,
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<Option<Place>, Error> {
+        let place = Place::take(client, name, value).await?;
+        if place.before().await?.0.is_none() {
+            return Ok(Some(place));
+        }
+        place.lease.close().await?;
+        Ok(None)
     }
 
-    /// Takes the last place of a queue.
+    /// Appends an entry to a queue.
     async fn take(client: &Client, name: &[u8], value: &[u8]) -> Result<Place, Error> {
         check_key(name)?;
         let lease = client.lease(client.lock_ttl).await?;
         let queue = Queue::of(name);
         let own = queue.place(lease.id());
-        // Nobody else has this lease, so the key is a new one.
+        // The key contains a fresh lease ID, so it cannot exist yet.
         let put = key(&*own).put(value).lease(lease.id());
         let done = client.txn().then(put).then(first(&queue)).commit().await;
         let done = done.map_err(|error| match error {
@@ -104,7 +99,7 @@ impl Place {
         Ok(Place { client: client.clone(), lease, queue, key: own, revision, is_first })
     }
 
-    /// Waits for its turn.
+    /// Waits until this entry is at the head of the queue.
     async fn turn(&self) -> Result<(), Error> {
         let turn = async {
             loop {
@@ -124,7 +119,7 @@ impl Place {
         }
     }
 
-    /// The place right before this one, and the revision at which it is there.
+    /// Returns the preceding entry, if any, and the revision at which the queue was read.
     async fn before(&self) -> Result<(Option<Row>, Revision), Error> {
         if self.is_first {
             return Ok((None, self.revision));
@@ -136,58 +131,52 @@ impl Place {
         Ok((places.pop(), at))
     }
 
-    /// Returns when the place is lost.
-    pub(in crate::client) fn lost(&self) -> Boxed<'_, ()> {
-        Box::pin(async move {
-            let own = key(&*self.key);
-            let has_lease = own.lease(Relation::Equal, self.lease.id());
-            let look = Txn::new().when(self.condition()).when(has_lease).then(own.get());
-            let removed = async {
-                loop {
-                    match self.client.transact(&look).await {
-                        Ok(found) if found.succeeded => {
-                            change(&self.client, &own, found.revision).await;
-                        }
-                        Err(error) if error.is_retryable() => sleep(RETRY).await,
-                        Ok(_) | Err(_) => return,
+    /// Completes when this entry's key is deleted or its lease is lost.
+    pub(in crate::client) async fn lost(&self) {
+        let own = key(&*self.key);
+        let has_lease = own.lease(Relation::Equal, self.lease.id());
+        let look = Txn::new().when(self.condition()).when(has_lease).then(own.get());
+        let removed = async {
+            loop {
+                match self.client.transact(&look).await {
+                    Ok(found) if found.succeeded => {
+                        change(&self.client, &own, found.revision).await;
                     }
+                    Err(error) if error.is_retryable() => sleep(RETRY).await,
+                    Ok(_) | Err(_) => return,
                 }
-            };
-            tokio::select! {
-                () = removed => {}
-                () = self.lease.lost() => {}
             }
-        })
+        };
+        tokio::select! {
+            () = removed => {}
+            () = self.lease.lost() => {}
+        }
     }
 
-    /// The place is not lost. For a transaction.
+    /// A transaction condition that holds while this entry exists.
     pub(in crate::client) fn condition(&self) -> Condition {
         key(&*self.key).create_revision(Relation::Equal, self.revision)
     }
 }
 
-/// The first place of a queue: whoever has its turn. The second result is the revision at which
-/// that is so.
-pub(in crate::client) fn holder<'a>(
-    client: &'a Client,
-    name: &'a [u8],
-) -> Boxed<'a, Result<(Option<Row>, Revision), Error>> {
-    Box::pin(async move {
-        let queue = Queue::of(name);
-        let done = client.txn().then(first(&queue)).commit().await?;
-        match done.rows(0).first() {
-            Some(row) if !is_place(&queue, row) => {}
-            first => return Ok((first.cloned(), done.revision)),
-        }
-        let (places, at) = places(client, &queue).await?;
-        let Some(first) = places.first() else { return Ok((None, at)) };
-        let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
-        Ok((done.rows(0).first().cloned(), at))
-    })
+/// Returns the entry at the head of a queue, and the revision at which the queue was read.
+pub(in crate::client) async fn holder(
+    client: &Client,
+    name: &[u8],
+) -> Result<(Option<Row>, Revision), Error> {
+    let queue = Queue::of(name);
+    let done = client.txn().then(first(&queue)).commit().await?;
+    match done.rows(0).first() {
+        Some(row) if !is_place(&queue, row) => {}
+        first => return Ok((first.cloned(), done.revision)),
+    }
+    let (places, at) = places(client, &queue).await?;
+    let Some(first) = places.first() else { return Ok((None, at)) };
+    let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
+    Ok((done.rows(0).first().cloned(), at))
 }
 
-/// All places of a queue in their order, without their values, and the revision at which they are
-/// there.
+/// Returns all entries in queue order, without values, and the revision at which they were read.
 async fn places(client: &Client, queue: &Queue) -> Result<(Vec<Row>, Revision), Error> {
     let all = ScanRequest::range(&*queue.from, &*queue.to);
     let mut rows = client.scan(ScanRequest { mode: ScanMode::Keys, ..all }).await?;
@@ -205,36 +194,30 @@ fn is_place(queue: &Queue, row: &Row) -> bool {
     queue.has(&row.key, row.lease, row.version)
 }
 
-/// The key of a queue's range that was created first. It need not be a place.
+/// Reads the oldest key in a queue's range, which is not necessarily a queue entry.
 fn first(queue: &Queue) -> Read {
     all_keys(queue).get().sort(Sort::CreateRevision).limit(1)
 }
 
-/// All keys of a queue's range.
+/// The key range of a queue.
 pub(in crate::client) fn all_keys(queue: &Queue) -> Keys {
     range(&*queue.from, &*queue.to)
 }
 
-/// Returns once some key may have changed after a revision. It may also return without a change, so
-/// the caller looks again.
-pub(in crate::client) fn change<'a>(
-    client: &'a Client,
-    keys: &'a Keys,
-    after: Revision,
-) -> Boxed<'a, ()> {
-    Box::pin(async move {
-        let hasty = client.with_timeout(client.timeout().min(PATIENCE));
-        match hasty.watch(keys.clone()).since(after + 1).start().await {
-            // After an error the caller looks again, as after a change.
-            Ok(mut changes) => drop(changes.next().await),
-            Err(_) => sleep(POLL).await,
-        }
-    })
+/// Waits for a change to `keys` after a revision. May return spuriously, so the caller must
+/// recheck.
+pub(in crate::client) async fn change(client: &Client, keys: &Keys, after: Revision) {
+    let hasty = client.with_timeout(client.timeout().min(PATIENCE));
+    match hasty.watch(keys.clone()).since(after + 1).start().await {
+        // Treat an error like a change: the caller rechecks.
+        Ok(mut changes) => drop(changes.next().await),
+        Err(_) => sleep(POLL).await,
+    }
 }
 
-/// The pause while the cluster does not answer.
+/// The delay between retries while the cluster is unavailable.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long a node may take to begin a watch. The caller looks again then.
+/// How long a node may take to start a watch before the caller rechecks the queue.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How often the caller looks if the cluster refuses watches.
+/// The polling interval if the cluster rejects watches.
 const POLL: Duration = Duration::from_millis(50);

@@ -1,51 +1,51 @@
-//! Conditions of a transaction.
+//! Transaction conditions.
 //!
-//! **Always:** a condition on several keys holds if it holds for each of them. A missing key has no
-//! value, which neither equals nor differs from any other. Its numbers are 0. A range without keys
-//! counts as a missing key.
+//! A condition on a range holds if it holds for every key in the range. For a missing key, value
+//! comparisons are always false (even `NotEqual`), and the version, revisions and lease are 0. An
+//! empty range is treated as a missing key.
 
 use crate::client::{Keys, LeaseId, Revision};
 use crate::proto::txn::{Compare, Operand};
 
 pub use crate::proto::txn::Relation;
 
-/// A condition; made by the methods of [`Keys`], such as [`Keys::exists`].
+/// A transaction condition, created by methods of [`Keys`] such as [`Keys::exists`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
     pub(crate) keys: Keys,
     relation: Relation,
-    /// Everything but the value.
+    /// The operand to compare with. The bytes of a value operand are stored in `value`.
     operand: Operand<'static>,
     value: Vec<u8>,
 }
 
 impl Keys {
-    /// The key is there; of a range at least one.
+    /// Holds if the key exists, or if the range contains at least one key.
     pub fn exists(&self) -> Condition {
         self.version(Relation::Greater, 0)
     }
 
-    /// The key is not there; of a range none.
+    /// Holds if the key does not exist, or if the range is empty.
     pub fn is_missing(&self) -> Condition {
         self.version(Relation::Equal, 0)
     }
 
-    /// The key has this value.
+    /// Holds if the key has this value.
     pub fn has_value(&self, value: impl Into<Vec<u8>>) -> Condition {
         self.value(Relation::Equal, value)
     }
 
-    /// This revision wrote the key last.
+    /// Holds if the key was last modified at this revision.
     pub fn has_revision(&self, revision: Revision) -> Condition {
         self.revision(Relation::Equal, revision)
     }
 
-    /// Compares the value. Values are ordered by their bytes.
+    /// Compares the value, in lexicographic byte order.
     pub fn value(&self, relation: Relation, value: impl Into<Vec<u8>>) -> Condition {
         Condition { value: value.into(), ..self.condition(relation, Operand::Value(&[])) }
     }
 
-    /// Compares the number of writes since the key was created.
+    /// Compares the version: the number of writes since the key was created.
     pub fn version(&self, relation: Relation, version: u64) -> Condition {
         self.condition(relation, Operand::Version(version))
     }
@@ -55,12 +55,12 @@ impl Keys {
         self.condition(relation, Operand::CreateRevision(revision))
     }
 
-    /// Compares the revision that wrote the value.
+    /// Compares the revision that last modified the key.
     pub fn revision(&self, relation: Relation, revision: Revision) -> Condition {
         self.condition(relation, Operand::Revision(revision))
     }
 
-    /// Compares the lease; [`LeaseId::NONE`] for a key without one.
+    /// Compares the lease ID, which is [`LeaseId::NONE`] for a key without a lease.
     pub fn lease(&self, relation: Relation, lease: LeaseId) -> Condition {
         self.condition(relation, Operand::Lease(lease))
     }
@@ -71,7 +71,7 @@ impl Keys {
 }
 
 impl Condition {
-    /// The condition as a message has it.
+    /// Converts the condition to its wire format.
     pub(in crate::client) fn wire(&self) -> Compare<'_> {
         let operand = match self.operand {
             Operand::Value(_) => Operand::Value(&self.value),

@@ -1,4 +1,4 @@
-//! Errors of the client, named for what the caller can do about them.
+//! The client's error type.
 
 use std::time::Duration;
 
@@ -9,197 +9,195 @@ use crate::proto::greeting::Versions;
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::text;
 
-/// Why an operation failed. Nothing was written, unless the error is [`Error::Unknown`],
-/// [`Error::ResultsLost`], or an [`Error::Timeout`] that says so. [`Error::may_have_happened`]
-/// covers all three.
+/// The reason an operation failed. Nothing was written unless the error is [`Error::Unknown`],
+/// [`Error::ResultsLost`], or an [`Error::Timeout`] with `may_have_happened` set.
+/// [`Error::may_have_happened`] checks for all three.
 ///
-/// Text from nodes is escaped and stays on one line.
+/// Text received from nodes is escaped and contains no line breaks.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// No node answered; each address with its cause. Nothing was written.
+    /// No node responded. Nothing was written.
     #[error("{}", unreachable_text(.tried))]
     Unreachable {
-        /// The addresses, each with its cause.
+        /// Each address that was tried, with the reason it failed.
         tried: Vec<(String, String)>,
     },
-    /// A node was reached, but one side does not accept the other's certificate.
+    /// A node was reached, but one side rejected the other's certificate.
     #[error("{address}: {reason}")]
     Rejected {
         /// The node's address.
         address: String,
-        /// Which certificate is not accepted and why.
+        /// Which certificate was rejected, and why.
         reason: String,
     },
-    /// The node and this client have no version of the protocol in common.
+    /// The node and this client have no protocol version in common.
     #[error("{address}: {}", .theirs.disagreement("the node", "this client"))]
     OtherVersions {
         /// The node's address.
         address: String,
-        /// What the node speaks.
+        /// The protocol versions that the node supports.
         theirs: Versions,
     },
-    /// The operation was not answered by its deadline.
+    /// The operation did not complete before its deadline.
     #[error("{}", timeout_text(*.may_have_happened, .last))]
     Timeout {
-        /// Whether a write may have been applied, or may still be.
+        /// Whether a write may have been applied, or may still be applied.
         may_have_happened: bool,
-        /// The last obstacle, if there was one.
+        /// The error of the last failed attempt, if any.
         last: Option<String>,
     },
-    /// The write may or may not have been applied, and a retry cannot tell, because its session is
-    /// gone.
-    #[error("it is not known whether the write happened: read the key before writing again")]
+    /// The write may or may not have been applied. A retry cannot determine which, because the
+    /// session that deduplicates the write has expired.
+    #[error("the outcome of the write is unknown: read the key before writing again")]
     Unknown,
-    /// The write was applied, but its results cannot be read. They are longer than a message, or
-    /// their revision was compacted before a retry could read them.
-    #[error("it was applied at revision {revision}, but its results cannot be read")]
+    /// The write was applied, but its results cannot be read: they exceed the maximum message size,
+    /// or their revision was compacted before a retry could read them.
+    #[error("the write was applied at revision {revision}, but its results cannot be read")]
     ResultsLost {
         /// The revision of the write.
         revision: u64,
     },
-    /// A key must have 1 to [`KEY_BYTES_MAX`] bytes.
-    #[error("a key has 1 to {KEY_BYTES_MAX} bytes, this one has {bytes}")]
+    /// The key is empty or longer than [`KEY_BYTES_MAX`] bytes.
+    #[error("a key must be 1 to {KEY_BYTES_MAX} bytes long (got {bytes})")]
     KeyInvalid {
-        /// The length of the refused key.
+        /// The length of the rejected key.
         bytes: usize,
     },
-    /// The value is longer than allowed, or would become so.
-    #[error("a value has at most {limit} bytes")]
+    /// The value exceeds the size limit, or would exceed it after an append.
+    #[error("value too large: the limit is {limit} bytes")]
     TooLarge {
         /// The limit in bytes.
         limit: u64,
     },
-    /// The cluster has no room for more data; reads and deletes still work.
-    #[error("the cluster has no room for more data")]
+    /// The cluster is out of space. Reads and deletes still work.
+    #[error("the cluster is out of space")]
     NoSpace,
     /// The certificate's role does not allow the request.
-    #[error("not allowed for a certificate with the role {role:?}")]
+    #[error("permission denied for a certificate with role {role:?}")]
     Denied {
         /// The role of the certificate.
         role: String,
     },
-    /// The node refuses the request as invalid.
-    #[error("refused: {reason}")]
+    /// The request was rejected as invalid.
+    #[error("rejected: {reason}")]
     Invalid {
-        /// The problem.
+        /// Why the request is invalid.
         reason: String,
     },
-    /// The revision is compacted.
-    #[error("that revision is gone, the oldest is {oldest}")]
+    /// The requested revision has been compacted.
+    #[error("revision has been compacted (oldest available: {oldest})")]
     Compacted {
         /// The oldest readable revision.
         oldest: u64,
     },
-    /// The revision is yet to come.
-    #[error("that revision is yet to come, the newest is {newest}")]
+    /// The requested revision is in the future.
+    #[error("revision is in the future (current revision: {newest})")]
     FutureRevision {
-        /// The newest revision.
+        /// The current revision.
         newest: u64,
     },
-    /// The moment is from before the readable history.
+    /// The requested time is older than the retained history.
     #[error(
-        "the readable history does not have that moment: it begins {} s ago, with revision \
+        "the requested time is before the retained history, which starts {} s ago at revision \
          {oldest}",
         .ago.as_secs()
     )]
     BeforeHistory {
         /// The oldest readable revision.
         oldest: u64,
-        /// How long ago the first moment was that the readable history has.
+        /// The age of the oldest retained history.
         ago: Duration,
     },
     /// The condition of a write does not hold. Nothing was written.
     #[error("{}", condition_text(.found))]
     ConditionFailed {
-        /// The present value; `None` if the key is not there.
+        /// The current value, or `None` if the key does not exist.
         found: Option<Value>,
     },
-    /// A key does not exist whose old value was to be written again.
+    /// The write keeps the key's value or lease, but the key does not exist.
     #[error("the key does not exist")]
     KeyMissing,
-    /// There is no such lease: it has ended, or never began.
-    #[error("there is no such lease: it has ended, or never began")]
+    /// The lease has expired, was revoked, or never existed.
+    #[error("lease not found: it has expired, was revoked, or never existed")]
     LeaseUnknown,
-    /// There is a lease with this id already.
-    #[error("there is a lease with this id already")]
+    /// A lease with this ID already exists.
+    #[error("a lease with this ID already exists")]
     LeaseExists,
-    /// The cluster has as many leases as it can have.
+    /// The cluster has reached its maximum number of leases.
     #[error("the cluster has too many leases")]
     TooManyLeases,
-    /// A lock or the leadership of an election is lost, or the place in its queue: the lease has
-    /// ended, or somebody has removed the key.
-    #[error("the lock is lost: its lease has ended, or its key was removed")]
+    /// A lock, an election's leadership, or a position in their wait queue was lost, because its
+    /// lease expired or its key was deleted.
+    #[error("the lock was lost: its lease expired or its key was deleted")]
     Lost,
-    /// The cluster does not know this kind of write yet: some member runs an older version.
+    /// The cluster does not support this write yet, because a member runs an older version.
     #[error(
-        "the write needs feature level {needed}, and the cluster has {level}: it rises by itself \
-         once all members run a newer quicraft"
+        "the write requires feature level {needed}, but the cluster is at level {level}: the \
+         level rises automatically once all members are upgraded"
     )]
     LevelTooLow {
-        /// The level that the write needs.
+        /// The feature level that the write requires.
         needed: u32,
-        /// The level that the cluster has.
+        /// The cluster's current feature level.
         level: u32,
     },
-    /// No member of the cluster has this id.
+    /// No member of the cluster has this ID.
     #[error("the cluster has no node {node_id}")]
     NoSuchNode {
-        /// The requested id.
+        /// The requested node ID.
         node_id: u64,
     },
-    /// Another node answers at the address of the requested one, for example after a member was
-    /// replaced.
-    #[error("{address} is {found} now, not {asked}")]
+    /// A different node is at the requested node's address, such as after a member was replaced.
+    #[error("{address} is now {found}, not {asked}")]
     WrongNode {
-        /// The address.
+        /// The address that was dialed.
         address: String,
         /// The requested node.
         asked: String,
-        /// The node that answers.
+        /// The node that responded.
         found: String,
     },
-    /// The endpoints are of two clusters that have one authority, so the client cannot know which
-    /// one is meant. Or a known node is of another cluster now. Nothing was written.
+    /// The endpoints belong to two clusters that share a CA, so the client cannot choose one, or a
+    /// known node now belongs to another cluster. Nothing was written.
     #[error(
-        "{address} is of another cluster than the others: its members are {found}, theirs are \
-         {known}"
+        "{address} belongs to a different cluster: its members are {found}, but the other \
+         endpoints report {known}"
     )]
     OtherCluster {
-        /// The address of the node that does not fit to the others.
+        /// The address of the node that belongs to a different cluster.
         address: String,
-        /// The names of the members of its cluster.
+        /// The member names reported by that node.
         found: String,
-        /// The names of the members that the others have.
+        /// The member names reported by the other nodes.
         known: String,
     },
-    /// An invalid endpoint.
-    #[error("{endpoint} is no endpoint: {reason}")]
+    /// An endpoint is invalid.
+    #[error("invalid endpoint {endpoint}: {reason}")]
     Endpoint {
         /// The endpoint as it was given.
         endpoint: String,
-        /// The problem.
+        /// Why the endpoint is invalid.
         reason: String,
     },
-    /// The certificates cannot be used.
+    /// The client's certificates cannot be loaded or are invalid.
     #[error("{0}")]
     Credentials(String),
     /// A local resource is not available, such as a socket.
     #[error("{0}")]
     Local(String),
-    /// A node sent a reply that does not fit the request. It runs another version or another
-    /// program.
-    #[error("node {node_id} answered with something else than expected: {what}")]
+    /// A node sent an unexpected response: it runs an incompatible version, or is not Quicraft.
+    #[error("unexpected response from node {node_id}: {what}")]
     Protocol {
-        /// The node.
+        /// The ID of the node that responded.
         node_id: u64,
-        /// The problem.
+        /// What was wrong with the response.
         what: String,
     },
-    /// A scan broke off because its node was lost. The rows so far are right, the rest is missing.
-    #[error("the scan broke off: {reason}")]
+    /// A scan was interrupted by the loss of its node. The rows so far are valid but incomplete.
+    #[error("the scan was interrupted: {reason}")]
     ScanBroken {
-        /// The cause.
+        /// Why the scan was interrupted.
         reason: String,
     },
     /// The client was closed.
@@ -208,17 +206,17 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a write that ended with this error may have been applied all the same.
+    /// Whether a write that failed with this error may nevertheless have been applied.
     pub fn may_have_happened(&self) -> bool {
         !self.outcome_known() || matches!(self, Error::ResultsLost { .. })
     }
 
-    /// Whether it is certain what became of a write that ended with this error.
+    /// Whether it is known if a write that failed with this error was applied.
     pub fn outcome_known(&self) -> bool {
         !matches!(self, Error::Unknown | Error::Timeout { may_have_happened: true, .. })
     }
 
-    /// Whether the same call may succeed a little later, and cannot do a write twice.
+    /// Whether retrying the call later may succeed, with no risk of applying a write twice.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Timeout { may_have_happened, .. } => !may_have_happened,
@@ -231,13 +229,13 @@ impl Error {
         }
     }
 
-    /// The error for an outcome after which nothing was applied; `None` for any other outcome.
+    /// Maps an outcome that applied nothing to an error. Returns `None` for other outcomes.
     pub(in crate::client) fn from_outcome(outcome: Outcome, key_bytes: usize) -> Option<Error> {
         Some(match outcome {
             Outcome::TooLarge { limit } => Error::TooLarge { limit },
             Outcome::KeyInvalid => Error::KeyInvalid { bytes: key_bytes },
             Outcome::TxnInvalid => {
-                Error::Invalid { reason: "the transaction makes no sense".to_owned() }
+                Error::Invalid { reason: "the transaction is invalid".to_owned() }
             }
             Outcome::KeyMissing => Error::KeyMissing,
             Outcome::LeaseUnknown => Error::LeaseUnknown,
@@ -249,7 +247,7 @@ impl Error {
         })
     }
 
-    /// The error for a final refusal, or `None` for one after which another try may succeed.
+    /// Maps a permanent rejection to an error. Returns `None` if a retry may succeed.
     pub(in crate::client) fn from_refusal(refusal: &Refusal) -> Option<Error> {
         Some(match refusal {
             Refusal::NotLeader { .. } | Refusal::Busy { .. } | Refusal::Unknown => return None,
@@ -267,22 +265,22 @@ impl Error {
 
 fn unreachable_text(tried: &[(String, String)]) -> String {
     match tried {
-        [] => "no endpoint is known".into(),
+        [] => "no known endpoints".into(),
         [(address, cause)] => format!("{address}: {cause}"),
         _ => {
             let each: Vec<_> =
                 tried.iter().map(|(address, cause)| format!("{address} ({cause})")).collect();
-            format!("no node answers: {}", each.join(", "))
+            format!("no node is reachable: {}", each.join(", "))
         }
     }
 }
 
 fn condition_text(found: &Option<Value>) -> String {
     match found {
-        None => "the condition does not hold: the key is not there".to_owned(),
+        None => "condition failed: the key does not exist".to_owned(),
         Some(found) => {
             let Value { revision, .. } = found;
-            format!("the condition does not hold: the key has a value of revision {revision}")
+            format!("condition failed: the key was last modified at revision {revision}")
         }
     }
 }
@@ -290,18 +288,18 @@ fn condition_text(found: &Option<Value>) -> String {
 fn timeout_text(may_have_happened: bool, last: &Option<String>) -> String {
     const OPEN: &str = "the write may or may not have happened";
     match (last, may_have_happened) {
-        (None, false) => "no answer in time".to_owned(),
-        (None, true) => format!("no answer in time: {OPEN}"),
-        (Some(last), false) => format!("no answer in time: {last}"),
-        (Some(last), true) => format!("no answer in time: {last}; {OPEN}"),
+        (None, false) => "timed out".to_owned(),
+        (None, true) => format!("timed out: {OPEN}"),
+        (Some(last), false) => format!("timed out: {last}"),
+        (Some(last), true) => format!("timed out: {last}; {OPEN}"),
     }
 }
 
-/// The text of a refusal, for requests that go on or end after it.
+/// Describes a rejection, whether it is temporary or permanent.
 pub(in crate::client) fn refusal_text(refusal: &Refusal) -> String {
     match refusal {
-        Refusal::NotLeader { leader: Some(leader) } => format!("not the leader, node {leader} is"),
-        Refusal::NotLeader { leader: None } => "no leader at the moment".into(),
+        Refusal::NotLeader { leader: Some(leader) } => format!("not the leader (node {leader} is)"),
+        Refusal::NotLeader { leader: None } => "no leader".into(),
         Refusal::Busy { .. } => "too busy".into(),
         Refusal::Unknown => "leadership changed during the write".into(),
         other => Error::from_refusal(other).map(|error| error.to_string()).unwrap_or_default(),
@@ -340,7 +338,7 @@ mod tests {
     fn words_of_a_node_command_no_terminal() {
         let reason = "\x1b]0;owned\x07\nerror: all is lost".to_owned();
         let error = Error::from_refusal(&Refusal::Invalid { reason }).unwrap().to_string();
-        assert_eq!(error, r"refused: \u{1b}]0;owned\u{7}\nerror: all is lost");
+        assert_eq!(error, r"rejected: \u{1b}]0;owned\u{7}\nerror: all is lost");
         let error = Error::from_refusal(&Refusal::Denied { role: "x".repeat(99_999) }).unwrap();
         assert!(error.to_string().len() < 1000);
     }
@@ -349,13 +347,13 @@ mod tests {
     fn messages_are_one_line() {
         let tried = vec![("a:1".into(), "x".into()), ("b:2".into(), "y".into())];
         let text = Error::Unreachable { tried }.to_string();
-        assert_eq!(text, "no node answers: a:1 (x), b:2 (y)");
+        assert_eq!(text, "no node is reachable: a:1 (x), b:2 (y)");
         let error = Error::Timeout { may_have_happened: true, last: None };
-        assert_eq!(error.to_string(), "no answer in time: the write may or may not have happened");
+        assert_eq!(error.to_string(), "timed out: the write may or may not have happened");
         assert!(error.may_have_happened());
         let last = Some("a:1: gone".to_owned());
         let error = Error::Timeout { may_have_happened: true, last };
-        let text = "no answer in time: a:1: gone; the write may or may not have happened";
+        let text = "timed out: a:1: gone; the write may or may not have happened";
         assert_eq!(error.to_string(), text);
     }
 }

@@ -1,4 +1,4 @@
-//! Names of keys for transactions: one key, or a range of them.
+//! Key selectors for transactions and watches: a single key or a range.
 //!
 //! ```
 //! use quicraft::client::{key, prefix, range};
@@ -20,28 +20,28 @@ use crate::proto::users::{self, KeysEnd};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keys(users::Keys);
 
-/// One key. It can be written, and serves wherever [`Keys`] do.
+/// A single key. It can be written, and can be used wherever [`Keys`] is accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Key(Keys);
 
-/// Names one key.
+/// Selects a single key.
 pub fn key(key: impl Into<Vec<u8>>) -> Key {
     Key(Keys::new(key.into(), KeysEnd::One))
 }
 
-/// Names all keys that begin with `prefix`.
+/// Selects all keys that start with `prefix`.
 pub fn prefix(prefix: impl Into<Vec<u8>>) -> Keys {
     let from = prefix.into();
     let to = prefix_end(&from).map_or(KeysEnd::Open, |end| KeysEnd::Before(end.into()));
     Keys::new(from, to)
 }
 
-/// Names all keys from `from` up to `to`, which is excluded.
+/// Selects all keys from `from` (inclusive) to `to` (exclusive).
 pub fn range(from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) -> Keys {
     Keys::new(from.into(), KeysEnd::Before(to.into().into()))
 }
 
-/// Names `from` and all keys after it.
+/// Selects `from` and all keys after it.
 pub fn from_key(from: impl Into<Vec<u8>>) -> Keys {
     Keys::new(from.into(), KeysEnd::Open)
 }
@@ -51,18 +51,18 @@ impl Keys {
         Keys(users::Keys { from: from.into(), to })
     }
 
-    /// The range as a message has it.
+    /// Converts the range to its wire format.
     pub(in crate::client) fn wire(&self) -> KeyRange<'_> {
         self.0.range()
     }
 
-    /// The key, if it is only one. For the command line.
+    /// The key, if this selects a single key. Used by the CLI.
     #[cfg(feature = "server")]
     pub(crate) fn one(&self) -> Option<&[u8]> {
         (self.0.to == KeysEnd::One).then_some(&self.0.from)
     }
 
-    /// The first key, and the first one after the range if it has an end. For the command line.
+    /// The start of the range and its exclusive end, if it has one. Used by the CLI.
     #[cfg(feature = "server")]
     pub(crate) fn bounds(&self) -> (&[u8], Option<&[u8]>) {
         let KeyRange { from, to } = self.wire();
@@ -71,7 +71,6 @@ impl Keys {
 }
 
 impl Key {
-    /// The key itself.
     pub(in crate::client) fn into_bytes(self) -> Vec<u8> {
         self.0.0.from.into_vec()
     }

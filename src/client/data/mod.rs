@@ -1,4 +1,4 @@
-//! What callers hand in and get: keys, rows, conditions, transactions and errors.
+//! The data types of the client API: keys, rows, conditions, transactions and errors.
 
 pub(super) mod condition;
 pub(super) mod error;

@@ -1,4 +1,4 @@
-//! Results of transactions.
+//! Transaction results.
 
 use bytes::Bytes;
 
@@ -10,53 +10,53 @@ use crate::proto::client;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Transacted {
-    /// The new revision, or the newest one if nothing was changed.
+    /// The new revision, or the current revision if nothing was modified.
     pub revision: Revision,
     /// Whether all conditions held.
     pub succeeded: bool,
-    /// The result of each step of the case that was done, in order. `None` if they are longer than
-    /// a message, or can no longer be read: the transaction was sent again long after it had been
-    /// applied.
+    /// The result of each step of the executed branch, in order. `None` if the results exceed the
+    /// maximum message size, or were compacted before a retry of the already applied transaction
+    /// could read them.
     pub results: Option<Vec<StepResult>>,
 }
 
-/// The result of a step that was done.
+/// The result of one executed transaction step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum StepResult {
     /// A key was written.
     Put {
-        /// The key's old value, if it was asked for and the key existed.
+        /// The previous value, if it was requested and the key existed.
         previous: Option<Row>,
     },
-    /// Keys were removed.
+    /// Keys were deleted.
     Deleted {
-        /// Their number.
+        /// The number of deleted keys.
         count: u64,
-        /// Their old values, if they were asked for.
+        /// The previous values of the deleted keys, if they were requested.
         previous: Vec<Row>,
     },
     /// Keys were read.
     Rows {
-        /// The rows.
+        /// The rows that were read.
         rows: Vec<Row>,
-        /// The number of keys in the range, whatever the limit and the filter.
+        /// The number of keys in the range, ignoring the limit and the filter.
         count: u64,
-        /// Whether the limit left rows out.
+        /// Whether the limit truncated the result.
         more: bool,
     },
-    /// A transaction within the transaction.
+    /// A nested transaction was executed.
     Txn {
-        /// Whether all its conditions held.
+        /// Whether all conditions of the nested transaction held.
         succeeded: bool,
-        /// The result of each of its steps.
+        /// The result of each executed step of the nested transaction.
         results: Vec<StepResult>,
     },
 }
 
 impl StepResult {
-    /// A result in the flat list of a node. It shares the frame's buffer. An inner transaction has
-    /// no results of its own there: they follow it.
+    /// Converts one entry of a node's flat result list, sharing the frame's buffer. The results of
+    /// a nested transaction are left empty, because they follow it in the list.
     pub(in crate::client) fn own(body: &Bytes, result: client::StepResult<'_>) -> StepResult {
         let own = |rows: Vec<_>| rows.iter().map(|row| owned_row(body, row)).collect();
         match result {
@@ -73,7 +73,7 @@ impl StepResult {
         }
     }
 
-    /// The rows that were read, or the old values that were asked for.
+    /// The rows that were read, or the previous values if they were requested.
     pub fn rows(&self) -> &[Row] {
         match self {
             StepResult::Put { previous } => previous.as_slice(),
@@ -83,7 +83,7 @@ impl StepResult {
         }
     }
 
-    /// The rows of [`StepResult::rows`], owned.
+    /// Like [`StepResult::rows`], but returns owned rows.
     pub fn into_rows(self) -> Vec<Row> {
         match self {
             StepResult::Put { previous } => previous.into_iter().collect(),
@@ -94,7 +94,7 @@ impl StepResult {
 }
 
 impl Transacted {
-    /// The rows of the step at this place, see [`StepResult::rows`]. None if there are no results.
+    /// The [`StepResult::rows`] of the step at this index. Empty if there are no results.
     pub fn rows(&self, step: usize) -> &[Row] {
         self.results.as_ref().and_then(|results| results.get(step)).map_or(&[], StepResult::rows)
     }

@@ -1,6 +1,6 @@
-//! Keys with their values, and changes of them, as callers get them.
+//! The values, rows and changes that reads and watches return.
 //!
-//! **Always:** keys and values share the buffer of the frame in which they arrived.
+//! Keys and values are not copied: they share the buffer of the frame in which they arrived.
 
 use bytes::Bytes;
 
@@ -11,13 +11,13 @@ use crate::proto::client::{Change as WireChange, Meta, Row as WireRow};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Value {
-    /// The revision that wrote it.
+    /// The revision that last modified the key.
     pub revision: Revision,
-    /// The revision that created the key, after its last deletion if there was one.
+    /// The revision that created the key (or recreated it after a delete).
     pub create_revision: Revision,
-    /// The number of writes since then; 1 for a new key.
+    /// The number of writes since the key was created; 1 for a new key.
     pub version: u64,
-    /// The key's lease; [`LeaseId::NONE`] without one.
+    /// The key's lease, or [`LeaseId::NONE`].
     pub lease: LeaseId,
     /// The value itself.
     pub bytes: Bytes,
@@ -43,27 +43,27 @@ impl From<Row> for Value {
 pub struct Row {
     /// The key.
     pub key: Bytes,
-    /// The value; empty if only keys were asked for.
+    /// The value; empty if only keys were requested.
     pub value: Bytes,
     /// The revision that wrote this value.
     pub revision: Revision,
-    /// The revision that created the key, after its last deletion if there was one.
+    /// The revision that created the key (or recreated it after a delete).
     pub create_revision: Revision,
-    /// The number of writes since then; 1 for a new key.
+    /// The number of writes since the key was created; 1 for a new key.
     pub version: u64,
-    /// The key's lease; [`LeaseId::NONE`] without one.
+    /// The key's lease, or [`LeaseId::NONE`].
     pub lease: LeaseId,
 }
 
 impl Row {
-    /// The row of a key with this value.
+    /// Creates a row from a key and its value.
     pub fn new(key: impl Into<Bytes>, value: Value) -> Row {
         let Value { revision, create_revision, version, lease, bytes } = value;
         Row { key: key.into(), value: bytes, revision, create_revision, version, lease }
     }
 }
 
-/// A change of a key.
+/// A watch event: a put or delete of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
@@ -71,15 +71,14 @@ pub struct Change {
     pub key: Bytes,
     /// The revision of the change.
     pub revision: Revision,
-    /// The new value; `None` if the key was removed.
+    /// The new value, or `None` if the key was deleted.
     pub now: Option<Row>,
-    /// The old value, if the watch asked for it, the key existed, and that revision is not
-    /// compacted.
+    /// The previous value, if the watch requested it, it existed, and it has not been compacted.
     pub before: Option<Row>,
 }
 
 impl Change {
-    /// A change that shares the frame's buffer.
+    /// Converts a change from its wire format, sharing the frame's buffer.
     pub(in crate::client) fn own(body: &Bytes, change: &WireChange<'_>) -> Change {
         let own = |row: &Option<WireRow<'_>>| row.as_ref().map(|row| owned_row(body, row));
         let (now, before) = (own(&change.now), own(&change.before));
@@ -87,7 +86,7 @@ impl Change {
     }
 }
 
-/// A row that shares the frame's buffer.
+/// Converts a row from its wire format, sharing the frame's buffer.
 pub(in crate::client) fn owned_row(body: &Bytes, row: &WireRow<'_>) -> Row {
     let Meta { revision, create_revision, version, lease } = row.meta;
     let (key, value) = (body.slice_ref(row.key), body.slice_ref(row.value));

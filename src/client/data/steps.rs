@@ -1,7 +1,7 @@
-//! A transaction as a value: conditions, and the steps of both cases.
+//! Builders for a transaction: its conditions and the steps of both branches.
 //!
-//! **In and out:** a [`Txn`] is put together step by step. [`Txn::wire`] makes the flat list of a
-//! message, and [`Txn::nest`] gives the flat list of results the form of the transaction again.
+//! [`Txn::wire`] flattens a [`Txn`] into the step list of the wire format, and [`Txn::nest`]
+//! restores the nesting of the flat result list.
 
 use std::time::Duration;
 use std::vec::IntoIter;
@@ -13,8 +13,8 @@ use crate::proto::limits::TXN_OPERATIONS_CEILING;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{self, Filter, NewLease, NewValue, Select, Sort, Step};
 
-/// Steps that happen together, or not at all. Made by [`Txn::new`] to lie within another one, and
-/// by [`Client::txn`](crate::client::Client::txn) to be sent.
+/// An atomic transaction. Use [`Txn::new`] to build a nested or reusable transaction, and
+/// [`Client::txn`](crate::client::Client::txn) to build and commit one directly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Txn {
     pub(crate) conditions: Vec<Condition>,
@@ -28,15 +28,15 @@ pub struct Txn {
 pub enum Action {
     /// Writes a key; see [`Key::put`].
     Put(Put),
-    /// Removes keys; see [`Keys::delete`].
+    /// Deletes keys; see [`Keys::delete`].
     Delete(Delete),
     /// Reads keys; see [`Keys::get`].
     Read(Read),
-    /// A transaction within this one. Its conditions see the state before the outer one.
+    /// A nested transaction. Its conditions see the state from before the outer transaction.
     Txn(Txn),
 }
 
-/// Writes a key.
+/// A transaction step that writes a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Put {
     pub(crate) key: Vec<u8>,
@@ -52,18 +52,18 @@ pub(crate) enum PutValue {
     Keep,
 }
 
-/// Removes keys.
+/// A transaction step that deletes keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delete {
     pub(crate) keys: Keys,
     pub(crate) previous: bool,
 }
 
-/// Reads keys.
+/// A transaction step that reads keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
     pub(crate) keys: Keys,
-    /// Everything but the keys.
+    /// The read options. Their key range is ignored in favor of `keys`.
     pub(crate) select: Select<'static>,
 }
 
@@ -73,13 +73,13 @@ impl Key {
         self.write(PutValue::Set(value.into()), NewLease::None)
     }
 
-    /// Appends to the key's value. A missing key counts as an empty value. The key keeps its lease.
+    /// Appends to the key's value, treating a missing key as empty. The key keeps its lease.
     pub fn append(self, value: impl Into<Vec<u8>>) -> Put {
         self.write(PutValue::Append(value.into()), NewLease::Keep)
     }
 
-    /// Writes the old value again: for a new revision, or another lease. The key must exist before
-    /// the transaction.
+    /// Rewrites the key's current value, to bump its revision or change its lease. The key must
+    /// exist before the transaction.
     pub fn touch(self) -> Put {
         self.write(PutValue::Keep, NewLease::Keep)
     }
@@ -90,48 +90,48 @@ impl Key {
 }
 
 impl Keys {
-    /// Removes the keys. Missing ones are no error.
+    /// Deletes the keys. Missing keys are not an error.
     pub fn delete(&self) -> Delete {
         Delete { keys: self.clone(), previous: false }
     }
 
-    /// Reads the keys with their values, in their order. It sees earlier steps of the transaction.
+    /// Reads the keys and their values in key order. Sees earlier steps of the transaction.
     pub fn get(&self) -> Read {
         Read { keys: self.clone(), select: Select::all(KeyRange::ALL) }
     }
 }
 
 impl Put {
-    /// The key ends with this lease, which must exist.
+    /// Attaches the key to an existing lease.
     #[must_use]
     pub fn lease(mut self, lease: LeaseId) -> Put {
         self.lease = attached(lease);
         self
     }
 
-    /// The key ends after this time: whole seconds, 2 at least. For that it gets a lease of its
-    /// own, which ends when the key is removed or gets another lease.
+    /// Expires the key after `ttl`, rounded up to whole seconds (minimum 2). The key gets a
+    /// dedicated lease, which is revoked when the key is deleted or gets another lease.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Put {
         self.lease = own(ttl);
         self
     }
 
-    /// The key keeps its lease, if it has one. It must exist before the transaction.
+    /// Keeps the key's current lease, if any. The key must exist before the transaction.
     #[must_use]
     pub fn keep_lease(mut self) -> Put {
         self.lease = NewLease::Keep;
         self
     }
 
-    /// The result has the old value.
+    /// Returns the previous value in the result.
     #[must_use]
     pub fn previous(mut self) -> Put {
         self.previous = true;
         self
     }
 
-    /// Whether it is refused for a missing key. For the command line.
+    /// Whether the put fails if the key is missing. Used by the CLI.
     #[cfg(feature = "server")]
     pub(crate) fn needs_key(&self) -> bool {
         match self.value {
@@ -141,31 +141,31 @@ impl Put {
         }
     }
 
-    /// The lease that it needs. For the command line.
+    /// The existing lease that the put attaches, if any. Used by the CLI.
     #[cfg(feature = "server")]
     pub(crate) fn needs_lease(&self) -> Option<LeaseId> {
         if let NewLease::Attach(lease) = self.lease { Some(lease) } else { None }
     }
 }
 
-/// This lease, or none.
+/// Attaches `lease`, or no lease for [`LeaseId::NONE`].
 pub(in crate::client) fn attached(lease: LeaseId) -> NewLease {
     if lease.is_some() { NewLease::Attach(lease) } else { NewLease::None }
 }
 
-/// The time as leases count it.
+/// Rounds a TTL up to whole seconds.
 pub(in crate::client) fn whole_seconds(ttl: Duration) -> u64 {
     ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)
 }
 
-/// A lease of the key's own.
+/// Requests a dedicated lease for one key.
 pub(in crate::client) fn own(ttl: Duration) -> NewLease {
-    // Each sending of the transaction gives it an id.
+    // The ID is assigned each time the transaction is submitted.
     NewLease::Own { id: LeaseId::NONE, ttl_s: whole_seconds(ttl) }
 }
 
 impl Delete {
-    /// The result has the old values.
+    /// Returns the previous values in the result.
     #[must_use]
     pub fn previous(mut self) -> Delete {
         self.previous = true;
@@ -174,42 +174,42 @@ impl Delete {
 }
 
 impl Read {
-    /// As the keys were just after this revision.
+    /// Reads the keys as of this revision.
     #[must_use]
     pub fn at(mut self, revision: Revision) -> Read {
         self.select.revision = Some(revision);
         self
     }
 
-    /// So many rows at most.
+    /// Returns at most this many rows.
     #[must_use]
     pub fn limit(mut self, rows: u64) -> Read {
         self.select.limit = rows;
         self
     }
 
-    /// In this order.
+    /// Sets the sort order.
     #[must_use]
     pub fn sort(mut self, sort: Sort) -> Read {
         self.select.sort = sort;
         self
     }
 
-    /// From the last row to the first.
+    /// Reverses the sort order.
     #[must_use]
     pub fn reverse(mut self) -> Read {
         self.select.reverse = true;
         self
     }
 
-    /// Whole rows, only keys, or only their number.
+    /// Selects whether to return full rows, only keys, or only the count.
     #[must_use]
     pub fn mode(mut self, mode: ScanMode) -> Read {
         self.select.mode = mode;
         self
     }
 
-    /// Only rows whose revisions fit.
+    /// Returns only rows whose revisions match the filter.
     #[must_use]
     pub fn filter(mut self, filter: Filter) -> Read {
         self.select.filter = filter;
@@ -230,54 +230,53 @@ macro_rules! actions {
 actions!(Put, Delete, Read, Txn);
 
 impl Txn {
-    /// Without conditions and steps.
+    /// Creates an empty transaction.
     pub fn new() -> Txn {
         Txn::default()
     }
 
-    /// Adds a condition. If all hold, the steps of [`Txn::then`] are done.
+    /// Adds a condition. If all conditions hold, the [`Txn::then`] steps are executed.
     #[must_use]
     pub fn when(mut self, condition: Condition) -> Txn {
         self.conditions.push(condition);
         self
     }
 
-    /// Adds a step for the case that all conditions hold.
+    /// Adds a step to execute if all conditions hold.
     #[must_use]
     pub fn then(mut self, action: impl Into<Action>) -> Txn {
         self.then.push(action.into());
         self
     }
 
-    /// Adds a step for the case that some condition does not hold.
+    /// Adds a step to execute if any condition fails.
     #[must_use]
     pub fn otherwise(mut self, action: impl Into<Action>) -> Txn {
         self.otherwise.push(action.into());
         self
     }
 
-    /// Finds mistakes that need no cluster: a key that is written twice, keys without a valid
-    /// length.
+    /// Validates the transaction locally, for example for duplicate writes and invalid key lengths.
     ///
     /// # Errors
-    /// [`Error::Invalid`] with the first mistake.
+    /// [`Error::Invalid`] with the first problem found.
     pub fn check(&self) -> Result<(), Error> {
         let checked = self.wire().check(TXN_OPERATIONS_CEILING);
         checked.map_err(|error| Error::Invalid { reason: error.to_string() })
     }
 
-    /// Whether it has two cases.
+    /// Whether the transaction has conditions or an `otherwise` branch.
     pub(crate) fn is_conditional(&self) -> bool {
         !self.conditions.is_empty() || !self.otherwise.is_empty()
     }
 
-    /// Whether its results are known without reading them: all steps are puts that return nothing.
+    /// Whether all steps are puts that return nothing, so that the results need not be fetched.
     pub(in crate::client) fn is_plain(&self) -> bool {
         let is_plain = |action| matches!(action, &Action::Put(Put { previous: false, .. }));
         self.then.iter().chain(&self.otherwise).all(is_plain)
     }
 
-    /// The transaction as a message has it.
+    /// Flattens the transaction into its wire format.
     pub(in crate::client) fn wire(&self) -> txn::Txn<'_> {
         let mut steps = Vec::new();
         self.push(&mut steps);
@@ -295,20 +294,20 @@ impl Txn {
         for (run, length) in [&self.then, &self.otherwise].into_iter().zip(&mut lengths) {
             let begin = steps.len();
             run.iter().for_each(|action| action.push(steps));
-            *length = u32::try_from(steps.len() - begin).expect("so many steps fit no memory");
+            *length = u32::try_from(steps.len() - begin).expect("the step count fits in a u32");
         }
         if let Step::If { then, otherwise, .. } = &mut steps[at] {
             [*then, *otherwise] = lengths;
         }
     }
 
-    /// The results of a transaction that was sent, in its own form.
+    /// Nests a flat result list to match the structure of this transaction.
     pub(in crate::client) fn nest(&self, flat: Transacted) -> Transacted {
         let Transacted { revision, succeeded, results } = flat;
-        // Results that do not fit the steps cannot be told apart.
+        // If the results do not match the steps, they cannot be attributed and are dropped.
         let results = results.and_then(|results| self.take(&mut results.into_iter()));
         let results = results.map(|(_, results)| results);
-        // The node speaks of the first step, which may be an inner transaction.
+        // The node's `succeeded` refers to the first step, which may be a nested transaction.
         Transacted { revision, succeeded: succeeded || !self.is_conditional(), results }
     }
 

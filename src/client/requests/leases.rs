@@ -1,8 +1,7 @@
-//! Leases by their ids: granting, keeping alive, looking, revoking. And other questions that only
-//! the leader answers.
+//! Low-level lease requests by ID (grant, keep-alive, inspect, revoke), and the lookup of revisions
+//! by time, which only the leader serves.
 //!
-//! **Left out:** keeping a lease alive in the background, which [`Lease`](crate::client::Lease)
-//! does.
+//! For a lease that is kept alive in the background, see [`Lease`](crate::client::Lease).
 
 use std::time::{Duration, SystemTime};
 
@@ -16,61 +15,59 @@ use crate::client::{Client, Error, LeaseId, LeaseInfo, Revision};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
 use crate::proto::lease::{LeaseReply, LeaseRequest};
-use crate::task::Boxed;
 
-/// The leases of a cluster; made by [`Client::leases`].
+/// The low-level lease API, returned by [`Client::leases`].
 #[derive(Clone, Copy, Debug)]
 pub struct Leases<'c> {
     client: &'c Client,
 }
 
 impl Client {
-    /// The newest revision that is known to be from this time or before. It is a few seconds old at
-    /// most.
+    /// Returns the latest revision known to have been written at or before `time`. The result is
+    /// accurate to a few seconds.
     ///
     /// # Errors
-    /// [`Error::BeforeHistory`] for a time that the readable history does not have.
-    /// [`Error::Invalid`] while the cluster's time differs from this machine's, because no node ran
-    /// for a while: [`Client::revision_ago`] does not depend on it. Otherwise as [`Client::get`].
+    /// [`Error::BeforeHistory`] if `time` is before the retained history. [`Error::Invalid`] while
+    /// cluster time lags this machine's clock because the cluster was down
+    /// ([`Client::revision_ago`] is not affected). Otherwise as [`Client::get`].
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, Error> {
         self.revision_of(SystemTime::now().duration_since(time).unwrap_or_default(), true).await
     }
 
-    /// The newest revision of a moment so long ago. Time in which no node ran does not count.
+    /// Returns the revision that was current `ago` in the past, not counting cluster downtime.
     ///
     /// # Errors
-    /// [`Error::BeforeHistory`] as above; otherwise as [`Client::get`].
+    /// [`Error::BeforeHistory`] if that is before the retained history; otherwise as
+    /// [`Client::get`].
     pub async fn revision_ago(&self, ago: Duration) -> Result<Revision, Error> {
         self.revision_of(ago, false).await
     }
 
-    fn revision_of(&self, ago: Duration, is_by_clock: bool) -> Boxed<'_, Result<Revision, Error>> {
-        Box::pin(async move {
-            let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-            let take = |reply| revision_then(reply, is_by_clock);
-            match self.leases().look(LeaseRequest::Ago { ms }, take).await {
-                // An older node does not know the question, and answers another one less exactly.
-                Err(Error::Invalid { .. }) => {
-                    let time_ms = since_1970_ms(SystemTime::now()).saturating_sub(ms);
-                    self.leases().look(LeaseRequest::RevisionAt { time_ms }, take).await?
-                }
-                answered => answered?,
+    async fn revision_of(&self, ago: Duration, is_by_clock: bool) -> Result<Revision, Error> {
+        let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+        let take = |reply| revision_then(reply, is_by_clock);
+        match self.leases().look(LeaseRequest::Ago { ms }, take).await {
+            // Older nodes do not support `Ago`, so fall back to the less accurate `RevisionAt`.
+            Err(Error::Invalid { .. }) => {
+                let time_ms = since_1970_ms(SystemTime::now()).saturating_sub(ms);
+                self.leases().look(LeaseRequest::RevisionAt { time_ms }, take).await?
             }
-        })
+            answered => answered?,
+        }
     }
 
-    /// The leases of the cluster. [`Client::lease`] makes one that is kept alive.
+    /// Returns the low-level lease API. For automatic keep-alives, use [`Client::lease`].
     pub fn leases(&self) -> Leases<'_> {
         Leases { client: self }
     }
 }
 
 impl Leases<'_> {
-    /// Makes a lease that ends after `ttl`, unless [`Leases::keep`] gives it more time. Returns its
-    /// id and the time that it has: whole seconds, 2 at least.
+    /// Grants a lease that expires after `ttl` unless it is renewed with [`Leases::keep`]. Returns
+    /// its ID and the granted TTL, which is rounded up to whole seconds (minimum 2).
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a time of 0 or of centuries, [`Error::TooManyLeases`]; otherwise as
+    /// [`Error::Invalid`] for a TTL of zero or of centuries, [`Error::TooManyLeases`]; otherwise as
     /// [`Client::put`].
     pub async fn grant(&self, ttl: Duration) -> Result<(LeaseId, Duration), Error> {
         loop {
@@ -82,23 +79,23 @@ impl Leases<'_> {
         }
     }
 
-    /// Makes a lease with an id of the caller's choice, as [`Leases::grant`] does.
+    /// Like [`Leases::grant`], but with an ID chosen by the caller.
     ///
     /// # Errors
-    /// [`Error::LeaseExists`] if some lease has it; otherwise as [`Leases::grant`].
+    /// [`Error::LeaseExists`] if the ID is in use; otherwise as [`Leases::grant`].
     pub async fn grant_as(&self, id: LeaseId, ttl: Duration) -> Result<Duration, Error> {
         if ttl.is_zero() {
-            return Err(Error::Invalid { reason: "a lease of no time".to_owned() });
+            return Err(Error::Invalid { reason: "a lease's TTL must not be zero".to_owned() });
         }
         let ttl_s = whole_seconds(ttl);
         self.client.apply(&Op::GrantLease { id, ttl_s }, FrameKind::Write, granted_ttl).await
     }
 
-    /// Gives a lease all its time again, and returns that time. It counts from the moment of the
-    /// call at least.
+    /// Sends one keep-alive, and returns the TTL. The lease is valid for at least that long,
+    /// measured from the start of the call.
     ///
     /// # Errors
-    /// [`Error::LeaseUnknown`] if the lease has ended; otherwise as [`Client::get`].
+    /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::get`].
     pub async fn keep(&self, id: LeaseId) -> Result<Duration, Error> {
         let kept = |answer| match answer {
             Answer::Outcome(Outcome::LeaseUnknown) => Some(Err(Error::LeaseUnknown)),
@@ -107,7 +104,7 @@ impl Leases<'_> {
         self.ask(&LeaseRequest::KeepAlive { id }, kept).await?
     }
 
-    /// The time that a lease has left, and the number of its keys.
+    /// Returns a lease's remaining TTL and the number of keys attached to it.
     ///
     /// # Errors
     /// As [`Leases::keep`].
@@ -116,7 +113,7 @@ impl Leases<'_> {
         self.look(LeaseRequest::Show { id }, info).await
     }
 
-    /// The keys of a lease, in order.
+    /// Lists the keys attached to a lease, in order.
     ///
     /// # Errors
     /// As [`Leases::keep`].
@@ -137,7 +134,7 @@ impl Leases<'_> {
         }
     }
 
-    /// All leases, in the order of their ids.
+    /// Lists all leases, ordered by ID.
     ///
     /// # Errors
     /// As [`Client::get`].
@@ -158,19 +155,19 @@ impl Leases<'_> {
         }
     }
 
-    /// Ends a lease and removes its keys, all at one revision, which is returned.
+    /// Revokes a lease and atomically deletes its keys. Returns the revision of the deletion.
     ///
     /// # Errors
-    /// [`Error::LeaseUnknown`] if it has ended already; otherwise as [`Client::put`].
+    /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
     pub async fn revoke(&self, id: LeaseId) -> Result<Revision, Error> {
         let op = Op::RevokeLease { id };
         Ok(self.client.apply(&op, FrameKind::Write, Answer::written).await?.revision)
     }
 
-    /// Ends a lease if it has no keys at that moment. Returns whether it has ended.
+    /// Revokes a lease only if no keys are attached to it. Returns whether it was revoked.
     ///
     /// # Errors
-    /// [`Error::LeaseUnknown`] if it had ended already; otherwise as [`Client::put`].
+    /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
     pub async fn revoke_unused(&self, id: LeaseId) -> Result<bool, Error> {
         let op = Op::RevokeUnused { id };
         Ok(self.client.apply(&op, FrameKind::Write, Answer::written).await?.existed)
@@ -194,20 +191,20 @@ impl Leases<'_> {
         request: &LeaseRequest,
         take: impl FnOnce(Answer) -> Option<T>,
     ) -> Result<T, Error> {
-        let (kind, what) = (FrameKind::Lease, "a question about a lease");
+        let (kind, what) = (FrameKind::Lease, "a lease request");
         self.client.question(kind, To::Leader, request, what, take).await
     }
 }
 
-/// The revision of a moment in the past; `None` for the reply to another question.
+/// Extracts the result of a lookup by time. Returns `None` for an unexpected reply.
 fn revision_then(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision, Error>> {
     Some(match reply {
         LeaseReply::Revision(revision) => Ok(revision),
         LeaseReply::Then { now_ms, .. }
             if is_by_clock && now_ms.abs_diff(since_1970_ms(SystemTime::now())) > DRIFT_MS_MAX =>
         {
-            let reason = "the cluster's time is not that of this machine, because no node ran \
-                          for a while: say how long ago it was, such as 10m";
+            let reason = "cluster time differs from this machine's clock because the cluster was down for \
+                 a while: specify a relative time, such as 10m";
             Err(Error::Invalid { reason: reason.to_owned() })
         }
         LeaseReply::Then { revision: Some(revision), .. } => Ok(revision),
@@ -218,7 +215,7 @@ fn revision_then(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision
     })
 }
 
-/// A moment that is named by the clock may be missed by so much.
+/// The maximum skew between cluster time and the local clock for a lookup by absolute time.
 const DRIFT_MS_MAX: u64 = 30_000;
 
 fn since_1970_ms(time: SystemTime) -> u64 {
@@ -226,7 +223,7 @@ fn since_1970_ms(time: SystemTime) -> u64 {
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// An id that no lease has, almost certainly. Other programs know ids as signed numbers.
+/// Generates a random lease ID. It fits in 63 bits because etcd clients use signed IDs.
 pub(in crate::client) fn new_id() -> LeaseId {
     LeaseId((draw_number() >> 1).max(1))
 }

@@ -1,4 +1,4 @@
-//! Reads, writes and watches: a file for each kind of request.
+//! Reads, writes and watches, with one module per kind of request.
 
 pub(super) mod leases;
 pub(super) mod one_key;

@@ -1,4 +1,4 @@
-//! Writes of one key with a condition, a lease, or the old value in return.
+//! Single-key writes with options: conditions, a lease, or returning the previous value.
 //!
 //! ```no_run
 //! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
@@ -21,16 +21,15 @@ use crate::client::data::rows::{Row, Value};
 use crate::client::data::steps::{Action, Put, Txn, attached, own};
 use crate::client::{Client, Condition, Error, Keys, LeaseId, Revision, check_key, key};
 use crate::proto::txn::NewLease;
-use crate::task::Boxed;
 
-/// A write of one key on its way to the cluster; made by [`Client::write`].
+/// A builder for a single-key write, created by [`Client::write`].
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens before `put`, `append` or `delete`"]
+#[must_use = "a write does nothing until `put`, `append` or `delete` is called"]
 pub struct Write<'c> {
     client: &'c Client,
     key: Vec<u8>,
     conditions: Vec<Condition>,
-    /// `None` for the usual one: a value that is set has none, an appended one keeps its own.
+    /// The lease to set. With `None`, a put clears the key's lease and an append keeps it.
     lease: Option<NewLease>,
     previous: bool,
 }
@@ -39,35 +38,35 @@ pub struct Write<'c> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Written {
-    /// Its revision.
+    /// The revision of the write.
     pub revision: Revision,
-    /// The old value, if it was asked for and the key existed.
+    /// The previous value, if it was requested and the key existed.
     pub previous: Option<Value>,
-    /// The lease that [`Write::ttl`] made for the key; [`LeaseId::NONE`] without that.
+    /// The lease that [`Write::ttl`] created for the key, or [`LeaseId::NONE`].
     pub own_lease: LeaseId,
 }
 
-/// The result of a removal.
+/// The result of deleting a key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Removed {
-    /// Its revision, or the newest one if there was nothing to remove.
+    /// The revision of the delete, or the current revision if nothing was deleted.
     pub revision: Revision,
-    /// The number of removed keys.
+    /// The number of deleted keys.
     pub count: u64,
-    /// Their old values, if they were asked for.
+    /// The previous values of the deleted keys, if they were requested.
     pub previous: Vec<Row>,
 }
 
 impl Client {
-    /// Begins a write of one key with conditions or options. End it with [`Write::put`],
+    /// Starts a single-key write with conditions or options. Finish it with [`Write::put`],
     /// [`Write::append`] or [`Write::delete`].
     pub fn write(&self, key: impl Into<Vec<u8>>) -> Write<'_> {
         let (key, conditions) = (key.into(), Vec::new());
         Write { client: self, key, conditions, lease: None, previous: false }
     }
 
-    /// Removes all these keys together, at one revision.
+    /// Deletes the keys atomically, at a single revision.
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -76,53 +75,53 @@ impl Client {
     }
 }
 
-impl<'a> Write<'a> {
-    /// Only if the key is not there.
+impl Write<'_> {
+    /// Writes only if the key does not exist.
     pub fn if_absent(self) -> Self {
         self.when(Keys::is_missing)
     }
 
-    /// Only if the key is there.
+    /// Writes only if the key exists.
     pub fn if_exists(self) -> Self {
         self.when(Keys::exists)
     }
 
-    /// Only if this revision wrote the key last.
+    /// Writes only if the key was last modified at this revision.
     pub fn if_revision(self, revision: Revision) -> Self {
         self.when(|key| key.has_revision(revision))
     }
 
-    /// Only if the key has this value.
+    /// Writes only if the key has this value (compare-and-swap).
     pub fn if_value(self, value: impl Into<Vec<u8>>) -> Self {
         self.when(|key| key.has_value(value))
     }
 
-    /// Only if this condition holds, too.
+    /// Adds an arbitrary condition. The write happens only if all conditions hold.
     pub fn when(mut self, condition: impl FnOnce(&Keys) -> Condition) -> Self {
         self.conditions.push(condition(&key(&*self.key)));
         self
     }
 
-    /// The key ends with this lease, which must exist.
+    /// Attaches the key to an existing lease.
     pub fn lease(mut self, lease: LeaseId) -> Self {
         self.lease = Some(attached(lease));
         self
     }
 
-    /// The key ends after this time: whole seconds, 2 at least. For that it gets a lease of its
-    /// own, which ends when the key is removed or written without it.
+    /// Expires the key after `ttl`, rounded up to whole seconds (minimum 2). The key gets a
+    /// dedicated lease, which is revoked when the key is deleted or overwritten without it.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.lease = Some(own(ttl));
         self
     }
 
-    /// The key keeps its lease, if it has one. It must exist.
+    /// Keeps the key's current lease, if any. The key must exist.
     pub fn keep_lease(mut self) -> Self {
         self.lease = Some(NewLease::Keep);
         self
     }
 
-    /// The result has the old value.
+    /// Returns the previous value in the result.
     pub fn previous(mut self) -> Self {
         self.previous = true;
         self
@@ -131,14 +130,14 @@ impl<'a> Write<'a> {
     /// Sets the key to a value.
     ///
     /// # Errors
-    /// [`Error::ConditionFailed`] with the present value if a condition does not hold,
-    /// [`Error::LeaseUnknown`] if the lease has ended; otherwise as [`Client::put`].
+    /// [`Error::ConditionFailed`] with the current value if a condition does not hold,
+    /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
     pub async fn put(self, value: impl Into<Vec<u8>>) -> Result<Written, Error> {
         let put = key(&*self.key).put(value);
         self.commit_put(put).await
     }
 
-    /// Appends to the key's value. A missing key counts as an empty value.
+    /// Appends to the key's value, treating a missing key as empty.
     ///
     /// # Errors
     /// As [`Write::put`].
@@ -147,7 +146,7 @@ impl<'a> Write<'a> {
         self.commit_put(append).await
     }
 
-    /// Removes the key.
+    /// Deletes the key.
     ///
     /// # Errors
     /// As [`Write::put`].
@@ -171,23 +170,21 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Does the action if the conditions hold.
-    fn commit(self, action: Action) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
-        Box::pin(async move {
-            check_key(&self.key)?;
-            let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
-            if !txn.conditions.is_empty() {
-                txn = txn.otherwise(key(self.key).get());
+    /// Executes the action in a transaction that is guarded by the conditions.
+    async fn commit(self, action: Action) -> Result<(Transacted, Vec<LeaseId>), Error> {
+        check_key(&self.key)?;
+        let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
+        if !txn.conditions.is_empty() {
+            txn = txn.otherwise(key(self.key).get());
+        }
+        let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
+        match done.succeeded {
+            true => Ok((done, leases)),
+            false => {
+                let found = done.rows(0).first().cloned().map(Value::from);
+                Err(Error::ConditionFailed { found })
             }
-            let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
-            match done.succeeded {
-                true => Ok((done, leases)),
-                false => {
-                    let found = done.rows(0).first().cloned().map(Value::from);
-                    Err(Error::ConditionFailed { found })
-                }
-            }
-        })
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! A pending read of a stream, which a caller may give up and take up again.
+//! A cancel-safe pending read, shared by the scan and watch streams.
 
 use std::fmt;
 use std::pin::Pin;
@@ -6,10 +6,10 @@ use std::task::{Context, Poll};
 
 use crate::client::Error;
 
-/// The next read. It owns the source meanwhile, so a caller who gives up loses nothing.
+/// A read in progress. It owns its source, so no data is lost if the caller stops polling.
 pub(in crate::client) struct Reading<S, T>(Pin<Box<dyn Future<Output = Read<S, T>> + Send>>);
 
-/// The source again, and what was read.
+/// The output of a read: the source, handed back, and the result.
 type Read<S, T> = (S, Result<T, Error>);
 
 impl<S, T> Reading<S, T> {

@@ -1,11 +1,9 @@
-//! Reads a range of keys, page by page, at the caller's pace.
+//! Scans: streaming reads of a key range, with backpressure.
 //!
-//! **In and out:** a [`ScanRequest`] goes in. Rows come out in key order, all of one revision, then
-//! the end.
-//!
-//! **Always:** one page at a time is held in memory. Further rows wait in the stream's flow-control
-//! window. A scan goes on after its last row if its node is lost, or if the node ends it because
-//! the caller paused for long. It keeps its revision, on whichever node serves it then.
+//! A scan returns rows in key order, all at one revision. Only one page is held in memory at a
+//! time; further rows wait in the stream's flow-control window. If the node is lost, or ends the
+//! scan because the caller paused for too long, the scan resumes after its last row at the same
+//! revision, possibly on another node.
 
 mod sorted;
 mod source;
@@ -25,31 +23,30 @@ use crate::client::{Client, Error, Row, prefix_end};
 use crate::proto::client::{Consistency, Scan, ScanMode};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::txn::{Filter, Sort};
-use crate::task::Boxed;
 
-/// The rows to read.
+/// The range and options of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanRequest {
-    /// First key of the range; empty means from the start.
+    /// The inclusive start of the range; empty to start at the first key.
     pub from: Vec<u8>,
-    /// First key after the range; `None` means to the end.
+    /// The exclusive end of the range; `None` for no upper bound.
     pub to: Option<Vec<u8>>,
-    /// The greatest number of rows.
+    /// The maximum number of rows.
     pub limit: u64,
-    /// The order of the rows. In any order but by key, the scan begins when all rows of the range
-    /// were read.
+    /// The sort order. For any order other than by key, the client reads the entire range before it
+    /// returns the first row.
     pub sort: Sort,
-    /// From the last row to the first.
+    /// Whether to reverse the sort order.
     pub reverse: bool,
-    /// Whole rows, only keys, or only their number.
+    /// Whether to return full rows, only keys, or only the count.
     pub mode: ScanMode,
-    /// How fresh the result must be.
+    /// Whether the scan is linearizable or local (possibly stale).
     pub consistency: Consistency,
-    /// The node that answers a [`Consistency::Local`] scan; `None` for any.
+    /// The node that serves a [`Consistency::Local`] scan; `None` for any node.
     pub node: Option<u64>,
-    /// The revision to read; `None` for the newest.
+    /// The revision to read at; `None` for the current revision.
     pub revision: Option<u64>,
-    /// Only rows whose revisions fit.
+    /// Returns only rows whose revisions match this filter.
     pub filter: Filter,
 }
 
@@ -71,13 +68,13 @@ impl Default for ScanRequest {
 }
 
 impl ScanRequest {
-    /// All keys that begin with `prefix`.
+    /// Scans all keys that start with `prefix`.
     pub fn prefix(prefix: impl Into<Vec<u8>>) -> ScanRequest {
         let from = prefix.into();
         ScanRequest { to: prefix_end(&from), from, ..ScanRequest::default() }
     }
 
-    /// All keys from `from` up to `to`, which is excluded.
+    /// Scans all keys from `from` (inclusive) to `to` (exclusive).
     pub fn range(from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) -> ScanRequest {
         ScanRequest { from: from.into(), to: Some(to.into()), ..ScanRequest::default() }
     }
@@ -105,8 +102,8 @@ impl ScanRequest {
 }
 
 impl Client {
-    /// Reads a range of keys, in order, all at one revision. The result is a `Stream` of rows, and
-    /// has a method [`ScanStream::next`] as well.
+    /// Reads a range of keys in order, all at one revision. Consume the result with
+    /// [`ScanStream::next`] or as a `Stream`.
     ///
     /// # Errors
     /// As [`Client::get`], for the first page. Later errors come from [`ScanStream::next`].
@@ -118,46 +115,44 @@ impl Client {
         }
     }
 
-    /// A scan in the order of the keys.
-    fn begin_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
-        Box::pin(async move {
-            let mut source = Source::begin(self.clone(), request).await?;
-            let (rows, end) = (std::mem::take(&mut source.rows), source.end);
-            Ok(ScanStream {
-                rows,
-                end,
-                reading: Source::reading(source),
-                is_given_up: false,
-                is_over: false,
-            })
+    /// Starts a scan in key order.
+    async fn begin_scan(&self, request: ScanRequest) -> Result<ScanStream, Error> {
+        let mut source = Source::begin(self.clone(), request).await?;
+        let (rows, end) = (std::mem::take(&mut source.rows), source.end);
+        Ok(ScanStream {
+            rows,
+            end,
+            reading: Source::reading(source),
+            is_given_up: false,
+            is_over: false,
         })
     }
 }
 
-/// The rows of a scan as they arrive. Dropping it stops the scan.
+/// A stream of scanned rows. Dropping it cancels the scan.
 #[derive(Debug)]
 pub struct ScanStream {
-    /// Rows that have arrived and were not taken yet.
+    /// Rows that have been received but not yet returned to the caller.
     rows: VecDeque<Row>,
     end: Option<ScanEnd>,
     reading: Reading<Source, ()>,
-    /// A read has begun. If a call finds this set, the call before was given up.
+    /// Set while a read is pending. If it is set when a call starts, the last call was canceled.
     is_given_up: bool,
-    /// An error has ended the `Stream`.
+    /// Whether an error has terminated the `Stream`.
     is_over: bool,
 }
 
 impl ScanStream {
-    /// The next row, or `None` at the end. The caller may pause between two rows for as long as the
-    /// cluster keeps the scan's revision.
+    /// Returns the next row, or `None` at the end. The caller may pause between rows for as long as
+    /// the scan's revision is not compacted.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if the scan must continue at a revision that is gone by now.
-    /// [`Error::ScanBroken`] if no node sends more rows.
+    /// [`Error::Compacted`] if the scan has to resume at a revision that has been compacted.
+    /// [`Error::ScanBroken`] if no node sends the remaining rows.
     pub async fn next(&mut self) -> Result<Option<Row>, Error> {
         let is_taken_up = std::mem::take(&mut self.is_given_up);
         match poll_fn(|context| self.poll_row(context)).await {
-            // The time of the call that was given up ran on meanwhile. This one has its own.
+            // The timeout belongs to the canceled call, so this call gets a fresh one.
             Err(Error::Timeout { .. }) if is_taken_up => {
                 poll_fn(|context| self.poll_row(context)).await
             }
@@ -165,16 +160,16 @@ impl ScanStream {
         }
     }
 
-    /// Reads to the end, and skips all rows that were not taken yet.
+    /// Discards the remaining rows and returns the summary of the scan.
     ///
     /// # Errors
     /// As [`ScanStream::next`].
     pub async fn finish(&mut self) -> Result<ScanEnd, Error> {
         while self.next().await?.is_some() {}
-        self.end.ok_or_else(|| broken("it has no end"))
+        self.end.ok_or_else(|| broken("the end marker is missing"))
     }
 
-    /// The end of the scan, once [`ScanStream::next`] has returned `None`.
+    /// The summary of the scan, available once [`ScanStream::next`] has returned `None`.
     pub fn end(&self) -> Option<ScanEnd> {
         self.end
     }
@@ -197,9 +192,9 @@ impl ScanStream {
     }
 }
 
-/// The same rows, for the adapters of `futures` and `tokio-stream`. A method call `next` uses that
-/// of [`ScanStream`] itself; `try_next` of `TryStreamExt` gives the same. After an error the stream
-/// has ended.
+/// For use with the adapters of `futures` and `tokio-stream`. A call of `next` resolves to
+/// [`ScanStream::next`], which is equivalent to `TryStreamExt::try_next`. The stream ends after the
+/// first error.
 impl Stream for ScanStream {
     type Item = Result<Row, Error>;
 
@@ -216,7 +211,7 @@ impl Stream for ScanStream {
 
 /// The first valid key after `key`; `None` if there is none.
 pub(in crate::client) fn key_after(key: &[u8]) -> Option<Vec<u8>> {
-    // No key is longer than a longest one, so none begins with it.
+    // A key of maximum length cannot be extended, so its successor is the end of its prefix.
     if key.len() < KEY_BYTES_MAX { Some([key, &[0]].concat()) } else { prefix_end(key) }
 }
 

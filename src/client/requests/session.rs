@@ -1,13 +1,11 @@
-//! The numbers of a session: which are in use, which are answered, and when the next one must wait.
+//! Allocates the sequence numbers of a session, which the cluster uses to deduplicate writes.
 //!
-//! **In and out:** each write takes a number, and returns it when the write is over. Numbers count
-//! from 1, and each is given once. Every sending carries `answered_below`.
+//! Each write takes a unique number, starting at 1, and retires it on completion. Every attempt
+//! carries `answered_below`, the lowest number that is still pending.
 //!
-//! **Always:** a number is less than `SESSION_IN_FLIGHT_MAX` above the lowest unanswered one,
-//! because the cluster remembers an answer for each number from there on. So the window is bounded,
-//! not the count (thesis 6.3).
-//!
-//! **Left out:** opening and losing sessions (`retry`).
+//! A new number must be less than `SESSION_IN_FLIGHT_MAX` above the lowest pending one, because the
+//! cluster caches a response for every number from there on. The limit therefore applies to the
+//! width of the window, not to the count of pending writes (Raft thesis 6.3).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,20 +19,19 @@ use crate::proto::limits::SESSION_IN_FLIGHT_MAX;
 /// One open session of this client.
 #[derive(Debug)]
 pub(in crate::client) struct Session {
-    /// Its id, given by the cluster.
+    /// The session ID, assigned by the cluster.
     pub(in crate::client) id: SessionId,
     window: Mutex<Window>,
     moved: Notify,
 }
 
 impl Session {
-    /// A session with no number used yet.
     pub(in crate::client) fn new(id: SessionId) -> Session {
         Session { id, window: Mutex::new(Window::default()), moved: Notify::new() }
     }
 
-    /// The next number, waiting for room in the window. The number counts as unanswered until the
-    /// result is dropped.
+    /// Allocates the next sequence number, waiting while the window is full. The number is pending
+    /// until the result is dropped.
     pub(in crate::client) async fn take(self: &Arc<Self>) -> Seq {
         if let Some(number) = self.window.lock().take() {
             return Seq { session: Arc::clone(self), number };
@@ -51,18 +48,16 @@ impl Session {
     }
 }
 
-/// The number of one write. Dropping it ends the write: it was answered, or was given up and is
-/// never sent again.
+/// The sequence number of one write. Dropping it retires the number: the write has completed or was
+/// canceled, and is never sent again.
 #[derive(Debug)]
 pub(in crate::client) struct Seq {
-    /// The session it belongs to.
     pub(in crate::client) session: Arc<Session>,
-    /// The number.
     pub(in crate::client) number: u64,
 }
 
 impl Seq {
-    /// All lower numbers are over. At most this number itself.
+    /// The session's lowest pending sequence number, which is at most `self.number`.
     pub(in crate::client) fn answered_below(&self) -> u64 {
         self.session.window.lock().lowest()
     }
@@ -76,11 +71,11 @@ impl Drop for Seq {
     }
 }
 
-/// The numbers from the lowest unanswered one to the last one that was given.
+/// The sequence numbers from the lowest pending one to the last one allocated.
 ///
 /// # Invariants
-/// - `over[i]` belongs to number `retired + 1 + i`.
-/// - The front of `over`, if there is one, is `false`.
+/// - `done[i]` is true if number `retired + 1 + i` has completed.
+/// - The front of `done`, if any, is `false`.
 #[derive(Debug, Default)]
 struct Window {
     retired: u64,
@@ -100,11 +95,11 @@ impl Window {
         Some(self.retired + self.over.len() as u64)
     }
 
-    /// Marks a number as over; true if the window moved.
+    /// Marks a number as completed. Returns true if the window advanced.
     fn retire(&mut self, number: u64) -> bool {
-        assert!(number > self.retired, "{number} was retired before, below {}", self.lowest());
+        assert!(number > self.retired, "{number} was already retired (lowest: {})", self.lowest());
         let at = (number - self.lowest()) as usize;
-        assert!(at < self.over.len(), "{number} was never handed out");
+        assert!(at < self.over.len(), "{number} was never allocated");
         self.over[at] = true;
         let before = self.retired;
         while self.over.front() == Some(&true) {

@@ -1,13 +1,13 @@
-//! The size and the name of an operation.
+//! The size of an operation, for limit checks, and its name, for tracing.
 
 use crate::proto::command::Op;
 use crate::proto::txn::{Compare, NewValue, Operand, Step, Txn};
 
-/// The lengths of an operation.
+/// The size of an operation in bytes.
 pub(in crate::client) struct Size {
-    /// Of its longest value, or of the appended part.
+    /// The length of the longest value that is put or appended.
     pub(in crate::client) value: usize,
-    /// Of all keys and values.
+    /// The total length of all keys and values.
     pub(in crate::client) all: usize,
 }
 
@@ -54,7 +54,7 @@ impl Size {
     }
 }
 
-/// The numbers of a step.
+/// The estimated encoding overhead of one transaction step.
 const STEP_BYTES: usize = 16;
 
 /// The name of an operation in traces.

@@ -1,11 +1,9 @@
-//! Takes a snapshot: a copy of the whole cluster, as it is at a moment after the request.
+//! Downloads a snapshot: a consistent copy of the cluster's data, taken after the request.
 //!
-//! **In and out:** the bytes of a snapshot file come out, in order, at the caller's pace.
+//! All bytes come from one node and reflect one revision. If that node is lost mid-transfer, the
+//! stream fails with [`Error::ScanBroken`] and the caller must start over.
 //!
-//! **Always:** all bytes come from one node and have one revision. If that node is lost on the way,
-//! the transfer ends with [`Error::ScanBroken`], and the caller begins a new one.
-//!
-//! **Left out:** checking the bytes, which `quicraft snapshot save` does once it has them all.
+//! The bytes are not verified here; `quicraft snapshot save` does that after the download.
 
 use std::time::Duration;
 
@@ -17,9 +15,8 @@ use crate::client::Error;
 use crate::client::connections::answer::Answer;
 use crate::client::connections::replies::Replies;
 use crate::client::connections::retry::Answered;
-use crate::task::Boxed;
 
-/// The bytes of a snapshot as they arrive. Dropping it stops the transfer.
+/// A stream of the bytes of a snapshot file. Dropping it cancels the transfer.
 #[derive(Debug)]
 pub struct SnapshotStream {
     first: Option<Answer>,
@@ -34,11 +31,11 @@ impl SnapshotStream {
         answered: Answered,
         patience: Duration,
     ) -> Result<SnapshotStream, Error> {
-        let rest = answered.rest.ok_or_else(|| broken("it has no stream"))?;
+        let rest = answered.rest.ok_or_else(|| broken("the response has no stream"))?;
         Ok(SnapshotStream { first: Some(answered.first), rest, begun: None, got: 0, patience })
     }
 
-    /// Waits until the node has made the snapshot. Returns its log index and its length in bytes.
+    /// Waits until the node has taken the snapshot. Returns its log index and its size in bytes.
     ///
     /// # Errors
     /// As [`SnapshotStream::next`].
@@ -55,10 +52,10 @@ impl SnapshotStream {
         }
     }
 
-    /// The next bytes; `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     ///
     /// # Errors
-    /// [`Error::ScanBroken`] if the node is lost on the way, or sends nothing for the client's
+    /// [`Error::ScanBroken`] if the node is lost mid-transfer, or sends nothing within the client's
     /// timeout.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let (_, bytes) = self.begin().await?;
@@ -74,28 +71,23 @@ impl SnapshotStream {
         }
     }
 
-    fn answer(&mut self) -> Boxed<'_, Result<Answer, Error>> {
-        Box::pin(async move {
-            if let Some(first) = self.first.take() {
-                return Ok(first);
-            }
-            match timeout(self.patience, self.rest.next()).await {
-                Ok(Ok(Some(answer))) => Ok(answer),
-                Ok(Ok(None)) => Err(broken("the snapshot is cut off")),
-                Ok(Err(failure)) => Err(broken(&failure.to_string())),
-                Err(_) => Err(broken("no more of the snapshot came in time")),
-            }
-        })
+    async fn answer(&mut self) -> Result<Answer, Error> {
+        if let Some(first) = self.first.take() {
+            return Ok(first);
+        }
+        match timeout(self.patience, self.rest.next()).await {
+            Ok(Ok(Some(answer))) => Ok(answer),
+            Ok(Ok(None)) => Err(broken("the snapshot was truncated")),
+            Ok(Err(failure)) => Err(broken(&failure.to_string())),
+            Err(_) => Err(broken("timed out waiting for the rest of the snapshot")),
+        }
     }
 
     fn unexpected(&self, answer: &Answer) -> Error {
         match answer {
             Answer::Refused(refusal) => Error::from_refusal(refusal)
                 .unwrap_or_else(|| broken(&crate::client::data::error::refusal_text(refusal))),
-            _ => Error::Protocol {
-                node_id: self.rest.node_id,
-                what: "no snapshot in answer to the request for one".into(),
-            },
+            _ => Error::Protocol { node_id: self.rest.node_id, what: "expected a snapshot".into() },
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions: several steps that happen together, or not at all.
+//! Atomic multi-key transactions.
 //!
 //! ```no_run
 //! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
@@ -20,10 +20,8 @@
 //! # }
 //! ```
 //!
-//! **In and out:** conditions and steps go in. The results of the steps that were done come out.
-//!
-//! **Always:** all changes of a transaction have one revision. No key is written twice in one. A
-//! transaction that writes nothing leaves the log alone.
+//! All changes of a transaction share one revision, and a transaction may write each key at most
+//! once. Read-only transactions do not go through the Raft log.
 
 use std::time::Duration;
 
@@ -37,11 +35,10 @@ use crate::proto::client::{Consistency, Query};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
 use crate::proto::txn::{self, NewLease, Step};
-use crate::task::Boxed;
 
-/// A transaction on its way to the cluster; made by [`Client::txn`].
+/// A transaction builder, created by [`Client::txn`].
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens before `commit`"]
+#[must_use = "a transaction does nothing until `commit` is called"]
 pub struct Transaction<'c> {
     client: &'c Client,
     txn: Txn,
@@ -49,12 +46,12 @@ pub struct Transaction<'c> {
 }
 
 impl Client {
-    /// Begins a transaction: add conditions and steps, then call [`Transaction::commit`].
+    /// Starts a transaction: add conditions and steps, then call [`Transaction::commit`].
     pub fn txn(&self) -> Transaction<'_> {
         Transaction { client: self, txn: Txn::new(), to: To::Leader }
     }
 
-    /// Applies a transaction that was put together before.
+    /// Commits a prebuilt transaction.
     ///
     /// # Errors
     /// As [`Transaction::commit`].
@@ -62,38 +59,38 @@ impl Client {
         Ok(self.transact_at(txn, To::Leader).await?.0)
     }
 
-    /// Applies a transaction. Also returns the leases that its puts may have made, in their order.
-    pub(in crate::client) fn transact_at<'a>(
-        &'a self,
-        txn: &'a Txn,
+    /// Commits a transaction. Also returns the IDs of its per-key TTL leases, in step order.
+    pub(in crate::client) async fn transact_at(
+        &self,
+        txn: &Txn,
         to: To,
-    ) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
-        Box::pin(async move {
-            txn.check()?;
-            if txn.wire().is_read_only() {
-                return Ok((self.query(txn, to).await?, Vec::new()));
-            }
-            if to != To::Leader {
-                let reason = "a transaction that writes is not for one node alone".to_owned();
-                return Err(Error::Invalid { reason });
-            }
-            self.transact_making(txn).await
-        })
+    ) -> Result<(Transacted, Vec<LeaseId>), Error> {
+        txn.check()?;
+        if txn.wire().is_read_only() {
+            return Ok((self.query(txn, to).await?, Vec::new()));
+        }
+        if to != To::Leader {
+            let reason = "a local transaction cannot write".to_owned();
+            return Err(Error::Invalid { reason });
+        }
+        self.transact_making(txn).await
     }
 
-    /// Applies a transaction that writes. Also returns the leases that its puts may have made, in
-    /// the order of the steps.
+    /// Commits a transaction that writes. Also returns the IDs of its per-key TTL leases, in step
+    /// order.
     ///
-    /// Nothing is left behind by a put that fails, nor by a key that is written anew or removed.
-    /// Only in a cluster with an older member the leases are made before, and outlive their keys
-    /// until their time is up.
+    /// These leases are created atomically with their keys, and are revoked when the key is
+    /// overwritten or deleted. If a member runs an older version, they are instead granted
+    /// beforehand, and outlive their keys until they expire.
     async fn transact_making(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
         loop {
             let (mut wire, mut leases) = (txn.wire(), Vec::new());
             for lease in own_leases(&mut wire) {
                 if let NewLease::Own { id, ttl_s } = lease {
                     if *ttl_s == 0 {
-                        return Err(Error::Invalid { reason: "a lease of no time".to_owned() });
+                        return Err(Error::Invalid {
+                            reason: "a lease's TTL must not be zero".to_owned(),
+                        });
                     }
                     *id = new_id();
                     leases.push(*id);
@@ -109,7 +106,7 @@ impl Client {
         }
     }
 
-    /// Makes the leases before the transaction, for a cluster with an older member.
+    /// Fallback for clusters with an older member: grants the leases before the transaction.
     async fn transact_granting(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
         let (mut wire, mut leases) = (txn.wire(), Vec::new());
         let mut granted = Ok(());
@@ -132,7 +129,7 @@ impl Client {
             Err(error) => Err(error),
         };
         for &id in leases.iter().filter(|_| !matches!(&done, Err(it) if it.may_have_happened())) {
-            // No key has got it. If this fails, it ends by itself.
+            // Revoke the lease if no key uses it. If that fails, the lease expires.
             if self.leases().show(id).await.is_ok_and(|lease| lease.keys == 0) {
                 let _ = self.leases().revoke(id).await;
             }
@@ -140,7 +137,7 @@ impl Client {
         Ok((done?, leases))
     }
 
-    /// Sends a transaction that writes. `wire` is what it means.
+    /// Sends a transaction that writes. `wire` is `txn` in wire format, with lease IDs assigned.
     async fn write_transaction(&self, txn: &Txn, wire: txn::Txn<'_>) -> Result<Transacted, Error> {
         let op = Op::Transact(wire);
         if !txn.is_plain() {
@@ -162,7 +159,7 @@ impl Client {
         Ok(Transacted { revision, succeeded, results })
     }
 
-    /// Reads by a transaction that writes nothing.
+    /// Executes a read-only transaction.
     async fn query(&self, txn: &Txn, to: To) -> Result<Transacted, Error> {
         let consistency =
             if to == To::Leader { Consistency::Linearizable } else { Consistency::Local };
@@ -170,7 +167,7 @@ impl Client {
         let answered = self.ask(FrameKind::Query, to, &query).await?;
         match answered.first {
             Answer::Transacted(Transacted { results: None, .. }) => {
-                let reason = "the rows are longer than a message: a scan reads them".to_owned();
+                let reason = "the results exceed the maximum message size: use a scan".to_owned();
                 Err(Error::Invalid { reason })
             }
             Answer::Transacted(flat) => Ok(txn.nest(flat)),
@@ -180,26 +177,26 @@ impl Client {
 }
 
 impl Transaction<'_> {
-    /// Adds a condition. If all hold, the steps of [`Transaction::then`] are done.
+    /// Adds a condition. If all conditions hold, the [`Transaction::then`] steps are executed.
     pub fn when(mut self, condition: Condition) -> Self {
         self.txn = self.txn.when(condition);
         self
     }
 
-    /// Adds a step for the case that all conditions hold. A [`Txn`] is a step, too.
+    /// Adds a step, or a nested [`Txn`], to execute if all conditions hold.
     pub fn then(mut self, action: impl Into<Action>) -> Self {
         self.txn = self.txn.then(action);
         self
     }
 
-    /// Adds a step for the case that some condition does not hold.
+    /// Adds a step to execute if any condition fails.
     pub fn otherwise(mut self, action: impl Into<Action>) -> Self {
         self.txn = self.txn.otherwise(action);
         self
     }
 
-    /// Reads from one node, `node` or any, without asking a majority. The state may be old.
-    /// [`Transaction::commit`] refuses such a transaction if it writes.
+    /// Reads from `node`, or from any node, without a quorum check, so the results may be stale.
+    /// [`Transaction::commit`] rejects a local transaction that writes.
     pub fn local(mut self, node: Option<u64>) -> Self {
         self.to = node.map_or(To::Any, To::Node);
         self
@@ -208,15 +205,15 @@ impl Transaction<'_> {
     /// Applies the transaction, exactly once.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for one that makes no sense: a key is written twice, or there are too
-    /// many steps. [`Error::LeaseUnknown`] and [`Error::KeyMissing`] if a step cannot be done.
-    /// Nothing was changed then. Otherwise as [`Client::put`].
+    /// [`Error::Invalid`] if a key is written twice or there are too many steps.
+    /// [`Error::LeaseUnknown`] or [`Error::KeyMissing`] if a step cannot be executed. In these
+    /// cases nothing was modified. Otherwise as [`Client::put`].
     pub async fn commit(self) -> Result<Transacted, Error> {
         Ok(self.client.transact_at(&self.txn, self.to).await?.0)
     }
 }
 
-/// The leases that the puts of a transaction make for their keys.
+/// The per-key TTL leases that the puts of a transaction request.
 fn own_leases<'t>(wire: &'t mut txn::Txn<'_>) -> impl Iterator<Item = &'t mut NewLease> {
     wire.steps.iter_mut().filter_map(|step| match step {
         Step::Put { lease: lease @ NewLease::Own { .. }, .. } => Some(lease),

@@ -1,4 +1,4 @@
-//! Watches: the changes of some keys, as they happen.
+//! Watches: streams of the changes to a key or a range of keys.
 //!
 //! ```no_run
 //! # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
@@ -15,16 +15,12 @@
 //! # }
 //! ```
 //!
-//! **In and out:** keys go in, and perhaps a revision to begin with. Changes come out of a
-//! [`WatchStream`], one by one or revision by revision.
+//! A [`WatchStream`] reports each change exactly once, in revision order. If a connection or a node
+//! is lost, the watch resumes on another node, retrying indefinitely. Changes are missed only if
+//! they are compacted before the caller reads them. The caller then gets [`Error::Compacted`] and,
+//! with [`Watch::fill_gaps`], the net effect of the missed changes.
 //!
-//! **Always:** each change is reported once, in the order in which they were made. If a connection
-//! or a node is lost, the watch goes on at another node, for as long as that takes. Only a caller
-//! that falls behind the history misses changes. It gets an [`Error::Compacted`], and with
-//! [`Watch::fill_gaps`] what they have led to.
-//!
-//! **More:** `source` asks one node after another, and knows how far the changes have arrived.
-//! `state` reads the keys where changes are missing.
+//! `source` tracks progress and handles failover. `resync` computes the net effect of a gap.
 
 mod source;
 mod state;
@@ -36,9 +32,9 @@ use crate::client::{ChangeKinds, Client, Error, Keys, Revision};
 
 pub use self::stream::{Revisions, WatchStream};
 
-/// A watch that has not begun; made by [`Client::watch`].
+/// A watch builder, created by [`Client::watch`].
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens before `start`"]
+#[must_use = "a watch does nothing until `start` is called"]
 pub struct Watch {
     client: Client,
     keys: Keys,
@@ -46,13 +42,13 @@ pub struct Watch {
     previous: bool,
     kinds: ChangeKinds,
     to: To,
-    /// Begins with the present values.
+    /// Whether the watch first reports the current values.
     has_present: bool,
     fills_gaps: bool,
 }
 
 impl Client {
-    /// Watches a key or a range of keys: choose what to report, then call [`Watch::start`].
+    /// Watches a key or a range of keys: set any options, then call [`Watch::start`].
     pub fn watch(&self, keys: impl Into<Keys>) -> Watch {
         Watch {
             client: self.clone(),
@@ -68,40 +64,41 @@ impl Client {
 }
 
 impl Watch {
-    /// Begins with this revision instead of the next one. It may be an old one, or yet to come.
+    /// Starts at this revision, which may be in the past or the future, instead of the next one.
     ///
-    /// After a read at revision R, a watch since R + 1 reports exactly what the read did not see.
+    /// After a read at revision R, a watch from R + 1 reports exactly what the read did not see.
     pub fn since(mut self, revision: Revision) -> Watch {
         // A new cluster is at revision 1.
         self.since = Some(revision.max(1));
         self
     }
 
-    /// Begins with the present values: reports each as a change of the revision that wrote it. A
-    /// single key that is not there is reported as removed. Then all later changes follow, and
-    /// gaps are filled as by [`Watch::fill_gaps`].
+    /// First reports each current value as a change at the revision that wrote it, and then all
+    /// later changes. A single watched key that does not exist is reported as deleted. Implies
+    /// [`Watch::fill_gaps`].
     ///
-    /// All these values are in memory at once.
+    /// All current values are held in memory at once.
     pub fn present(mut self) -> Watch {
         self.has_present = true;
         self.fill_gaps()
     }
 
-    /// If changes are missing, because their revisions are compacted, reports what they have led
-    /// to. So whoever follows the changes has the right values again. It comes after
-    /// [`Error::Compacted`]:
+    /// If changes were missed because they have been compacted, reports their net effect, so that a
+    /// cache built from the watch becomes correct again. After [`Error::Compacted`], the watch
+    /// reports:
     ///
-    /// - each value that was written meanwhile and was still there at the oldest revision
-    /// - the removal of each key that was gone by then, if the watch had reported the key before or
-    ///   watches no other one
+    /// - each value that was written during the gap and still existed at the oldest retained
+    ///   revision
+    /// - a delete for each key that no longer existed at that revision, if the watch had reported
+    ///   the key before or it is the only watched key
     ///
-    /// Then the changes after the oldest revision follow.
+    /// The watch then continues with the changes after the oldest retained revision.
     pub fn fill_gaps(mut self) -> Watch {
         self.fills_gaps = true;
         self
     }
 
-    /// Reports the old value with each change, too.
+    /// Includes the previous value in each change.
     pub fn previous(mut self) -> Watch {
         self.previous = true;
         self
@@ -113,18 +110,18 @@ impl Watch {
         self
     }
 
-    /// Asks one node, `node` or any, instead of the leader. It reports the same changes, some of
-    /// them a little later. This takes work off the leader.
+    /// Watches on `node`, or on any node, to take load off the leader. The watch reports the same
+    /// changes, possibly slightly later.
     pub fn local(mut self, node: Option<u64>) -> Watch {
         self.to = node.map_or(To::Any, To::Node);
         self
     }
 
-    /// Begins. All changes after the return are reported, if no other revision was chosen.
+    /// Starts the watch. By default it reports all changes made after this call returns.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a range without keys; otherwise as [`Client::get`]. That the chosen
-    /// revision is compacted is reported by the first call of [`WatchStream::next`].
+    /// [`Error::Invalid`] for an empty range; otherwise as [`Client::get`]. If the start revision
+    /// has been compacted, the first call of [`WatchStream::next`] reports it.
     pub async fn start(self) -> Result<WatchStream, Error> {
         Ok(WatchStream::new(Source::begin(self).await?))
     }

@@ -1,14 +1,12 @@
-//! Writes: their session and number, and the meaning of their outcome.
+//! Exactly-once writes: assigns sessions and sequence numbers, and interprets outcomes.
 //!
-//! **In and out:** an operation goes in, and the outcome of applying it comes out.
+//! Each sequence number identifies one operation. A write is retried under a new session only if it
+//! was definitely not applied under the old one: the cluster rejected the session as unknown, and
+//! no earlier attempt has an unknown outcome. Otherwise the caller gets [`Error::Unknown`] (Raft
+//! thesis 6.3).
 //!
-//! **Always:** one number is used for one operation. A write is sent under a new session only if
-//! the old one certainly did not apply it. That is so if the cluster refused it for an unknown
-//! session, and no other sending has an unknown fate. Otherwise the caller gets [`Error::Unknown`]
-//! (thesis 6.3).
-//!
-//! A client's first write has no session, but a random number. So a client that writes once costs
-//! the cluster one log entry and one round.
+//! A client's first write uses a random ID instead of a session, so a client that writes only once
+//! costs one log entry and one round trip.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,8 +34,8 @@ impl Client {
     /// Sets a key to a value.
     ///
     /// # Errors
-    /// [`Error`]; [`Error::may_have_happened`] says whether the write may have been applied all the
-    /// same.
+    /// Any [`Error`]. Use [`Error::may_have_happened`] to check whether the write may nevertheless
+    /// have been applied.
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -47,7 +45,7 @@ impl Client {
         Ok(self.apply(&op, FrameKind::Write, Answer::written).await?.revision)
     }
 
-    /// Appends to a key's value. A missing key counts as an empty one.
+    /// Appends to a key's value, treating a missing key as empty.
     ///
     /// # Errors
     /// As [`Client::put`].
@@ -60,27 +58,27 @@ impl Client {
         Ok(self.apply(&op, FrameKind::Write, Answer::written).await?.revision)
     }
 
-    /// Removes a key.
+    /// Deletes a key.
     ///
     /// # Errors
-    /// As [`Client::put`]. A missing key is no error.
+    /// As [`Client::put`]. A missing key is not an error.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
         self.apply(&Op::Delete { key: key.as_ref() }, FrameKind::Write, Answer::written).await
     }
 
-    /// Makes revisions below this one unreadable. The cluster does it by itself after a while
-    /// (`history_age` and `history_revisions` of its nodes).
+    /// Discards the history before `revision`. The cluster also compacts automatically, according
+    /// to the `history_age` and `history_revisions` settings.
     ///
     /// # Errors
-    /// [`Error::Compacted`] if it is unreadable or the oldest already, [`Error::FutureRevision`] if
-    /// it is yet to come; otherwise as [`Client::put`].
+    /// [`Error::Compacted`] if `revision` is already compacted or is the oldest retained revision,
+    /// [`Error::FutureRevision`] if it is in the future; otherwise as [`Client::put`].
     pub async fn compact(&self, revision: Revision) -> Result<(), Error> {
         let done = |done| matches!(done, Answer::Outcome(Outcome::Done)).then_some(());
         self.apply(&Op::Compact { revision }, FrameKind::Write, done).await
     }
 
-    /// Applies an operation. `take` gives the result, or `None` for an answer that does not fit the
-    /// operation.
+    /// Applies an operation. `take` extracts the result, or returns `None` for an unexpected
+    /// response.
     pub(in crate::client) async fn apply<T>(
         &self,
         op: &Op<'_>,
@@ -94,7 +92,7 @@ impl Client {
             return Err(Error::TooLarge { limit });
         }
         if size.all as u64 > limit + FRAME_OVERHEAD_BYTES_MAX as u64 / 2 {
-            let reason = format!("the keys and values of a transaction have at most {limit} bytes");
+            let reason = format!("a transaction's keys and values are limited to {limit} bytes");
             return Err(Error::Invalid { reason });
         }
         let deadline = Instant::now() + self.timeout;
@@ -110,7 +108,7 @@ impl Client {
         if result.is_err() && attempts.unresolved { Err(Error::Unknown) } else { result }
     }
 
-    /// Sends a write until it has an outcome.
+    /// Retries a write until it has an outcome.
     fn write_in_time<'a>(
         &'a self,
         sending: &'a Sending<'a>,
@@ -138,16 +136,16 @@ impl Client {
         })
     }
 
-    /// Sends a write without a session. `None` if it needs one: the client's last news of the log
-    /// is too old, or its principal has too many such writes.
+    /// Sends a write without a session. Returns `None` if a session is required, because the
+    /// client's last known log index is too old or its principal has too many sessionless writes.
     async fn write_alone(
         &self,
         sending: &Sending<'_>,
         attempts: &mut Attempts,
     ) -> Result<Option<Answer>, Error> {
-        // No other write of this principal has the number, of the few that are remembered at once.
-        // Both stay the same however often the write is sent. A later index could hide that it was
-        // applied and forgotten.
+        // A random ID is unique among the few that the cluster remembers for this principal. `id`
+        // and `born` must not change across retries: with a later `born`, the cluster could miss
+        // that it has already applied the write and forgotten its ID.
         let (id, born) = (draw_number(), self.inner.routes.applied_index());
         let op = sending.op;
         let encode = |body: &mut Vec<u8>| {
@@ -159,7 +157,7 @@ impl Client {
         Ok((!needs_session || attempts.unresolved).then_some(done))
     }
 
-    /// Sends one write under one number until it has an outcome.
+    /// Retries a write under one sequence number until it has an outcome.
     async fn write_as(
         &self,
         sending: &Sending<'_>,
@@ -183,7 +181,7 @@ impl Client {
         }
     }
 
-    /// The answer is an outcome, or the results of a transaction.
+    /// Sends a command to the leader. The response is an outcome or a transaction's results.
     async fn ask_command(
         &self,
         kind: FrameKind,
@@ -202,8 +200,8 @@ impl Client {
         }
     }
 
-    /// The session of `cell`, opened by the first write that needs it. If a retry opens a second
-    /// one, the first stays idle and does no harm.
+    /// Returns the session in `cell`, opening it if necessary. If a retry opens a duplicate
+    /// session, the first one is simply left idle.
     async fn open_session(
         &self,
         cell: &OnceCell<Arc<Session>>,
@@ -213,21 +211,21 @@ impl Client {
             return Ok(Arc::clone(session));
         }
         let open = || async {
-            // The fate of an opening has no influence on the write.
+            // An unknown outcome of opening the session does not make the write's outcome unknown.
             let mut opening = Attempts::default();
             let encode = |body: &mut Vec<u8>| crate::proto::encode(&Command::OpenSession, body);
             match self.ask_command(FrameKind::Write, 0, &encode, &mut opening).await? {
                 Answer::Outcome(Outcome::SessionOpened(id)) => Ok(Arc::new(Session::new(id))),
-                _ => Err(unexpected(self.leader().unwrap_or(0), "the opening of a session")),
+                _ => Err(unexpected(self.leader().unwrap_or(0), "a request to open a session")),
             }
         };
-        attempts.last.get_or_insert_with(|| "no leader has opened a session".into());
+        attempts.last.get_or_insert_with(|| "waiting for a leader to open a session".into());
         let session = cell.get_or_try_init(open).await?;
         attempts.last = None;
         Ok(Arc::clone(session))
     }
 
-    /// The next write opens a new session, unless another task has renewed it already.
+    /// Discards the session `old` so that the next write opens one, unless it was already replaced.
     fn renew_session(&self, old: &Arc<OnceCell<Arc<Session>>>) {
         let mut cell = self.inner.session.lock();
         if Arc::ptr_eq(&cell, old) {
@@ -235,15 +233,14 @@ impl Client {
         }
     }
 
-    /// Closes the session in the cluster, if that takes little time. Otherwise it ends by itself
-    /// after an idle hour.
+    /// Closes the session, on a best-effort basis. Otherwise it expires after an idle hour.
     pub(in crate::client) async fn close_session(&self) {
         let cell = std::mem::take(&mut *self.inner.session.lock());
         let Some(id) = cell.get().map(|session| session.id) else { return };
         let encode =
             move |body: &mut Vec<u8>| crate::proto::encode(&Command::CloseSession(id), body);
         let mut attempts = Attempts::default();
-        // A session that is unknown there is closed.
+        // Ignore errors: the session is either already closed or will expire.
         let _ = self.ask_command(FrameKind::Write, 0, &encode, &mut attempts).await;
     }
 
@@ -254,8 +251,8 @@ impl Client {
     }
 }
 
-/// The result of a write, from its last answer. `unresolved` becomes whether an earlier sending may
-/// have been applied all the same.
+/// Converts the final response to the write's result. Sets `unresolved` if an earlier attempt may
+/// nevertheless have been applied.
 fn conclude<T>(
     op: &Op<'_>,
     done: Answer,
@@ -263,8 +260,8 @@ fn conclude<T>(
     unresolved: &mut bool,
 ) -> Result<T, Error> {
     if let Answer::Outcome(outcome) = done {
-        // No two writes of this client have the same number, so only an earlier sending can have
-        // been applied.
+        // Sequence numbers are never reused, so only an earlier attempt of this write can have been
+        // applied.
         let is_lost = matches!(
             outcome,
             Outcome::SequenceStale | Outcome::SessionUnknown | Outcome::SessionFull
@@ -282,10 +279,10 @@ fn conclude<T>(
     result.ok_or(Error::Unknown)
 }
 
-/// An operation on its way.
+/// A write that is being sent.
 struct Sending<'a> {
     op: &'a Op<'a>,
     kind: FrameKind,
-    /// The length of its encoding, or a little less.
+    /// A lower estimate of the encoded size.
     bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! Endpoints at which two clusters of one authority answer.
+//! Tests with endpoints that belong to two clusters with the same CA.
 
 use super::fake::{Act, Cluster};
 use crate::client::{Client, Error, Options};
@@ -22,7 +22,7 @@ async fn endpoints_of_two_clusters_are_an_error_and_get_no_write() {
     assert!(cluster.with(|shared| shared.writes.is_empty()));
 }
 
-/// The others list the address of the node that is alone. So they are the cluster that is meant.
+/// The other nodes list the standalone node's address, so theirs is the intended cluster.
 #[tokio::test]
 async fn a_member_that_is_a_cluster_of_its_own_gets_no_write_whoever_answers_first() {
     let cluster = Cluster::start(3);
@@ -49,7 +49,7 @@ async fn a_client_whose_leader_is_lost_does_not_move_to_another_cluster() {
     assert!(cluster.with(|shared| shared.writes.iter().all(|write| write.0 != 3)));
 }
 
-/// All machines were set up anew, and the program that uses them runs on.
+/// The cluster is rebuilt from scratch while the client keeps running.
 #[tokio::test]
 async fn a_cluster_that_takes_the_place_of_another_is_used() {
     let cluster = Cluster::start(1);

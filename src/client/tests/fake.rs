@@ -1,4 +1,4 @@
-//! A node without consensus or disk, which speaks the protocol and behaves as a test tells it.
+//! A scriptable fake node that speaks the client protocol, without consensus or a disk.
 
 mod state;
 mod watches;
@@ -25,23 +25,23 @@ use crate::quic::{self, FrameReader, PortKind};
 
 use crate::client::{Client, Options};
 
-/// More time than any operation needs, also on a machine that does much else.
+/// A timeout that no operation reaches, even on a heavily loaded machine.
 pub(super) const PLENTY: Duration = Duration::from_secs(60);
 
 /// A node's reaction to the next write or get.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Act {
-    /// Treats it like any other.
+    /// Serves the request normally.
     Serve,
-    /// Refuses.
+    /// Rejects the request.
     Refuse(Refusal),
-    /// Applies it, then closes the connection without an answer.
+    /// Applies the request, then closes the connection without responding.
     ApplyAndDrop,
-    /// Closes the connection without applying it.
+    /// Closes the connection without applying the request.
     Drop,
-    /// Sends no answer.
+    /// Never responds.
     Ignore,
-    /// Answers with this outcome.
+    /// Responds with this outcome.
     Say(Outcome),
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `nodes` nodes; node 1 leads.
+    /// Starts `nodes` nodes, with node 1 as the leader.
     pub(super) fn start(nodes: u64) -> Cluster {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::create(dir.path(), "test").unwrap();
@@ -96,7 +96,7 @@ impl Cluster {
         cluster
     }
 
-    /// Lets a node answer at a port.
+    /// Runs node `id` on an endpoint.
     pub(super) fn serve(&self, id: u64, endpoint: quinn::Endpoint) {
         let (shared, members) = (Arc::clone(&self.shared), self.members.clone());
         tokio::spawn(Node { id, shared, members }.serve(endpoint));
@@ -106,7 +106,7 @@ impl Cluster {
         Client::connect(self.options(1)).await.unwrap()
     }
 
-    /// Options with one endpoint: this node.
+    /// Client options with this node as the only endpoint.
     pub(super) fn options(&self, node: usize) -> Options {
         Options {
             endpoints: vec![self.addresses[node - 1].to_string()],
@@ -120,14 +120,14 @@ impl Cluster {
         self.with(|shared| shared.acts.entry(node).or_default().extend(acts));
     }
 
-    /// Waits until the state is as `is_so` wants it.
+    /// Waits until the shared state satisfies the predicate.
     pub(super) async fn until(&self, is_so: impl Fn(&mut Shared) -> bool) {
         let waited = async {
             while !self.with(&is_so) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PLENTY, waited).await.expect("it comes to be");
+        tokio::time::timeout(PLENTY, waited).await.expect("the condition becomes true");
     }
 
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut Shared) -> T) -> T {
@@ -188,7 +188,7 @@ impl Node {
                     tokio::time::sleep(takes).await;
                 }
                 let Some(bytes) = self.answer(&frame) else {
-                    connection.close(7u32.into(), b"told to");
+                    connection.close(7u32.into(), b"scripted");
                     return;
                 };
                 let _writing = one_writer.acquire().await.unwrap();
@@ -200,7 +200,7 @@ impl Node {
         let _ = send.finish();
     }
 
-    /// The bytes to send back; `None` to drop the connection.
+    /// Returns the bytes to send back, or `None` to close the connection.
     fn answer(&self, frame: &Frame) -> Option<Vec<u8>> {
         let mut shared = self.shared.lock().unwrap();
         let mut out = Vec::new();
@@ -255,7 +255,7 @@ impl Node {
         Some(out)
     }
 
-    /// The node that treats the request: the leader, if this node may forward the write.
+    /// The node that handles the request: the leader for a forwarded write, otherwise this node.
     fn reached(&self, shared: &Shared, frame: &Frame) -> u64 {
         let is_forwarded = frame.kind == FrameKind::WriteAnywhere && shared.leader > 0;
         if is_forwarded { shared.leader } else { self.id }

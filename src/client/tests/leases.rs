@@ -1,4 +1,4 @@
-//! Leases and transactions against nodes that misbehave on purpose.
+//! Tests of leases and transactions against faulty nodes.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ async fn a_lease_is_renewed_until_the_cluster_has_ended_it() {
     let begun = Instant::now();
     let lease = client.lease(TTL).await.unwrap();
     wait(&cluster, &lease, 4).await;
-    assert!(begun.elapsed() > TTL, "three renewals in the time of a lease");
+    assert!(begun.elapsed() > TTL, "three keep-alives per TTL");
     assert!(lease.is_alive());
     cluster.with(|shared| shared.leases.clear());
     timeout(PATIENCE, lease.lost()).await.unwrap();
@@ -45,10 +45,10 @@ async fn a_lease_is_lost_by_the_clients_own_clock_if_nobody_answers() {
     cluster.with(|shared| shared.mute.push(1));
     timeout(PATIENCE, lease.lost()).await.unwrap();
     assert!(begun.elapsed() >= TTL && !lease.is_alive());
-    // The cluster has it still. But others may have heard of the loss, so it does not come back.
+    // The lease still exists in the cluster, but a loss that was reported must stay final.
     cluster.with(|shared| shared.mute.clear());
     assert!(timeout(TTL, lease.lost()).await.is_ok() && !lease.is_alive());
-    // Nobody needs it any more, so others need not wait for its end.
+    // Dropping the lost lease revokes it, so other clients need not wait for it to expire.
     drop(lease);
     client.close().await;
     assert!(cluster.with(|shared| shared.leases.is_empty()));
@@ -81,7 +81,7 @@ async fn an_older_cluster_gets_leases_that_are_made_before() {
         append().await.unwrap();
         assert_eq!(counts(), (count + 1, count + 1));
     }
-    // The transaction itself makes no sense: the lease ends again.
+    // If the transaction itself is invalid, the pre-granted lease is revoked.
     cluster.act(1, [unknown(), Act::Serve, unknown()]);
     assert!(matches!(append().await, Err(Error::Invalid { .. })));
     assert_eq!(counts(), (2, 2));
@@ -97,7 +97,7 @@ async fn long_results_are_fetched_under_the_same_number() {
     let append = || client.txn().then(key("a").append("x").previous());
     cluster.with(|shared| shared.is_large = true);
     assert_eq!(append().commit().await.unwrap().results.unwrap().len(), 1);
-    // The same if the connection breaks after it was applied.
+    // The transaction is also applied only once if the connection breaks before the response.
     cluster.act(1, [Act::ApplyAndDrop]);
     append().commit().await.unwrap();
     let value = client.get("a").await.unwrap().unwrap();

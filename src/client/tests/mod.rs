@@ -1,4 +1,4 @@
-//! The client against nodes that misbehave on purpose.
+//! Tests of the client against faulty nodes.
 
 mod clusters;
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
@@ -90,7 +90,7 @@ async fn a_silent_leader_is_left_for_the_one_that_the_others_name() {
         shared.mute.push(1);
         shared.leader = 2;
     });
-    // The silent node still keeps the connection, so QUIC alone would wait for it without end.
+    // The unresponsive node keeps the connection alive, so QUIC alone would wait forever.
     client.put("a", "2").await.unwrap();
     assert_eq!(client.leader(), Some(2));
 }
@@ -119,7 +119,8 @@ async fn final_refusals_end_at_once() {
         cluster.act(1, [Act::Refuse(refusal)]);
         assert_eq!(client.put("a", "1").await, Err(error));
     }
-    // After a sending with an unknown fate, no refusal may claim that nothing was written.
+    // After an attempt with an unknown outcome, a rejection must not imply that nothing was
+    // written.
     cluster.act(1, [Act::Refuse(Refusal::Unknown), Act::Refuse(Refusal::NoSpace)]);
     assert_eq!(client.put("a", "1").await, Err(Error::Unknown));
 }
@@ -135,15 +136,15 @@ async fn a_timeout_says_whether_the_write_may_have_happened() {
     assert!(matches!(error, Error::Timeout { may_have_happened: false, .. }), "{error:?}");
     cluster.with(|shared| (shared.leader, shared.acts) = (0, Default::default()));
     times_out(&client, false).await;
-    // The number that was given up is released: the next write reports it as over.
+    // The timed-out sequence number is retired, which the next write reports.
     cluster.with(|shared| shared.leader = 1);
     client.put("a", "2").await.unwrap();
     let last = cluster.with(|shared| *shared.writes.last().unwrap());
-    assert_eq!(last.2, last.3, "nothing below the last number is unanswered");
+    assert_eq!(last.2, last.3, "no earlier sequence number is pending");
 }
 
-/// Writes with growing timeouts. On a busy machine a short one may end before the sending, or
-/// between the sending and its answer.
+/// Writes with growing timeouts until `may_have_happened` equals `sent`. On a busy machine, a short
+/// timeout may expire before the request is sent, or before its response arrives.
 async fn times_out(client: &Client, sent: bool) {
     for shift in 8..15 {
         let hasty = client.with_timeout(Duration::from_millis(1 << shift));
@@ -153,7 +154,7 @@ async fn times_out(client: &Client, sent: bool) {
             other => panic!("{other:?}"),
         }
     }
-    panic!("no timeout says that the write was sent: {sent}");
+    panic!("no timeout had may_have_happened = {sent}");
 }
 
 #[tokio::test]
@@ -166,10 +167,10 @@ async fn a_write_alone_needs_no_session_and_keeps_its_number() {
     cluster.with(|shared| {
         let [first, second] = shared.writes[..] else { panic!("{:?}", shared.writes) };
         assert_eq!(first, second);
-        assert_eq!(first.3, 7, "the index that the node told");
+        assert_eq!(first.3, 7, "the index that the node reported");
         assert_eq!((&shared.store[&b"a"[..]].0[..], shared.revision), (&b"x"[..], 2));
     });
-    // The write is too old or one too many. It opens a session, unless it may have been applied.
+    // A rejected sessionless write falls back to a session, unless it may have been applied.
     for outcome in [Outcome::SessionUnknown, Outcome::SessionFull] {
         let client = cluster.client().await;
         cluster.act(1, [Act::Say(outcome)]);
@@ -260,7 +261,7 @@ async fn a_large_write_that_is_given_up_half_way_is_taken_back() {
     // The stream is not read, so the request stays half sent.
     cluster.with(|shared| shared.unread = true);
     tokio::select! {
-        _ = client.put("a", vec![7; 2 << 20]) => panic!("nobody has read it"),
+        _ = client.put("a", vec![7; 2 << 20]) => panic!("the write completed without being read"),
         () = cluster.until(|shared| shared.own_streams > 0) => {}
     }
     cluster.until(|shared| shared.resets > 0).await;
@@ -324,7 +325,7 @@ async fn an_address_where_nothing_listens_is_named() {
     let error = Client::connect(options.clone()).await.unwrap_err();
     let tried = vec![(free.clone(), "nothing is listening".to_owned())];
     assert_eq!(error, Error::Unreachable { tried });
-    // One that answers is enough.
+    // One reachable endpoint is enough.
     options.endpoints = vec![free, cluster.addresses[0].to_string()];
     Client::connect(options).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! How a client finds its nodes: names, addresses, certificates, and the caller's time.
+//! Tests of connecting: host names, addresses, certificates and timeouts.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ async fn a_name_that_hangs_costs_the_callers_time_and_no_more() {
     options.endpoints = vec!["hangs.test:7001".to_owned()];
     options.timeout = Duration::from_millis(300);
     let error = Client::connect(options.clone()).await.unwrap_err();
-    let tried = vec![("hangs.test:7001".to_owned(), "no answer in time".to_owned())];
+    let tried = vec![("hangs.test:7001".to_owned(), "timed out".to_owned())];
     assert_eq!(error, Error::Unreachable { tried });
     options.endpoints.push(cluster.addresses[0].to_string());
     options.timeout = PLENTY;
@@ -44,7 +44,7 @@ async fn a_node_that_is_slow_to_answer_is_waited_for_as_long_as_the_caller_says(
     let mut options = cluster.options(1);
     options.endpoints = vec![address.to_string()];
     let connecting = tokio::spawn(Client::connect(options));
-    // Longer than a round: until then nothing answers there.
+    // Leave the address unresponsive for longer than one dial round.
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(!connecting.is_finished());
     drop(socket);
@@ -65,5 +65,5 @@ async fn a_leader_whose_own_address_leads_nowhere_is_reached_as_before() {
     let client = cluster.client().await;
     client.put("a", "1").await.unwrap();
     assert!(client.get("a").await.unwrap().is_some());
-    assert!(nowhere.recv(&mut [0; 1]).is_err(), "the connection that is there is good enough");
+    assert!(nowhere.recv(&mut [0; 1]).is_err(), "the existing connection is reused");
 }

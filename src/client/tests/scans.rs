@@ -1,4 +1,4 @@
-//! Scans against nodes that misbehave on purpose.
+//! Tests of scans against faulty nodes.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ async fn a_scan_that_breaks_off_goes_on_after_its_last_row_at_its_revision() {
     });
     let mut stream = client.scan(ScanRequest::default()).await.unwrap();
     assert_eq!(stream.next().await.unwrap().unwrap().key, "k00");
-    // Another node leads when the scan goes on.
+    // The scan resumes on a new leader.
     cluster.with(|shared| shared.leader = 2);
     client.put("z", "later").await.unwrap();
     client.delete("z").await.unwrap();
@@ -67,7 +67,7 @@ async fn a_scan_that_breaks_off_goes_on_after_its_last_row_at_its_revision() {
     assert_eq!(all_rows(&client, last).await, backwards);
 }
 
-/// A program that does something else while the scan looks for another node.
+/// The caller cancels a call and does other work while the scan is failing over.
 #[tokio::test]
 async fn a_call_has_its_own_time_after_one_that_was_given_up() {
     let cluster = Cluster::start(1);
@@ -116,7 +116,7 @@ async fn a_scan_is_a_stream() {
     let mut keys = Vec::new();
     while let Some(row) = std::future::poll_fn(|cx| Pin::new(&mut stream).poll_next(cx)).await {
         keys.push(row.unwrap().key);
-        // Both ways of reading go on where the other one was.
+        // `poll_next` and `next` share one position.
         keys.extend(stream.next().await.unwrap().map(|row| row.key));
     }
     assert_eq!(keys, (0..25).map(|i| format!("k{i:02}")).collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! Watches against nodes that misbehave on purpose.
+//! Tests of watches against faulty nodes.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use super::fake::{Cluster, PLENTY};
 use crate::client::{Builder, Error, WatchStream, blocking, prefix};
 
-/// The numbers of changes of the revisions from 2 on.
+/// The number of changes in each revision, starting at revision 2.
 const CHANGES: [usize; 4] = [1, 5, 1, 4];
 
-/// These changes in the history of a cluster. Keys say their place.
+/// Installs [`CHANGES`] as the cluster's history. Each key encodes its position.
 fn history(cluster: &Cluster) -> Vec<(u64, String)> {
     let revisions = (2..).zip(CHANGES);
     let changes = revisions.flat_map(|(revision, count)| {
@@ -35,7 +35,7 @@ async fn a_watch_goes_on_from_wherever_it_breaks_off_without_missing_or_repeatin
     let cluster = Cluster::start(2);
     let client = cluster.client().await;
     let changes = history(&cluster);
-    // It breaks off after so many of its six messages, and then again.
+    // Cut the stream after `first` of its six messages, and again after `second` more.
     for (first, second) in (0..6).flat_map(|first| (0..4).map(move |second| (first, second))) {
         cluster.with(|shared| {
             shared.history.cuts = [first, second].into();
@@ -99,7 +99,7 @@ async fn a_watch_behind_the_history_says_so_once_and_goes_on_with_the_oldest_rev
     assert_eq!(item.unwrap().unwrap().key, changes[6].1);
     assert_eq!(next(&mut stream).await, changes[7]);
 
-    // The same while it is under way, in the middle of a revision.
+    // Compaction also overtakes a running watch in the middle of a revision.
     cluster.with(|shared| (shared.history.oldest, shared.history.cuts) = (2, [2].into()));
     let mut stream = client.watch(prefix("")).since(2).start().await.unwrap();
     for change in &changes[..4] {
@@ -129,7 +129,7 @@ async fn a_watch_leaves_a_node_that_is_silent() {
     let cluster = Cluster::start(3);
     let client = cluster.client().await;
     let mut stream = client.watch(prefix("")).start().await.unwrap();
-    // The node still keeps the connection, and the watch expects nothing in particular.
+    // The node keeps the connection alive, and the watch has no pending request to time out.
     cluster.with(|shared| (shared.mute, shared.leader) = (vec![1], 2));
     let changes = history(&cluster);
     assert_eq!(next(&mut stream).await, changes[0]);

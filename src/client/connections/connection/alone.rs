@@ -1,4 +1,4 @@
-//! Requests that have a stream of their own.
+//! Requests that are sent on a dedicated stream.
 
 use std::time::Instant;
 
@@ -8,8 +8,8 @@ use super::{Link, Lost, read};
 use crate::proto::frame::Frame;
 use crate::quic::FrameReader;
 
-/// A dropped stream counts as finished, and half a frame on it would cost the connection with all
-/// its callers. So a request that is given up half-way resets its stream.
+/// Resets the stream if a request is canceled halfway. Dropping a stream would finish it, and a
+/// truncated frame makes the node close the connection, which would fail all other requests.
 pub(super) struct WholeOrReset {
     pub(super) send: quinn::SendStream,
     pub(super) is_whole: bool,
@@ -18,36 +18,36 @@ pub(super) struct WholeOrReset {
 impl Drop for WholeOrReset {
     fn drop(&mut self) {
         if !self.is_whole {
-            // Fails only if the stream has ended already.
+            // Fails only if the stream is already closed.
             let _ = self.send.reset(quinn::VarInt::from_u32(0));
         }
     }
 }
 
-/// A request on its own stream.
+/// A request on a dedicated stream.
 pub(in crate::client) struct Alone<'a> {
     pub(super) waits: Waits<'a>,
     pub(super) reader: FrameReader,
-    /// For a long request.
+    /// A large request's share of the connection's byte budget.
     pub(super) _room: Option<SemaphorePermit<'a>>,
 }
 
-/// The request counts as waiting until this is dropped.
+/// Counts a request as pending until dropped.
 pub(super) struct Waits<'a>(pub(super) &'a Link);
 
 impl Alone<'_> {
-    /// The next frames. The end of the stream is an error, since the last reply is marked.
+    /// Reads the next frames. The end of the stream is an error, because a reply is still expected.
     pub(in crate::client) async fn read(&mut self) -> Result<Vec<Frame>, Lost> {
         let frames = read(&mut self.reader).await;
         self.waits.0.waiting.lock().heard_at = Instant::now();
         match frames {
             Ok(Some(frames)) => Ok(frames),
-            Ok(None) => Err(Lost { reason: "the answer is cut off".into() }),
+            Ok(None) => Err(Lost { reason: "the response was truncated".into() }),
             Err(reason) => Err(Lost { reason }),
         }
     }
 
-    /// The stream itself, for reading at the caller's pace.
+    /// Returns the underlying reader. The request no longer counts as pending.
     pub(in crate::client) fn into_reader(self) -> FrameReader {
         self.reader
     }

@@ -1,4 +1,4 @@
-//! What a client knows of the cluster: its members, and the connection to each address.
+//! A client's routing state: the cluster's members and the connection state of each address.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use crate::proto::client::{ClusterMark, HelloReply, MemberInfo};
 use crate::proto::greeting::TailWith;
 use crate::text;
 
-/// How long a node that is not the leader may take to answer a dial. After that, a pending dial
-/// counts as failed if there is another choice.
+/// The dial timeout for a node other than the leader. After it, a pending dial is treated as failed
+/// if there is another candidate.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) type Dialled = Option<Result<Arc<Link>, DialError>>;
@@ -30,19 +30,19 @@ pub(super) struct State {
     pub(super) endpoints: Vec<String>,
     pub(super) members: BTreeMap<u64, MemberInfo>,
     pub(super) slots: HashMap<String, Slot>,
-    /// The last connection to the leader, or the last one of a pinned client. Almost every request
-    /// uses it.
+    /// The cached connection to the leader, or a pinned client's current connection. This is the
+    /// fast path for almost every request.
     pub(super) leader_link: Option<Arc<Link>>,
     pub(super) value_bytes_max: Option<u64>,
     pub(super) applied_index: u64,
-    /// What the nodes say of the cluster.
+    /// The cluster identity reported by the nodes.
     pub(super) mark: ClusterMark,
     pub(super) next: usize,
     pub(super) closed: bool,
 }
 
 impl State {
-    /// Whether this address failed a moment ago, or is silent.
+    /// Whether a dial to this address failed recently, or has been pending for too long.
     pub(super) fn is_down(&self, address: &str) -> bool {
         match self.slots.get(address) {
             Some(Slot::Down { until, .. }) => Instant::now() < *until,
@@ -51,7 +51,7 @@ impl State {
         }
     }
 
-    /// Why none of these nodes can be asked, if all speak other versions of the protocol.
+    /// Returns the version mismatch error if all these nodes have incompatible protocol versions.
     pub(super) fn disagreement(&self, nodes: &[(String, Option<String>)]) -> Option<DialError> {
         let errors = nodes.iter().map(|(address, _)| match self.slots.get(address)? {
             Slot::Down { error, .. } if matches!(error.misfit, Some(Misfit::Versions(_))) => {
@@ -62,11 +62,11 @@ impl State {
         errors.collect::<Option<Vec<_>>>()?.pop()
     }
 
-    /// Takes over what the node at an address says of the cluster. Returns connections that must be
-    /// closed: those with another cluster, if that was the wrong one.
+    /// Merges the cluster view of the node at `address`. If this shows that the client was
+    /// connected to the wrong cluster, returns the connections that must be closed.
     ///
     /// # Errors
-    /// If the node is of another cluster than those that answered before.
+    /// If the node belongs to a different cluster than the nodes that responded earlier.
     pub(super) fn learn(
         &mut self,
         address: &str,
@@ -89,7 +89,7 @@ impl State {
             self.mark.founding = mark.founding;
             self.mark.seats.extend(&mark.seats);
         }
-        // A node that is behind does not know the newest members.
+        // A lagging node may not know the newest members.
         if !members.is_empty() && hello.applied_index >= self.applied_index {
             self.members = members.iter().map(|member| (member.id, member.clone())).collect();
         }
@@ -98,7 +98,7 @@ impl State {
         Ok(strangers)
     }
 
-    /// Whether the cluster has all endpoints, and one of its nodes is connected.
+    /// Whether a node is connected, and every endpoint belongs to its cluster.
     pub(super) fn is_right(&self) -> bool {
         let has = |endpoint: &String| {
             let is_up = |slot: &Slot| matches!(slot, Slot::Up(link) if link.is_open());
@@ -109,8 +109,8 @@ impl State {
         self.open_links().next().is_some() && self.endpoints.iter().all(has)
     }
 
-    /// Whether a node's cluster has all addresses that this client knows. Then it is the one that
-    /// the user means, or has taken its place.
+    /// Whether the node's cluster covers every address that this client knows. If so, it is the
+    /// cluster that the user intended, or has replaced it.
     fn is_all_of(&self, address: &str, hello: &HelloReply) -> bool {
         let TailWith(mark) = &hello.tail;
         let has = |known: &String| {

@@ -1,15 +1,13 @@
-//! Tells a dead or deposed node from a slow one, long before QUIC's idle timeout would.
+//! Distinguishes a dead or deposed node from a slow one, long before QUIC's idle timeout.
 //!
-//! After [`CHECK_EVERY`] without progress it asks three questions at once. Does a process listen at
-//! the address? (A closed UDP port answers with ICMP on most networks.) Does the node itself
-//! answer? Do other nodes know another leader?
-//!
-//! **In and out:** it watches a connection on which requests wait. If the node is dead, it closes
-//! the connection. If there is another leader, it ends the waiting requests, and `retry` sends them
+//! After [`CHECK_INTERVAL`] without progress, the watchdog runs three checks concurrently: whether
+//! the port is closed (on most networks that yields an ICMP error), whether the node responds to a
+//! ping, and whether another node has become the leader. If the node is dead, it closes the
+//! connection. If there is a new leader, it aborts the pending requests, and `retry` sends them
 //! there.
 //!
-//! **Always:** only requests that can safely be sent again are ended. Without a waiting request or
-//! a watch nothing is asked. A pause of this process is not taken for the node's silence.
+//! Only requests that are safe to retry are aborted. Nothing is sent unless a request or a watch is
+//! pending. A pause of this process is not mistaken for an unresponsive node.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -24,21 +22,21 @@ use crate::client::connections::transport::is_refused;
 use crate::proto::client::{RoleName, Status};
 use crate::task::Boxed;
 
-/// How often a connection with waiting requests is checked.
+/// How often a connection with pending requests is checked.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// A node that sends nothing for this long, not even its status, counts as dead.
+/// A node that sends nothing for this long, not even a ping reply, is considered dead.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
-/// What one check adds to the silence at most. More time passes only if this process was held up.
+/// The most silence that one check can add. A longer interval means this process was paused.
 const HEARING_MAX: Duration = Duration::from_millis(300);
-/// How often a node is asked for a sign of life while only watches wait.
+/// How often a node is pinged while the connection has watches.
 const PULSE_EVERY: Duration = Duration::from_millis(500);
-/// Twice this long without a sign of life, and the node counts as dead.
+/// The timeout of a ping. After two consecutive timeouts, the node is considered dead.
 const PULSE_TIMEOUT: Duration = Duration::from_millis(400);
-/// How long a question of the watchdog may take.
+/// The timeout of each of the watchdog's status requests.
 const ASK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Watches one connection until it ends. The future is boxed, because it may dial, and each dial
-/// begins such a watch.
+/// Monitors one connection until it closes. The future is boxed because it is recursive: it may
+/// dial, and each dial starts a watchdog.
 pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()> {
     Box::pin(async move {
         let (mut silence, mut checked_at) = (Duration::ZERO, Instant::now());
@@ -52,7 +50,7 @@ pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()>
             }
             let Some(routes) = routes.upgrade() else { return };
             if silence >= SILENCE_MAX {
-                link.close("the node does not answer any more");
+                link.close("the node stopped responding");
                 routes.leader_is_lost(link.node_id());
                 return;
             }
@@ -61,8 +59,8 @@ pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()>
     })
 }
 
-/// Ends the connection of some watches when their node is dead. It costs the node a status request
-/// from time to time, however many watches there are.
+/// Pings a node that serves watches, and closes the connection if the node is dead. The cost is one
+/// periodic status request, regardless of the number of watches.
 pub(super) async fn guard(link: Arc<Link>) {
     let mut unanswered = 0;
     while link.is_open() {
@@ -71,21 +69,21 @@ pub(super) async fn guard(link: Arc<Link>) {
                 unanswered = 0;
                 sleep(PULSE_EVERY).await;
             }
-            // This process may have been held up, so one question does not count. While the node
-            // takes a long request, none does.
+            // Tolerate one timeout, because this process may have been paused. Tolerate any number
+            // while the node is reading a large request.
             Err(_) if unanswered == 0 || is_heard(&link) => unanswered = 1,
-            Err(_) => link.close("the node does not answer any more"),
+            Err(_) => link.close("the node stopped responding"),
         }
     }
 }
 
-/// Whether requests wait, and the node has shown a sign of life just now.
+/// Whether requests are pending and the node has shown activity within the ping timeout.
 fn is_heard(link: &Link) -> bool {
     link.quiet().is_some_and(|quiet| quiet.heard < PULSE_TIMEOUT)
 }
 
-/// How long the node has been silent while this process could hear it: `heard` is the time since
-/// its last frame, `passed` that since the last check.
+/// Updates how long the node has been silent, excluding pauses of this process. `since_frame` and
+/// `since_check` are the times since the node's last frame and since the last check.
 fn silence_after(before: Duration, heard: Duration, passed: Duration) -> Duration {
     let before = if heard < passed { Duration::ZERO } else { before };
     before + heard.min(passed).min(HEARING_MAX)
@@ -98,7 +96,7 @@ async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
         other_leader(routes, link.node_id()),
     );
     if refused {
-        link.close("nothing is listening there any more");
+        link.close("nothing is listening any more");
         routes.leader_is_lost(link.node_id());
         return;
     }
@@ -117,8 +115,8 @@ async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
     }
 }
 
-/// The leader of the highest term among the other nodes that claim to lead. A pinned client has no
-/// use for it.
+/// Returns the status of the other node that claims leadership with the highest term. Always `None`
+/// for a pinned client.
 async fn other_leader(routes: &Arc<Routes>, node_id: u64) -> Option<Status> {
     if routes.is_pinned {
         return None;
@@ -158,7 +156,7 @@ mod tests {
         assert_eq!(silence, ms(100));
         silence = silence_after(silence, ms(9000), ms(8900));
         assert_eq!(silence, ms(400));
-        // The frames that had arrived meanwhile are read now.
+        // Frames that arrived during the pause are read now.
         assert_eq!(silence_after(silence, ms(20), ms(100)), ms(20));
         while silence < SILENCE_MAX {
             silence = silence_after(silence, ms(9999), ms(200));

@@ -5,7 +5,7 @@ fn put(name: &str) -> Put {
     key(name).put("")
 }
 
-/// An inner transaction in each case, and steps around it.
+/// A transaction with a nested transaction in each branch, surrounded by other steps.
 fn nested() -> Txn {
     let inner = Txn::new().when(key("b").exists()).then(put("c")).then(put("d"));
     Txn::new()
@@ -28,7 +28,7 @@ fn the_list_of_a_message_has_the_lengths_of_both_cases() {
     assert_eq!(wire.steps.len(), 10);
     assert_eq!(wire.check(128), Ok(()));
     let plain = Txn::new().then(put("a"));
-    assert_eq!(plain.wire().steps.len(), 1, "without conditions it needs no comparison");
+    assert_eq!(plain.wire().steps.len(), 1, "an unconditional transaction needs no If step");
 }
 
 #[test]

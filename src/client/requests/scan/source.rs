@@ -1,4 +1,4 @@
-//! Gets the rows of a scan from one node after another.
+//! Fetches the rows of a scan, and resumes on another node after a failure.
 
 use std::collections::VecDeque;
 
@@ -12,39 +12,39 @@ use crate::client::requests::reading::Reading;
 use crate::client::{Client, Error, Row, ScanMode};
 use crate::proto::frame::FrameKind;
 
-/// The way to the rows.
+/// The state of a resumable scan.
 #[derive(Debug)]
 pub(super) struct Source {
     client: Client,
-    /// The last request.
+    /// The most recent request, whose range is narrowed each time the scan resumes.
     request: ScanRequest,
-    /// The greatest number of rows, in all.
+    /// The row limit of the whole scan.
     limit: u64,
-    /// What the present node sends.
+    /// The reply stream from the current node.
     replies: Option<Replies>,
-    /// The revision of all rows, once a node has named it.
+    /// The revision of the scan, once a node has reported it.
     revision: Option<u64>,
-    /// Rows that have arrived and were not passed on yet.
+    /// Rows that have been received but not yet passed to the `ScanStream`.
     pub(super) rows: VecDeque<Row>,
-    /// The key of the last row that arrived.
+    /// The key of the last row received.
     last: Option<Bytes>,
-    /// The number of rows that arrived.
+    /// The number of rows received.
     received: u64,
-    /// How often the scan was continued since the last row.
+    /// The number of times the scan has resumed since the last row was received.
     in_vain: u32,
     pub(super) end: Option<ScanEnd>,
 }
 
-/// Why a stream gives no more rows.
+/// Why a reply stream stopped yielding rows.
 enum Halt {
-    /// Another stream may have them.
+    /// The scan can be resumed on a new stream.
     Broken(String),
-    /// No stream has them.
+    /// The scan has failed permanently.
     Final(Error),
 }
 
 impl Source {
-    /// Asks for the first rows.
+    /// Starts the scan and waits for its first reply.
     pub(super) async fn begin(client: Client, request: ScanRequest) -> Result<Source, Error> {
         let mut source = Source {
             client,
@@ -63,7 +63,7 @@ impl Source {
         Ok(source)
     }
 
-    /// The next call of [`Source::read`].
+    /// Wraps the next [`Source::read`] in a cancel-safe future.
     pub(super) fn reading(mut source: Source) -> Reading<Source, ()> {
         Reading::new(async move {
             let read = source.read().await;
@@ -71,13 +71,13 @@ impl Source {
         })
     }
 
-    /// Waits for more rows or the end.
+    /// Waits for more rows or for the end of the scan.
     async fn read(&mut self) -> Result<(), Error> {
         let heard = self.listen().await;
         self.go_on(heard).await
     }
 
-    /// Asks for the rows, and takes the first reply.
+    /// Sends the scan request and handles the first reply.
     async fn ask(&mut self) -> Result<Result<(), Halt>, Error> {
         let asked = &self.request;
         let answered = self.client.ask(FrameKind::Scan, asked.destination(), &asked.wire()).await?;
@@ -87,12 +87,12 @@ impl Source {
 
     /// Waits for the next reply.
     async fn listen(&mut self) -> Result<(), Halt> {
-        let Some(replies) = &mut self.replies else { return Err(halt("it failed before")) };
+        let Some(replies) = &mut self.replies else { return Err(halt("an earlier read failed")) };
         match timeout(self.client.timeout, replies.next()).await {
             Ok(Ok(Some(answer))) => self.take_in(answer),
-            Ok(Ok(None)) => Err(halt("the answer is cut off")),
+            Ok(Ok(None)) => Err(halt("the response was truncated")),
             Ok(Err(failure)) => Err(halt(&failure.to_string())),
-            Err(_) => Err(halt("no more rows came in time")),
+            Err(_) => Err(halt("timed out waiting for more rows")),
         }
     }
 
@@ -106,25 +106,25 @@ impl Source {
                 self.rows.extend(rows);
             }
             Answer::ScanEnd(end) => {
-                // The node counts the rows that it has sent on this stream.
+                // The node's count covers only the rows sent on this stream.
                 let counted = self.request.mode == ScanMode::Count;
                 let rows = if counted { end.rows } else { self.received };
                 self.end = Some(ScanEnd { rows, ..end });
             }
             Answer::Refused(refusal) => {
                 return Err(Error::from_refusal(&refusal)
-                    .map_or_else(|| halt("the node gave it up under load"), Halt::Final));
+                    .map_or_else(|| halt("the node aborted the scan under load"), Halt::Final));
             }
             _ => {
                 let node_id = self.replies.take().map_or(0, |replies| replies.node_id);
-                let what = "not rows in answer to a scan".into();
+                let what = "expected the rows of a scan".into();
                 return Err(Halt::Final(Error::Protocol { node_id, what }));
             }
         }
         Ok(())
     }
 
-    /// Asks for the rows after the last one if the stream has ended too early.
+    /// Resumes the scan after its last row if the stream ended prematurely.
     async fn go_on(&mut self, mut heard: Result<(), Halt>) -> Result<(), Error> {
         loop {
             let reason = match heard {
@@ -133,7 +133,7 @@ impl Source {
                 Err(Halt::Broken(reason)) => reason,
             };
             self.replies = None;
-            // Without its revision the scan would continue in another state of the store.
+            // Without a known revision, a resumed scan would read a different state of the store.
             let Some(revision) = self.revision.filter(|_| self.in_vain < IN_VAIN_MAX) else {
                 return Err(broken(&reason));
             };
@@ -146,7 +146,7 @@ impl Source {
         }
     }
 
-    /// Limits the request to the missing rows; false if there can be none.
+    /// Narrows the request to the remaining rows. Returns false if none can remain.
     fn narrow(&mut self, revision: u64) -> bool {
         let asked = &mut self.request;
         asked.revision = Some(revision);
@@ -166,5 +166,5 @@ fn halt(reason: &str) -> Halt {
     Halt::Broken(reason.into())
 }
 
-/// How often a scan is continued without a further row before it fails.
+/// The maximum number of consecutive resumes that yield no row before the scan fails.
 const IN_VAIN_MAX: u32 = 3;

@@ -1,9 +1,8 @@
-//! Gets the changes of a watch from one node after another.
+//! Fetches the changes of a watch, and resumes on another node after a failure.
 //!
-//! **Always:** [`Source::next`] is the revision to ask for if the stream breaks. Some of its
-//! changes may have arrived already, because a long revision takes several messages. Each node
-//! sends the changes of a revision in the same order, so as many are left out when it is sent
-//! again.
+//! [`Source::next`] is the revision to resume from. Some of its changes may have been received
+//! already, because a large revision spans several messages. Every node sends the changes of a
+//! revision in the same order, so duplicates are skipped by count.
 
 use tokio::time::sleep;
 use tracing::{Instrument, Span, debug_span};
@@ -17,79 +16,76 @@ use crate::client::data::rows::Change;
 use crate::client::{Error, Revision, unexpected};
 use crate::proto::client::Watch as WireWatch;
 use crate::proto::frame::FrameKind;
-use crate::task::Boxed;
 
-/// The way to the changes; see the module.
+/// The state of a resumable watch.
 #[derive(Debug)]
 pub(super) struct Source {
     watch: Watch,
     next: Revision,
-    /// Changes of the revision `next` that have arrived.
+    /// The number of changes of revision `next` that have been received.
     arrived: usize,
-    /// Those of them that the present node has yet to send again.
+    /// The number of already received changes that the current node will resend.
     again: usize,
-    /// What the present node sends.
+    /// The reply stream from the current node.
     replies: Option<Replies>,
-    /// Changes that were read from the keys themselves, for the next result.
+    /// The initial values, as changes, for the next read to return.
     found: Option<Vec<Change>>,
-    /// The next result after those.
+    /// An error for a read to return after the initial values.
     failed: Option<Error>,
-    /// Changes that are missing, if the watch fills gaps.
+    /// Compacted revisions whose net effect has yet to be reported.
     gap: Option<Gap>,
-    /// `None` for a watch that does not.
+    /// The keys reported to the caller. `None` unless the watch fills gaps.
     told: Option<Told>,
     backoff: Backoff,
-    /// A warning about the present loss was written.
+    /// Whether a warning about the current outage has been logged.
     is_told: bool,
     span: Span,
 }
 
 impl Source {
-    /// Asks for the first time.
+    /// Starts the watch.
     ///
     /// # Errors
-    /// If no node serves the watch, within the client's time.
-    pub(super) fn begin(watch: Watch) -> Boxed<'static, Result<Source, Error>> {
-        Box::pin(async move {
-            let span = debug_span!("quicraft_watch", since = watch.since);
-            let mut source = Source {
-                next: watch.since.unwrap_or_default(),
-                told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
-                watch,
-                arrived: 0,
-                again: 0,
-                replies: None,
-                found: None,
-                failed: None,
-                gap: None,
-                backoff: Backoff::default(),
-                is_told: false,
-                span: span.clone(),
-            };
-            let begun = async {
-                if source.watch.has_present {
-                    source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
-                }
-                source.ask().await
-            };
-            match begun.instrument(span).await {
-                Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
-                begun => begun?,
+    /// If no node accepts the watch within the client's timeout.
+    pub(super) async fn begin(watch: Watch) -> Result<Source, Error> {
+        let span = debug_span!("quicraft_watch", since = watch.since);
+        let mut source = Source {
+            next: watch.since.unwrap_or_default(),
+            told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
+            watch,
+            arrived: 0,
+            again: 0,
+            replies: None,
+            found: None,
+            failed: None,
+            gap: None,
+            backoff: Backoff::default(),
+            is_told: false,
+            span: span.clone(),
+        };
+        let begun = async {
+            if source.watch.has_present {
+                source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
             }
-            Ok(source)
-        })
+            source.ask().await
+        };
+        match begun.instrument(span).await {
+            Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
+            begun => begun?,
+        }
+        Ok(source)
     }
 
-    /// All changes before this revision have arrived.
+    /// The revision to resume from. All changes before it have been received.
     pub(super) fn next(&self) -> Revision {
         self.next
     }
 
-    /// Waits for the next message with changes, or with the progress of a watch without any.
+    /// Waits for the next batch of changes, which is empty for a progress notification.
     ///
     /// # Errors
-    /// Those that no other node can help with. The next call goes on, after [`Error::Compacted`]
-    /// with the oldest revision.
+    /// Only errors that failing over cannot fix. The next call resumes the watch; after
+    /// [`Error::Compacted`], it resumes from the oldest retained revision.
     pub(super) async fn read(&mut self) -> Result<Vec<Change>, Error> {
         let span = self.span.clone();
         let read = async {
@@ -111,11 +107,11 @@ impl Source {
         read.instrument(span).await
     }
 
-    /// Reads what the missing changes have led to. Goes on while the cluster does not answer.
+    /// Reads the net effect of a gap, retrying while the cluster is unavailable.
     async fn fill(&mut self, mut gap: Gap) -> Result<Vec<Change>, Error> {
         loop {
             match self.cross(gap).await {
-                // The history has moved on meanwhile. It keeps the newest revision for longest.
+                // Compaction has advanced again. Use the current revision, which is kept longest.
                 Err(Error::Compacted { .. }) => gap.to = None,
                 Err(error) if error.is_retryable() => {
                     self.wait_for_the_cluster(&error);
@@ -126,7 +122,7 @@ impl Source {
         }
     }
 
-    /// Tries once to read what leads over a gap. The changes after it come next.
+    /// Makes one attempt to read the net effect of a gap, and moves the watch past the gap.
     async fn cross(&mut self, gap: Gap) -> Result<Vec<Change>, Error> {
         let told = self.told.get_or_insert_with(|| Told::new(&self.watch.keys));
         let (at, changes) = gap.read(&self.watch, told).await?;
@@ -137,7 +133,7 @@ impl Source {
         Ok(changes)
     }
 
-    /// Waits for the next message, or asks another node.
+    /// Waits for the next message, or reconnects if there is no reply stream.
     async fn listen(&mut self) -> Result<Option<Vec<Change>>, Error> {
         let Some(replies) = &mut self.replies else { return self.go_on().await.map(|()| None) };
         match replies.next().await {
@@ -145,7 +141,7 @@ impl Source {
             Ok(None) => self.leave("the node ended the watch"),
             Err(Failure::Lost(lost)) => self.leave(&lost.reason),
             Err(Failure::Malformed(what)) => {
-                // The message is lost. The next call asks for its changes again.
+                // The message is lost. The next call requests its changes again.
                 let node_id = replies.node_id;
                 self.replies = None;
                 return Err(Error::Protocol { node_id, what: what.to_string() });
@@ -155,11 +151,11 @@ impl Source {
     }
 
     fn leave(&mut self, reason: &str) {
-        tracing::debug!(next = self.next, "the watch goes on elsewhere: {reason}");
+        tracing::debug!(next = self.next, "resuming the watch on another node: {reason}");
         self.replies = None;
     }
 
-    /// Asks until some node serves the watch.
+    /// Retries until a node accepts the watch.
     async fn go_on(&mut self) -> Result<(), Error> {
         loop {
             sleep(self.backoff.next()).await;
@@ -172,7 +168,7 @@ impl Source {
 
     fn wait_for_the_cluster(&mut self, error: &Error) {
         if !std::mem::replace(&mut self.is_told, true) {
-            tracing::warn!("the watch waits for the cluster: {error}");
+            tracing::warn!("the watch is waiting for the cluster: {error}");
         }
     }
 
@@ -193,7 +189,7 @@ impl Source {
             return Err(unexpected(node_id, "a watch"));
         };
         if since.is_some() && from > self.next {
-            let what = format!("it leaves out the revisions {} to {}", self.next, from - 1);
+            let what = format!("the watch skips revisions {} to {}", self.next, from - 1);
             return Err(Error::Protocol { node_id, what });
         }
         self.next = self.next.max(from);
@@ -203,8 +199,8 @@ impl Source {
         Ok(())
     }
 
-    /// Goes on with the oldest revision, since the next one is gone. If the watch fills gaps, it
-    /// first reads what the missing changes have led to.
+    /// Skips to the oldest retained revision after a compaction. If the watch fills gaps, records
+    /// the gap so that its net effect is reported first.
     fn skip_to(&mut self, oldest: Revision) -> Error {
         (self.arrived, self.replies) = (0, None);
         let oldest = self.next.max(oldest);
@@ -216,7 +212,7 @@ impl Source {
         Error::Compacted { oldest }
     }
 
-    /// The changes of a message, without those that had arrived before.
+    /// Handles one message and returns its changes, without duplicates.
     fn take_in(&mut self, answer: Answer) -> Result<Option<Vec<Change>>, Error> {
         match answer {
             Answer::Changes { until, goes_on, mut changes } => {
@@ -236,7 +232,7 @@ impl Source {
                     Err(error)
                 }
                 None => {
-                    self.leave("the node cannot serve it at the moment");
+                    self.leave("the node cannot serve watches right now");
                     Ok(None)
                 }
             },
@@ -247,7 +243,7 @@ impl Source {
         }
     }
 
-    /// Counts a change; false if it had arrived before.
+    /// Records a received change. Returns false if it is a duplicate.
     fn is_new(&mut self, revision: Revision) -> bool {
         if revision > self.next {
             (self.next, self.arrived, self.again) = (revision, 0, 0);

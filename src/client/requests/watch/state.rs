@@ -1,10 +1,8 @@
-//! The keys themselves, in the place of changes that are missing.
+//! Resynchronizes a watch after missed changes, by reading the keys instead of the history.
 //!
-//! **In and out:** a [`Gap`] goes in. The changes that lead over it come out: each value that was
-//! written in it and is still there, and each key that is gone.
-//!
-//! **Always:** they are in the order of their revisions. Nobody can tell any more which keys of a
-//! range were removed in the gap. So [`Told`] remembers the keys that the caller has heard of.
+//! The net effect of a [`Gap`] is each value that was written during it and still exists, and each
+//! key that was deleted, in revision order. The cluster no longer knows which keys were deleted, so
+//! [`KnownKeys`] tracks the keys that have been reported to the caller.
 
 use std::collections::BTreeSet;
 
@@ -15,17 +13,17 @@ use crate::client::requests::scan::key_after;
 use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRequest, Sort};
 use crate::proto::range::End;
 
-/// Revisions whose changes are missing.
+/// A range of revisions whose changes the watch has missed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Gap {
-    /// The first of them; 0 if the caller knows nothing.
+    /// The first missed revision; 0 if the caller has seen nothing yet.
     pub(super) from: Revision,
-    /// The last of them; `None` for the newest.
+    /// The last missed revision; `None` for the current revision.
     pub(super) to: Option<Revision>,
 }
 
 impl Gap {
-    /// Returns the last revision, and the changes that lead there.
+    /// Returns the last revision of the gap, and the gap's net effect as a list of changes.
     pub(super) async fn read(
         &self,
         watch: &Watch,
@@ -58,7 +56,7 @@ impl Gap {
     }
 }
 
-/// The watched keys, to be read from where they are watched.
+/// A scan of the watched keys, addressed to the same node as the watch.
 fn range_of(watch: &Watch) -> ScanRequest {
     let keys = watch.keys.wire();
     let to = match keys.to {
@@ -74,13 +72,13 @@ fn range_of(watch: &Watch) -> ScanRequest {
     ScanRequest { from: keys.from.to_vec(), to, consistency, node, ..ScanRequest::default() }
 }
 
-/// The keys that the caller may believe to be there. A single watched key is always among them,
-/// until its removal was told.
+/// The keys that the caller may believe to exist. A single watched key is included from the start,
+/// until its deletion is reported.
 #[derive(Debug)]
 pub(super) struct Told {
     keys: BTreeSet<Box<[u8]>>,
     bytes: usize,
-    /// There were too many. From then on, removals in a gap are not known.
+    /// Whether the memory limit was exceeded. From then on, deletes within a gap go unreported.
     is_full: bool,
 }
 
@@ -91,7 +89,7 @@ impl Told {
         Told { keys: one.into_iter().collect(), bytes: 0, is_full: false }
     }
 
-    /// The caller hears of these changes.
+    /// Records changes that are reported to the caller.
     pub(super) fn hear(&mut self, changes: &[Change]) {
         for Change { key, now, .. } in changes.iter().filter(|_| !self.is_full) {
             let cost = key.len() + KEY_BYTES;
@@ -106,8 +104,8 @@ impl Told {
             }
             if self.bytes > BYTES_MAX {
                 tracing::warn!(
-                    "the watch has too many keys to remember: should it fall behind the history, \
-                     removals of that time are not reported"
+                    "the watch has too many keys to track: if it falls behind a compaction, it \
+                     will not report the deletes that it missed"
                 );
                 (self.keys, self.is_full) = (BTreeSet::new(), true);
                 return;
@@ -115,7 +113,7 @@ impl Told {
         }
     }
 
-    /// Those of them that a scan does not find.
+    /// Returns the known keys that the given scan does not find.
     async fn missing(&self, watch: &Watch, left: ScanRequest) -> Result<Vec<Vec<u8>>, Error> {
         let mut missing = Vec::new();
         if self.keys.is_empty() {
@@ -135,7 +133,7 @@ impl Told {
     }
 }
 
-/// The memory of a remembered key beside its bytes.
+/// The memory overhead of one tracked key, in addition to its bytes.
 const KEY_BYTES: usize = 48;
-/// The memory of all remembered keys.
+/// The memory limit for all tracked keys.
 const BYTES_MAX: usize = 128 << 20;

@@ -1,4 +1,4 @@
-//! The changes of a watch, as callers take them.
+//! The stream types through which callers consume a watch.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -12,23 +12,23 @@ use crate::client::data::rows::Change;
 use crate::client::requests::reading::Reading;
 use crate::client::{Error, Revision};
 
-/// The changes of some keys as they happen. Dropping it ends the watch.
+/// A stream of changes to the watched keys. Dropping it cancels the watch.
 ///
-/// It is a `Stream` of changes, too. A method call `next` uses the type's own method.
+/// It implements `Stream`, but a call of `next` resolves to [`WatchStream::next`].
 ///
-/// All methods are cancel safe: a call that is given up loses no change.
+/// All methods are cancel safe: dropping a pending call loses no changes.
 #[derive(Debug)]
 pub struct WatchStream {
-    /// Changes that have arrived and were not taken yet.
+    /// Changes that have been received but not yet returned to the caller.
     waiting: VecDeque<Change>,
-    /// All changes before this revision have arrived.
+    /// The first revision whose changes have not all been received.
     next: Revision,
     reading: Reading<Source, Vec<Change>>,
-    /// An error has ended the `Stream`.
+    /// Whether an error has terminated the `Stream`.
     is_over: bool,
 }
 
-/// The same changes as a `Stream` of whole revisions; made by [`WatchStream::revisions`].
+/// A `Stream` of a watch's changes grouped by revision, created by [`WatchStream::revisions`].
 #[derive(Debug)]
 pub struct Revisions(WatchStream);
 
@@ -41,17 +41,17 @@ impl WatchStream {
     /// Waits for the next change.
     ///
     /// # Errors
-    /// [`Error::Compacted`] once if changes are missing, because their revisions are compacted by
-    /// now. The next call goes on with the oldest revision. Other errors mean that no node will
-    /// serve the watch, such as [`Error::Denied`]. The next call tries again.
+    /// [`Error::Compacted`], once, if changes were missed because they have been compacted; the
+    /// next call resumes from the oldest retained revision. Other errors, such as
+    /// [`Error::Denied`], mean that no node will serve the watch; the next call retries.
     pub async fn next(&mut self) -> Result<Change, Error> {
         poll_fn(|context| self.poll_taking(context, WatchStream::take_change)).await
     }
 
-    /// Waits for the next revision that changed some of the keys, and returns all its changes.
+    /// Waits for the next revision that modifies a watched key, and returns all its changes.
     ///
-    /// Only the removal of very many keys takes more than 64 MiB. It comes in several parts, and
-    /// [`WatchStream::revision`] is below the revision of the changes until the last one.
+    /// A revision larger than 64 MiB, which only a very large delete produces, is split into
+    /// several batches. [`WatchStream::revision`] stays below that revision until the last batch.
     ///
     /// # Errors
     /// As [`WatchStream::next`].
@@ -59,8 +59,8 @@ impl WatchStream {
         poll_fn(|context| self.poll_taking(context, WatchStream::take_whole)).await
     }
 
-    /// Waits until the watch gets further: there are changes to take, or [`WatchStream::revision`]
-    /// has risen without any. Returns that revision.
+    /// Waits until changes are available or a progress notification has advanced
+    /// [`WatchStream::revision`], and returns that revision.
     ///
     /// # Errors
     /// As [`WatchStream::next`].
@@ -71,18 +71,18 @@ impl WatchStream {
         Ok(self.revision())
     }
 
-    /// How far the watch is: the caller has all changes up to this revision.
+    /// The revision up to which all changes have been returned to the caller.
     pub fn revision(&self) -> Revision {
         let next = self.waiting.front().map_or(self.next, |change| change.revision);
         next.saturating_sub(1)
     }
 
-    /// The changes as a `Stream` of whole revisions, see [`WatchStream::next_revision`].
+    /// Converts to a `Stream` of complete revisions; see [`WatchStream::next_revision`].
     pub fn revisions(self) -> Revisions {
         Revisions(self)
     }
 
-    /// Waits until there is something to take.
+    /// Reads until `take` returns an item.
     fn poll_taking<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -100,7 +100,7 @@ impl WatchStream {
         self.waiting.pop_front()
     }
 
-    /// The changes of the first waiting revision, once no more of them are to come.
+    /// Takes the changes of the first buffered revision, once it is complete or too large.
     fn take_whole(&mut self) -> Option<Vec<Change>> {
         let revision = self.waiting.front()?.revision;
         let count = self.waiting.partition_point(|change| change.revision == revision);
@@ -118,7 +118,7 @@ impl WatchStream {
         Poll::Ready(Ok(()))
     }
 
-    /// An item of a `Stream`. One that ended with an error has no more, unless it can go on.
+    /// Polls for a `Stream` item. Any error but [`Error::Compacted`] terminates the stream.
     fn poll_item<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -133,8 +133,8 @@ impl WatchStream {
     }
 }
 
-/// The same changes, for the adapters of `futures` and `tokio-stream`. The stream ends after an
-/// error, unless that is [`Error::Compacted`].
+/// For use with the adapters of `futures` and `tokio-stream`. The stream ends after any error but
+/// [`Error::Compacted`].
 impl Stream for WatchStream {
     type Item = Result<Change, Error>;
 
@@ -143,7 +143,7 @@ impl Stream for WatchStream {
     }
 }
 
-/// The stream ends after an error, unless that is [`Error::Compacted`].
+/// The stream ends after any error but [`Error::Compacted`].
 impl Stream for Revisions {
     type Item = Result<Vec<Change>, Error>;
 
@@ -152,7 +152,7 @@ impl Stream for Revisions {
     }
 }
 
-/// The next call of [`Source::read`].
+/// Wraps the next [`Source::read`] in a cancel-safe future.
 fn reading(mut source: Source) -> Reading<Source, Vec<Change>> {
     Reading::new(async move {
         let read = source.read().await;
@@ -160,11 +160,11 @@ fn reading(mut source: Source) -> Reading<Source, Vec<Change>> {
     })
 }
 
-/// The memory that a change takes, or a little less.
+/// A lower estimate of the memory that a change uses.
 fn bytes(change: &Change) -> usize {
     let rows = [&change.now, &change.before].into_iter().flatten();
     size_of::<Change>() + change.key.len() + rows.map(|row| row.value.len()).sum::<usize>()
 }
 
-/// A revision whose changes take more comes in several parts. Transactions are far shorter.
+/// The size above which a revision is returned in batches. Transactions are much smaller.
 const REVISION_BYTES_MAX: usize = 64 << 20;

@@ -16,26 +16,26 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) store: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
     pub(in crate::client::tests) answers: BTreeMap<(SessionId, u64), Outcome>,
-    /// Each write as it arrived: node, session, number, answered_below. A write without a session
-    /// has node, its own number, 0, born. A forwarded write arrives at the leader.
+    /// Each received write, as (node, session, sequence number, `answered_below`), or as (node, ID,
+    /// 0, `born`) without a session. A forwarded write is recorded at the leader.
     pub(in crate::client::tests) writes: Vec<(u64, SessionId, u64, u64)>,
     pub(in crate::client::tests) sessions: Vec<SessionId>,
     pub(in crate::client::tests) revision: u64,
     pub(in crate::client::tests) leader: u64,
     /// The reactions to the next requests, per node.
     pub(in crate::client::tests) acts: BTreeMap<u64, VecDeque<Act>>,
-    /// Nodes that answer nothing but `Hello`.
+    /// Nodes that respond only to `Hello`.
     pub(in crate::client::tests) mute: Vec<u64>,
-    /// Writes are held back until there are this many, and then answered in reverse order.
+    /// Replies to gets are buffered until there are this many, and then sent in reverse order.
     pub(in crate::client::tests) reverse_batch: usize,
     pub(in crate::client::tests) held: Vec<(u64, Vec<u8>)>,
     /// How long large writes take.
     pub(in crate::client::tests) large_takes: Duration,
-    /// Streams besides the first are not read, but their end is noticed.
+    /// Whether streams other than the first are left unread. Their resets are still counted.
     pub(in crate::client::tests) unread: bool,
-    /// No stream is read at all.
+    /// Whether reading is paused on all streams.
     pub(in crate::client::tests) is_stopped: bool,
-    /// Unread streams that were reset.
+    /// The number of unread streams that were reset.
     pub(in crate::client::tests) resets: usize,
     /// A wrong client address that node 1 reports.
     pub(in crate::client::tests) address: Option<String>,
@@ -43,21 +43,21 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) behind: Option<u64>,
     /// Members that were removed.
     pub(in crate::client::tests) gone: Vec<u64>,
-    /// A node that is a cluster of its own, with the same authority.
+    /// A node that forms a separate cluster with the same CA.
     pub(in crate::client::tests) alone: Option<u64>,
-    /// The stream of a scan ends after so many pages.
+    /// The number of pages after which a scan's stream is cut off.
     pub(in crate::client::tests) pages_max: Option<usize>,
-    /// The revision that each scan asked for.
+    /// The revision requested by each scan.
     pub(in crate::client::tests) scans_at: Vec<Option<u64>>,
-    /// The node answers to the next transaction that its results are long.
+    /// Whether the next transaction gets `Reply::Large` instead of its results.
     pub(in crate::client::tests) is_large: bool,
-    /// Leases, each with the number of its renewals.
+    /// The number of keep-alives received for each lease.
     pub(in crate::client::tests) leases: BTreeMap<LeaseId, u32>,
-    /// Those that a key has got.
+    /// The leases that have been attached to a key.
     pub(in crate::client::tests) used_leases: BTreeSet<LeaseId>,
-    /// For watches.
+    /// The change history that watches read.
     pub(in crate::client::tests) history: History,
-    /// Streams opened besides the first of each connection.
+    /// The number of streams opened in addition to the first of each connection.
     pub(in crate::client::tests) own_streams: usize,
 }
 
@@ -80,7 +80,7 @@ pub(super) fn apply(shared: &mut Shared, command: &Command<'_>) -> Outcome {
             write(shared, (*session, *seq), op)
         }
         Command::WriteOnce { id, op, .. } => write(shared, (SessionId(*id), 0), op),
-        other => panic!("a client sent a command of the cluster: {other:?}"),
+        other => panic!("a client sent an internal command: {other:?}"),
     }
 }
 
@@ -113,23 +113,23 @@ fn write(shared: &mut Shared, number: (SessionId, u64), op: &Op<'_>) -> Outcome 
                 }
                 shared.store.entry(key.to_vec()).or_default().0.extend_from_slice(value);
             }
-            other => panic!("no fake node does {other:?}"),
+            other => panic!("the fake node does not support {other:?}"),
         }),
-        Op::Compact { .. } => panic!("no fake node compacts"),
+        Op::Compact { .. } => panic!("the fake node does not support compaction"),
     }
     *shared.answers.entry(number).or_insert(Outcome::Written { revision, existed })
 }
 
-/// Applies a transaction, whose steps are appends. Each has another old value as its result.
+/// Applies a transaction of appends, and returns one put result per step.
 pub(super) fn transact(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
     let command: Command<'_> = decode(body, "command").unwrap();
     let Outcome::Written { revision, .. } = apply(shared, &command) else {
-        panic!("a client has sent a transaction without a session")
+        panic!("a client sent a transaction without a session")
     };
     let (Command::Write { op: Op::Transact(txn), .. }
     | Command::WriteOnce { op: Op::Transact(txn), .. }) = command
     else {
-        panic!("a client has sent no transaction: {command:?}")
+        panic!("expected a transaction: {command:?}")
     };
     if std::mem::take(&mut shared.is_large) {
         return Reply::Large;
@@ -138,7 +138,7 @@ pub(super) fn transact(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
     Reply::Transacted { revision, succeeded: true, results: Some(results) }
 }
 
-/// Answers a sign of life, or a question about a lease.
+/// Responds to a keep-alive or a lease query.
 pub(super) fn look(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
     let id = match decode(body, "request").unwrap() {
         LeaseRequest::KeepAlive { id } => id,
@@ -151,7 +151,7 @@ pub(super) fn look(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
                 keys,
             }));
         }
-        other => panic!("a client has asked {other:?}"),
+        other => panic!("unexpected lease request {other:?}"),
     };
     Reply::Outcome(match shared.leases.get_mut(&id) {
         Some(renewals) => {

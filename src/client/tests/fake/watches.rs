@@ -1,4 +1,4 @@
-//! Watches of fake nodes: their changes are a list that the test writes.
+//! Watches on fake nodes, served from a list of changes that the test provides.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -10,17 +10,17 @@ use crate::proto::client::{Change, Meta, Refusal, Reply, Row, Watch};
 use crate::proto::decode;
 use crate::proto::frame::Frame;
 
-/// The history that all nodes of a fake cluster share, and what became of its watches.
+/// The change history that all fake nodes share, and a record of the watches they served.
 #[derive(Debug, Default)]
 pub(in crate::client::tests) struct History {
-    /// Revisions and keys, in order.
+    /// The revision and key of each change, in order.
     pub(in crate::client::tests) changes: Vec<(u64, String)>,
     pub(in crate::client::tests) oldest: u64,
-    /// The next watches end after so many messages.
+    /// For each upcoming watch, the number of messages after which its stream is cut off.
     pub(in crate::client::tests) cuts: VecDeque<usize>,
-    /// Each watch as it began: node and revision.
+    /// The node and start revision of each watch request.
     pub(in crate::client::tests) begun: Vec<(u64, Option<u64>)>,
-    /// Watches that their clients have ended.
+    /// The number of watches that their clients have canceled.
     pub(in crate::client::tests) left: usize,
 }
 
@@ -29,8 +29,8 @@ impl History {
         self.changes.last().map_or(1, |change| change.0)
     }
 
-    /// The changes of a message, and whether the next one has more of the last revision. `sent` are
-    /// all changes that earlier messages had.
+    /// Returns the changes of the next message after `sent` changes, and whether its last revision
+    /// continues in the following message.
     fn message(&self, sent: usize) -> Option<(&[(u64, String)], bool)> {
         let rest = &self.changes[sent..];
         let message = &rest[..rest.len().min(MESSAGE_CHANGES)];
@@ -104,5 +104,5 @@ fn change((revision, key): &(u64, String)) -> Change<'_> {
     Change { key, revision: *revision, now: Some(Row { key, value: b"v", meta }), before: None }
 }
 
-/// Changes of one message.
+/// The maximum number of changes per message.
 const MESSAGE_CHANGES: usize = 2;
