@@ -1,4 +1,4 @@
-//! The steps of a node on the way from one authority to another.
+//! Runs the steps of a CA rotation on a node.
 
 use std::time::SystemTime;
 
@@ -9,11 +9,11 @@ use crate::pki::{
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 
 impl Desk {
-    /// Takes a step, and returns what the node trusts. `credentials` are those that it uses now. A
-    /// change of their files counts a few seconds later.
+    /// Runs one rotation step, and returns the CAs that the node's current `credentials` trust.
+    /// Changed files take effect a few seconds later, when the credentials are reloaded.
     ///
     /// # Errors
-    /// A line for the operator.
+    /// A message for the operator.
     pub fn take_step(
         &self,
         credentials: &Credentials,
@@ -47,7 +47,7 @@ impl Desk {
     }
 }
 
-/// Seconds since 1970.
+/// Converts a time to Unix seconds.
 fn seconds(moment: SystemTime) -> u64 {
     moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -1,4 +1,4 @@
-//! The end at the node: tokens, and the certificates that it gives for them.
+//! Server side of enrollment: generates join tokens and issues certificates for them.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,48 +12,48 @@ use crate::pki::{
 use crate::proto::users::Invitation;
 use crate::text;
 
-/// Makes certificates; see the module.
+/// Issues certificates with the node's intermediate CA.
 pub struct Desk {
-    /// The directory with the signer.
+    /// The directory that contains the intermediate CA.
     pub(super) certs: PathBuf,
-    /// How long its certificates are valid.
+    /// The lifetime of issued certificates.
     pub(super) life: Duration,
-    /// Whether machines can come.
+    /// Whether the node accepts enrollment requests.
     is_open: AtomicBool,
 }
 
 impl Desk {
-    /// With the signer in this directory, if there is one. Its certificates are valid for `life`.
     pub fn new(certs: PathBuf, life: Duration) -> Desk {
         Desk { certs, life, is_open: AtomicBool::new(false) }
     }
 
-    /// From now on machines can come.
+    /// Starts accepting enrollment requests.
     pub fn open(&self) {
         self.is_open.store(true, Ordering::Relaxed);
     }
 
-    /// Draws a token of this signer, whose certificate the node shows behind its own.
+    /// Generates a join token that pins `signer`, the intermediate CA in the node's own chain.
     ///
     /// # Errors
-    /// A line for the operator.
+    /// A message for the operator.
     pub fn draw(&self, joins: Joins, signer: Option<&[u8]>) -> Result<JoinToken, String> {
         let has_signer = has_signer(&self.certs);
         let signer = signer.filter(|_| has_signer && self.is_open.load(Ordering::Relaxed));
         let signer = signer.ok_or(match has_signer {
-            true => "no machine can come to this node: restart it, and look into its log",
+            true => "this node is not accepting join requests: restart it, and check its logs",
             false => {
-                "this node cannot make certificates, because its cluster was not begun with \
-                 `quicraft node --new`: make them with `quicraft cert`, where ca.key is"
+                "this node cannot issue certificates, because its cluster was not bootstrapped \
+                 with `quicraft node --new`: issue them with `quicraft cert` on the machine that \
+                 has ca.key"
             }
         })?;
         JoinToken::draw(joins, signer).map_err(|error| error.to_string())
     }
 
-    /// What a machine gets that has shown a good token.
+    /// Issues the files for a machine that has presented a valid token.
     ///
     /// # Errors
-    /// A line for the operator.
+    /// A message for the operator.
     pub fn welcome(
         &self,
         request: &Request,
@@ -69,11 +69,11 @@ impl Desk {
         Ok(files)
     }
 
-    /// A certificate by the signer, which counts as made at this moment, with the authorities that
-    /// are trusted now. The caller must have proved that it is this node or client.
+    /// Issues a certificate with the given issue time, and returns it with the currently trusted
+    /// CAs. The requester must already be authenticated as this node or client.
     ///
     /// # Errors
-    /// A line for the operator.
+    /// A message for the operator.
     pub fn certify(
         &self,
         who: Who,
@@ -90,18 +90,18 @@ impl Desk {
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })
     }
 
-    /// The text of a file beside the signer.
+    /// Reads a text file from the certificate directory.
     fn text(&self, file: &str) -> Result<String, String> {
-        let bytes = read(&self.certs.join(file), "it belongs to the signer");
+        let bytes = read(&self.certs.join(file), "it is required to issue certificates");
         let bytes = bytes.map_err(|error| error.to_string())?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 
-/// The name that a machine gets for its token. `is_taken`: no new node can have this name.
+/// Chooses the name of an enrolling machine. `is_taken` reports names that are unavailable.
 ///
 /// # Errors
-/// A line for the operator.
+/// A message for the operator.
 pub fn name_for(
     invitation: &Invitation,
     request: &Request,
@@ -114,34 +114,34 @@ pub fn name_for(
             let name = text::part(name);
             return Err(format!(
                 "{name} is taken, or was removed: choose another name. `quicraft token node \
-                 {name}` makes a token for a node that lost its data"
+                 {name}` creates a token for a node that lost its data"
             ));
         }
         (None, Some(name)) => name.clone(),
     };
     check_leaf_name(&name).map_err(|error| error.to_string())?;
     match request.name.as_ref().is_some_and(|wanted| *wanted != name) {
-        true => Err(format!("the token is for {name}, and this machine has another name")),
+        true => Err(format!("the token is for {name}, but this machine has a different name")),
         false => Ok(name),
     }
 }
 
-/// The name of the machine itself, or a numbered one, because names of machines differ.
+/// Returns the host name if it is valid and free, and otherwise the first free `n1`, `n2`, ...
 fn free_name(host_name: Option<&str>, is_taken: impl Fn(&str) -> bool) -> String {
     let fits = |name: &&str| check_leaf_name(name).is_ok() && !is_taken(name);
     host_name.filter(fits).map_or_else(
         || {
             let mut numbered = (1_u64..).map(|number| format!("n{number}"));
-            numbered.find(|name| !is_taken(name)).expect("there is no end of names")
+            numbered.find(|name| !is_taken(name)).expect("the sequence is infinite")
         },
         str::to_owned,
     )
 }
 
-/// Refuses a machine whose clock is wrong: its certificate would be of no use there.
+/// Rejects a machine whose clock is so far off that it could not use its certificate.
 ///
 /// # Errors
-/// A line for the operator of the machine.
+/// A message for the operator of the joining machine.
 pub fn check_clock(request: &Request) -> Result<(), String> {
     let ours = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let theirs = Duration::from_millis(request.now_ms);
@@ -155,7 +155,7 @@ pub fn check_clock(request: &Request) -> Result<(), String> {
     let minutes = difference.as_secs() / 60;
     let (hours, minutes) = (minutes / 60, minutes % 60);
     Err(format!(
-        "the clock of this machine is {hours} h {minutes} min {way} that of the node: set it by \
+        "this machine's clock is {hours} h {minutes} min {way} the node's: synchronize it with \
          NTP, and run the same command again"
     ))
 }
@@ -252,7 +252,7 @@ mod tests {
         }
         assert!(named(None, Some("n1")).unwrap_err().contains("n1 is taken"));
         assert!(named(Some("n3"), Some("db")).unwrap_err().contains("the token is for n3"));
-        assert!(named(None, Some("DB")).unwrap_err().contains("no valid name"));
+        assert!(named(None, Some("DB")).unwrap_err().contains("invalid name"));
     }
 
     #[test]

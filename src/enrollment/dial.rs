@@ -1,4 +1,4 @@
-//! The end at the machine that has a token.
+//! Client side of enrollment: exchanges a join token for a certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use super::message::{ALPN, Answer, Request, Welcome, receive, secret_of, send};
 use crate::pki::{JoinToken, NewKey};
 use crate::tls::{Judge, pinned_client};
 
-/// Shows the token to the node at `address` (`HOST:PORT`, as for clients), and returns the
-/// certificate.
+/// Presents the token to the node whose client address is `address` (`HOST:PORT`), and returns the
+/// issued certificate.
 ///
 /// # Errors
-/// A line for the operator, and whether a later try may succeed.
+/// A message for the operator, and whether a retry may succeed.
 pub async fn enroll(
     address: &str,
     token: &JoinToken,
@@ -29,17 +29,19 @@ pub async fn enroll(
         Ok(Ok(welcome)) => Ok(welcome),
         Ok(Err(refusal)) => Err((refusal, false)),
         Err(error) => match judge.rejection() {
-            Some(rejection) => {
-                Err((format!("the node at {address} gets no token: {rejection}"), false))
-            }
+            Some(rejection) => Err((
+                format!("refusing to send the token to the node at {address}: {rejection}"),
+                false,
+            )),
             None => {
                 let why = match error.kind() {
-                    io::ErrorKind::TimedOut => "no answer came in time".to_owned(),
+                    io::ErrorKind::TimedOut => "timed out".to_owned(),
                     _ => error.to_string(),
                 };
                 let text = format!(
-                    "no node takes a token at {address} (TCP): {why}. Is it the address in the \
-                     line with the token, and does the firewall let TCP through to it?"
+                    "cannot reach a node at {address} (TCP) to redeem the token: {why}. Is it the \
+                     address that was printed with the token, and does the firewall allow TCP to \
+                     it?"
                 );
                 Err((text, true))
             }
@@ -54,7 +56,7 @@ async fn ask(
 ) -> io::Result<Answer> {
     let stream = TcpStream::connect(address).await?;
     let settings = pinned_client(ALPN, Arc::clone(judge)).map_err(io::Error::other)?;
-    // An address as the name: TLS then sends none.
+    // With an IP address as the server name, TLS sends no SNI.
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().to_canonical().into());
     let connector = TlsConnector::from(Arc::new(settings));
     let mut stream = connector.connect(name, stream).await?;
@@ -63,5 +65,5 @@ async fn ask(
     receive(&mut stream).await
 }
 
-/// A node answers at once, unless its disk hangs.
+/// The timeout of an enrollment. A node responds immediately unless its disk hangs.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! The two messages of an enrollment. The protocol's name has their version.
+//! The request and response of the enrollment protocol, which is versioned by its ALPN name.
 
 use std::io;
 use std::time::SystemTime;
@@ -10,30 +10,30 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::pki::{Enrolled, JoinToken};
 
-/// The name of the protocol in the handshake.
+/// The ALPN name of the enrollment protocol.
 pub const ALPN: &[u8] = b"quicraft-join/1";
 
-/// What a machine sends with its token.
+/// The request of a joining machine.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// The secret of the token.
+    /// The join token's secret.
     pub secret: [u8; 16],
-    /// Its name, if that was chosen.
+    /// The name that the machine explicitly requests, if any.
     pub name: Option<String>,
-    /// A name that it takes if that is free.
+    /// The machine's host name, which becomes its name if it is available.
     pub host_name: Option<String>,
-    /// Its IP addresses and DNS names, for the certificate of a node.
+    /// The IP addresses and DNS names to include in a node's certificate.
     pub hosts: Vec<String>,
-    /// Its public key.
+    /// The DER-encoded public key to certify.
     pub public_key: Vec<u8>,
-    /// Its time, in milliseconds since 1970.
+    /// The machine's clock, in Unix milliseconds.
     pub now_ms: u64,
-    /// Its signature over this connection, which proves that it has the private key.
+    /// A signature over the TLS channel binding, which proves possession of the private key.
     pub proof: Vec<u8>,
 }
 
 impl Request {
-    /// Of a machine that chooses nothing.
+    /// Creates a request without a name, hosts or proof.
     pub fn new(token: &JoinToken, public_key: Vec<u8>) -> Request {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Request {
@@ -48,7 +48,7 @@ impl Request {
     }
 }
 
-/// What both ends of a connection know, and nobody else. The machine signs it.
+/// Exports the TLS channel binding that the joining machine signs. Only the two ends know it.
 ///
 /// # Errors
 /// If the handshake is not complete.
@@ -56,21 +56,21 @@ pub fn secret_of<S>(tls: &ConnectionCommon<S>) -> io::Result<[u8; 32]> {
     tls.export_keying_material([0; 32], ALPN, None).map_err(io::Error::other)
 }
 
-/// What it gets.
+/// The response to a successful enrollment.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Welcome {
     pub files: Enrolled,
-    /// The members' addresses for clients.
+    /// The client addresses of the cluster's members.
     pub endpoints: Vec<String>,
 }
 
-/// The answer: a refusal is one line for an operator.
+/// The response to an enrollment request. A rejection is a message for the operator.
 pub type Answer = Result<Welcome, String>;
 
-/// Sends a message with its length before it.
+/// Sends a length-prefixed message.
 ///
 /// # Errors
-/// If the connection ends.
+/// If the connection closes.
 pub async fn send(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
@@ -81,10 +81,10 @@ pub async fn send(
     stream.flush().await
 }
 
-/// Receives a message.
+/// Receives a length-prefixed message.
 ///
 /// # Errors
-/// If the connection ends, or the bytes are no such message.
+/// If the connection closes, or the message is too large or malformed.
 pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > MESSAGE_BYTES_MAX {
@@ -95,5 +95,5 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin))
     postcard::from_bytes(&body).map_err(|_| io::ErrorKind::InvalidData.into())
 }
 
-/// Longer than a few authorities, and the addresses of all members.
+/// The maximum message size: enough for several CAs and the addresses of all members.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;

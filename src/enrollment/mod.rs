@@ -1,13 +1,11 @@
-//! How a machine without a certificate gets one: by a token that a node has made for it.
+//! Enrollment: a machine without a certificate obtains one in exchange for a join token.
 //!
-//! **In and out:** [`Desk`] is the end at the node: it draws tokens, and makes certificates for
-//! them. [`enroll`] is the end at the machine. The certificates themselves are made by `pki`.
+//! [`Issuer`] is the server side, which generates tokens and issues certificates through `pki`.
+//! [`enroll`] is the client side. The joining machine uses the token to authenticate the node
+//! before it sends anything, and its private key never leaves the machine.
 //!
-//! **Always:** the machine checks the node by the token before it says anything. Its private key
-//! never leaves it.
-//!
-//! **Left out:** the TCP port (`api/join.rs`), who has used which token
-//! (`server/clients/invitations.rs`), and how a node becomes a member (`server/members`).
+//! The TCP listener is in `api`, the tracking of used tokens in `server::clients`, and the
+//! membership change in `server::members`.
 
 mod authority;
 mod desk;

@@ -1,9 +1,7 @@
-//! The certificate authority: makes certificates.
+//! The certificate authority (CA), which issues certificates into a directory.
 //!
-//! **In and out:** a directory goes in, and files in it come out.
-//!
-//! **Always:** a file appears complete under its name, or not at all. Keys have mode 0600. They are
-//! ECDSA P-256, which every TLS implementation supports and verifies fast.
+//! Files are written atomically. Private keys have mode 0600 and use ECDSA P-256, which every TLS
+//! implementation supports and verifies quickly.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -29,37 +27,37 @@ use super::{Certificate, Error, Identity, Problem, Role, Subject};
 use crate::proto::address::is_host_name;
 use crate::{disk, text};
 
-/// Days for which an authority's certificate is valid.
+/// The validity period of a CA certificate, in days.
 pub const AUTHORITY_DAYS: u32 = 3650;
-/// Days for which a node's or client's certificate is valid unless asked otherwise.
+/// The default validity period of a node or client certificate, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 365;
-/// Clocks of other machines may be this much behind.
+/// How far certificates are backdated, to tolerate machines whose clocks are behind.
 const CLOCK_SKEW: Duration = Duration::from_secs(3600);
-/// What an authority does with its key.
+/// The key usages of a CA certificate.
 pub(super) const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
     [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-pub(super) const HINT: &str = "make a cluster's authority with `quicraft cert init`";
+pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
 
-/// The authority of one cluster, with its private key.
+/// A cluster's certificate authority (CA), including its private key.
 #[derive(Debug)]
 pub struct Authority {
     pub(super) dir: PathBuf,
     cluster: String,
     pub(super) not_after: SystemTime,
     pub(super) issuer: Issuer<'static, KeyPair>,
-    /// What stands behind each certificate in its file: the signer's own, if this is a signer.
+    /// The PEM appended to each issued certificate: this CA's own, if it is an intermediate CA.
     pub(super) chain: String,
     pub(super) certificate: CertificateDer<'static>,
-    /// Whether it may vouch for signers. Authorities of the first versions may not.
+    /// Whether this CA may sign an intermediate CA. CAs created by early versions may not.
     pub(super) allows_signer: bool,
 }
 
-/// The options for a new certificate.
+/// Options for issuing a certificate.
 #[derive(Clone, Copy, Debug)]
 pub struct Issue {
-    /// Days of validity, 1 to 3650, but not longer than the authority's certificate.
+    /// The validity period in days, from 1 to 3650. Capped at the expiry of the CA certificate.
     pub days: u32,
-    /// Replace files of that name.
+    /// Whether to replace existing files of the same name.
     pub overwrite: bool,
 }
 
@@ -69,35 +67,34 @@ impl Default for Issue {
     }
 }
 
-/// The terms of a new certificate.
+/// The validity and renewal parameters of a new certificate.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
-    /// When it is made: now, or a moment ago.
+    /// The issue time to record, which may be slightly in the past.
     pub(crate) made: SystemTime,
-    /// How long it is valid.
+    /// How long the certificate is valid.
     pub(crate) life: Duration,
-    /// Whether nodes give its owner another one in time.
+    /// Whether nodes renew the certificate automatically.
     pub(crate) renews: bool,
 }
 
 impl Terms {
-    /// From now on.
+    /// Parameters for a certificate that is issued now.
     pub(crate) fn now(life: Duration, renews: bool) -> Terms {
         Terms { made: SystemTime::now(), life, renews }
     }
 }
 
 impl Authority {
-    /// Makes `ca.key` and `ca.crt` in `dir` for a new cluster. The cluster is called
-    /// `cluster_name`, `-`, and eight random hex digits. A missing `dir` is created with mode 0700.
+    /// Creates `ca.key` and `ca.crt` for a new cluster in `dir`, which is created with mode 0700 if
+    /// necessary. The cluster's full name is `cluster_name`, `-`, and eight random hex digits.
     ///
     /// # Errors
-    /// [`Error`] for an invalid name, if there is an authority already, or if the files cannot be
-    /// written.
+    /// [`Error`] if the name is invalid, a CA already exists, or the files cannot be written.
     pub fn create(dir: &Path, cluster_name: &str) -> Result<Authority, Error> {
         check_name(cluster_name)?;
         let (certificate_path, key_path) = (dir.join("ca.crt"), dir.join("ca.key"));
-        let hint = ": this directory belongs to a cluster already, use another one with --certs";
+        let hint = ": this directory already belongs to a cluster; choose another with --certs";
         refuse_existing(&[&certificate_path, &key_path], hint)?;
         let mut made = DirBuilder::new();
         made.recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
@@ -109,20 +106,23 @@ impl Authority {
         Authority::load_root(dir)
     }
 
-    /// Loads `ca.crt` and `ca.key` from `dir`. Of several certificates, the one of the key counts.
+    /// Loads the root CA from `dir`: `ca.key`, and the certificate in `ca.crt` that matches it.
     ///
     /// # Errors
-    /// [`Error`] for a file that is missing, exposed or damaged.
+    /// [`Error`] if a file is missing or corrupt, or the key is readable by others.
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn load_root(dir: &Path) -> Result<Authority, Error> {
         Authority::load_from(dir, "ca.crt", "ca.key")
     }
 
-    /// The authority with this certificate and key.
+    /// Loads a CA from the given certificate and key files in `dir`.
     pub(super) fn load_from(dir: &Path, certificate: &str, key: &str) -> Result<Authority, Error> {
         let (certificate_path, key_path) = (dir.join(certificate), dir.join(key));
         let certificates = read_certificates(&certificate_path, HINT)?;
-        check_private(&key_path, "certificates are made where the authority's private key is")?;
+        check_private(
+            &key_path,
+            "issue certificates on the machine that has the CA's private key",
+        )?;
         let key = parse_key(&read(&key_path, HINT)?)
             .ok_or_else(|| Error::Pem { path: key_path.clone(), what: "private key" })?;
 
@@ -132,8 +132,8 @@ impl Authority {
         };
         let certificate = Certificate::parse(der).map_err(at)?;
         let Subject::Authority { cluster } = certificate.subject else {
-            let found = "a node's or a client's";
-            return Err(at(Problem::Kind { expected: "an authority's", found }));
+            let found = "a node or client certificate";
+            return Err(at(Problem::Kind { expected: "a CA certificate", found }));
         };
         let allows_signer = !is_last_authority(der);
         let issuer = Issuer::from_ca_cert_der(der, key).map_err(make)?;
@@ -142,17 +142,16 @@ impl Authority {
         Ok(Authority { dir, cluster, not_after, issuer, chain, certificate, allows_signer })
     }
 
-    /// The cluster, with its random part.
+    /// The cluster's full name, including its random suffix.
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a node at `hosts` (IP addresses and DNS names). `hosts`
-    /// may be empty, because nodes are dialled by name. Returns the path of the certificate.
+    /// may be empty, because nodes are verified by name. Returns the path of the certificate.
     ///
     /// # Errors
-    /// [`Error`] for an invalid name, host or lifetime, if the files exist, or if they cannot be
-    /// written.
+    /// [`Error`] for an invalid name, host or lifetime, or if the files exist or cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::node(&self.cluster, name);
         self.issue(&identity, hosts, Terms::now(life_of(how.days)?, false), how.overwrite)
@@ -161,13 +160,13 @@ impl Authority {
     /// Issues `NAME.crt` and `NAME.key` for a client. Returns the path of the certificate.
     ///
     /// # Errors
-    /// [`Error`] for an invalid name or lifetime, if the files exist, or if they cannot be written.
+    /// [`Error`] for an invalid name or lifetime, or if the files exist or cannot be written.
     pub fn issue_client(&self, name: &str, role: Role, how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::client(&self.cluster, name, role);
         self.issue(&identity, &[], Terms::now(life_of(how.days)?, false), how.overwrite)
     }
 
-    /// Issues the certificate and the key of a node or client of this cluster.
+    /// Issues a certificate and key for a node or client of this cluster.
     ///
     /// # Errors
     /// As [`Authority::issue_node`].
@@ -195,8 +194,8 @@ impl Authority {
         Ok(certificate_path)
     }
 
-    /// A certificate for a public key, in PEM form. A node also gets the name by which it is
-    /// dialled.
+    /// Signs a certificate for a public key and returns it as PEM. A node's certificate also gets
+    /// the DNS name by which the node is dialed.
     pub(super) fn sign(
         &self,
         identity: &Identity,
@@ -221,7 +220,7 @@ impl Authority {
     }
 }
 
-/// The certificate of a new authority, which vouches for itself, and its key.
+/// Generates a self-signed root CA, and returns its certificate and key as PEM.
 pub(super) fn make_root(cluster: &str) -> Result<(String, String), Error> {
     let key = new_key()?;
     let key_pem = key.serialize_pem();
@@ -234,7 +233,7 @@ pub(super) fn make_root(cluster: &str) -> Result<(String, String), Error> {
     Ok((issuer.pem(), key_pem))
 }
 
-/// Not derived from the key, because a renewed certificate may keep its key.
+/// Encodes the issue time plus random bytes. Not derived from the key, which a renewal may reuse.
 pub(super) fn serial_number(made: SystemTime, renews: bool) -> Result<SerialNumber, Error> {
     let time = made.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_be_bytes();
@@ -248,12 +247,12 @@ pub(super) fn new_key() -> Result<KeyPair, Error> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)
 }
 
-/// The key of a PEM file, as this program writes it, or OpenSSL and cert-manager.
+/// Parses a PEM private key as written by Quicraft, OpenSSL or cert-manager.
 pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
     KeyPair::try_from(&PrivateKeyDer::from_pem_slice(pem).ok()?).ok()
 }
 
-/// Hosts become part of certificates, which every connection shows.
+/// Validates hosts before they go into a certificate, which every peer will see.
 pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Error> {
     let is_host = |host: &String| host.parse::<IpAddr>().is_ok() || is_host_name(host);
     match hosts.iter().find(|host| !is_host(host)) {
@@ -262,7 +261,7 @@ pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Error> {
     }
 }
 
-/// `ca` would overwrite the authority's own files.
+/// Validates a node or client name. `ca` is reserved, because it would overwrite the CA's files.
 pub(crate) fn check_leaf_name(name: &str) -> Result<(), Error> {
     check_name(name)?;
     if name == "ca" { Err(Problem::Name(name.to_owned()).into()) } else { Ok(()) }
@@ -274,7 +273,8 @@ pub(super) fn params(
     title: &str,
 ) -> Result<CertificateParams, Error> {
     for name in &mut names {
-        // A host name may end with the dot of the root. In a certificate nobody accepts it.
+        // Strip the trailing dot of a fully qualified name, which verifiers reject in a
+        // certificate.
         name.truncate(name.trim_end_matches('.').len());
     }
     let mut params = CertificateParams::new(names).map_err(make)?;
@@ -289,7 +289,7 @@ pub(super) fn set_validity(params: &mut CertificateParams, not_after: SystemTime
     params.not_after = not_after.into();
 }
 
-/// Whether the authority may only vouch for nodes and clients.
+/// Whether the CA has a path length constraint of 0, so that it cannot sign intermediate CAs.
 fn is_last_authority(certificate: &[u8]) -> bool {
     let parsed = X509Certificate::from_der(certificate).ok();
     let constraints = parsed.and_then(|(_, it)| {
@@ -308,7 +308,7 @@ pub(super) fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
     SystemRandom::new()
         .fill(&mut bytes)
-        .map_err(|_| Error::Make("the operating system gives no random numbers".to_owned()))?;
+        .map_err(|_| Error::Make("the system's random number generator failed".to_owned()))?;
     Ok(bytes)
 }
 
@@ -325,7 +325,7 @@ fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 3600)
 }
 
-/// The life of a certificate that is to be valid for these days.
+/// Validates a lifetime in days and converts it to a `Duration`.
 pub(super) fn life_of(days_valid: u32) -> Result<Duration, Error> {
     match days_valid {
         1..=AUTHORITY_DAYS => Ok(days(days_valid)),
@@ -340,7 +340,7 @@ fn refuse_existing(paths: &[&Path], hint: &'static str) -> Result<(), Error> {
     }
 }
 
-/// Writes a new file. An existing one is not replaced.
+/// Atomically creates a file. Fails if it already exists.
 pub(super) fn create_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
     disk::write_new(path, mode, false, content).map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => Error::Exists { path: path.to_owned(), hint: "" },
@@ -348,7 +348,7 @@ pub(super) fn create_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), 
     })
 }
 
-/// Replaces a file by a new one.
+/// Atomically creates or replaces a file.
 pub(super) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
     disk::write_new(path, mode, true, content).map_err(Error::io("replace", path))
 }

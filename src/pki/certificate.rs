@@ -1,9 +1,6 @@
-//! Parses one certificate.
+//! Parses an untrusted DER certificate into the fields that Quicraft uses.
 //!
-//! **In and out:** DER from any source goes in. The parts that the rest of the house needs come
-//! out.
-//!
-//! **Left out:** signatures and chains, which TLS and [`super::Credentials::load`] verify.
+//! Signatures and chains are verified elsewhere, by TLS and by [`super::Credentials::load`].
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,31 +13,31 @@ use super::{Identity, Problem};
 use crate::proto::users::CertificateOwner;
 use crate::text;
 
-/// The content of a certificate.
+/// The parsed contents of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Its owner.
+    /// The CA, node or client that the certificate identifies.
     pub subject: Subject,
-    /// DNS names and IP addresses.
+    /// The DNS names and IP addresses among the subject alternative names.
     pub hosts: Vec<String>,
-    /// First moment of validity.
+    /// The start of the validity period.
     pub not_before: SystemTime,
-    /// Last moment of validity.
+    /// The end of the validity period.
     pub not_after: SystemTime,
     /// The serial number in hex.
     pub serial: String,
-    /// Whether the extended key usage names TLS servers.
+    /// Whether the extended key usage includes TLS server authentication.
     pub is_for_servers: bool,
-    /// Whether the extended key usage names TLS clients.
+    /// Whether the extended key usage includes TLS client authentication.
     pub is_for_clients: bool,
 }
 
-/// The owner of a certificate.
+/// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// The cluster's authority.
+    /// The cluster's root CA or intermediate CA.
     Authority {
-        /// The cluster.
+        /// The cluster's full name.
         cluster: String,
     },
     /// A node or client.
@@ -50,15 +47,15 @@ pub enum Subject {
 impl fmt::Display for Subject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Subject::Authority { cluster } => write!(f, "the authority of {cluster}"),
+            Subject::Authority { cluster } => write!(f, "the CA of {cluster}"),
             Subject::Leaf(identity) => identity.fmt(f),
         }
     }
 }
 
 impl Certificate {
-    /// The days that are left, if it should have been renewed: a quarter of its time, and two weeks
-    /// at most.
+    /// Returns the days until expiry if renewal is overdue, which is when less than 25% of the
+    /// lifetime and less than 14 days remain.
     pub fn ends_in_days(&self) -> Option<u64> {
         let all = self.not_after.duration_since(self.made_at()).unwrap_or_default();
         let left = self.not_after.duration_since(SystemTime::now()).unwrap_or_default();
@@ -66,33 +63,33 @@ impl Certificate {
         is_due.then(|| left.as_secs() / DAY.as_secs())
     }
 
-    /// When it was made, as far as it says so: it is valid from an hour before, for clocks that are
-    /// behind. The serial numbers of our authorities begin with the time.
+    /// The issue time, which our CAs encode in the serial number because `not_before` is backdated
+    /// by an hour. Falls back to `not_before` for other certificates.
     pub(crate) fn made_at(&self) -> SystemTime {
         let says_time = [SERIAL_BYTES, SERIAL_BYTES_RENEWING].contains(&(self.serial.len() / 2));
         let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| says_time);
         let time = time.and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let made = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
-        // A random number of another authority may look like a time.
+        // A random serial number from another CA may look like a timestamp.
         let is_sound = |made: &SystemTime| (self.not_before..self.not_after).contains(made);
         made.filter(is_sound).unwrap_or(self.not_before)
     }
 
-    /// Whether it is among those that count no more, which were made before this moment. The clock
-    /// of the node that made it may have been ahead.
+    /// Whether the certificate was issued before a revocation at `moment`. For a certificate issued
+    /// by a node, allows for that node's clock being ahead.
     pub(crate) fn is_from_before(&self, moment: SystemTime) -> bool {
         let margin = if self.renews_itself() { CLOCKS_DIFFER } else { Duration::ZERO };
         self.made_at() < moment + margin
     }
 
-    /// Whether nodes give its owner another one in time. Who made it by hand chose its end.
+    /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.
     pub(crate) fn renews_itself(&self) -> bool {
         self.serial.len() / 2 == SERIAL_BYTES_RENEWING && self.made_at() != self.not_before
     }
 
-    /// When it renews itself, if it can: after 55 to 65 percent of its time. So certificates of one
-    /// day are not renewed together. One of three months still has a month then, so that no alert
-    /// tells of it.
+    /// When automatic renewal is due: after 55% to 65% of the lifetime, with jitter so that
+    /// certificates issued together are not renewed together. A three-month certificate then has a
+    /// month left, so no expiry alert fires.
     pub(crate) fn renewal_at(&self) -> SystemTime {
         let made = self.made_at();
         let all = self.not_after.duration_since(made).unwrap_or_default();
@@ -100,33 +97,32 @@ impl Certificate {
         made + all * (550 + lot % 100) / 1000
     }
 
-    /// The time until then; none if it is due.
+    /// The time until renewal is due, or zero if it is due now.
     pub(crate) fn renewal_in(&self) -> Duration {
         let now = SystemTime::now();
-        // The clock may have been ahead when it was made. No other machine takes it yet.
+        // If the issuer's clock was ahead, no peer accepts the certificate yet, so renew now.
         let is_early = now < self.not_before;
         let left = self.renewal_at().duration_since(now).unwrap_or_default();
         if is_early { Duration::ZERO } else { left }
     }
 
-    /// The pause after a try to renew it that has failed: a thirtieth of its time, and an hour at
-    /// most.
+    /// The delay before retrying a failed renewal: 1/30 of the lifetime, at most one hour.
     pub(crate) fn renewal_pause(&self) -> Duration {
         let all = self.not_after.duration_since(self.made_at()).unwrap_or_default();
         (all / 30).min(Duration::from_secs(3600))
     }
 
-    /// The client or node that it names.
+    /// The node or client that the certificate identifies; `None` for a CA.
     pub(crate) fn owner(&self) -> Option<CertificateOwner> {
         let Subject::Leaf(identity) = &self.subject else { return None };
         Some(CertificateOwner { is_node: identity.is_node(), name: identity.name().to_owned() })
     }
 
-    /// Parses a certificate.
+    /// Parses a DER-encoded certificate.
     ///
     /// # Errors
-    /// [`Problem`] if the bytes are no certificate, or if it does not have exactly one URI that is
-    /// an identity.
+    /// [`Problem`] if the bytes are not a valid certificate, or if it does not contain exactly one
+    /// URI with a valid identity.
     pub fn parse(der: &[u8]) -> Result<Certificate, Problem> {
         let (rest, x509) = X509Certificate::from_der(der).map_err(|_| Problem::Encoding)?;
         let names = x509.subject_alternative_name().map_err(|_| Problem::Encoding)?;
@@ -159,17 +155,17 @@ impl Certificate {
         })
     }
 
-    /// The identity of a node or client, if the certificate has the right extended key usage.
-    /// Clients need the usage of TLS clients, nodes also the usage of servers. (webpki accepts
-    /// certificates without any usage.)
+    /// Returns the node or client identity after checking the extended key usage: a client needs
+    /// client authentication, and a node also needs server authentication. (webpki alone would
+    /// accept a certificate without any extended key usage.)
     ///
     /// # Errors
-    /// [`Problem`] if it is an authority's certificate or lacks a usage.
+    /// [`Problem`] if this is a CA certificate or lacks a required usage.
     pub fn identity(&self) -> Result<&Identity, Problem> {
         let Subject::Leaf(identity) = &self.subject else {
             return Err(Problem::Kind {
-                expected: "a node's or a client's",
-                found: "an authority's",
+                expected: "a node or client certificate",
+                found: "a CA certificate",
             });
         };
         if !self.is_for_clients {
@@ -191,18 +187,18 @@ fn address(bytes: &[u8]) -> Option<String> {
     Some(address.to_string())
 }
 
-/// The time in a serial number: milliseconds since 1970, most significant byte first. Until the
-/// year 2527 the first byte is 1.
+/// The length of the timestamp that starts a serial number: big-endian Unix milliseconds. Its first
+/// byte is 1 until the year 2527.
 pub(super) const SERIAL_TIME_BYTES: usize = 6;
-/// All bytes of such a number. The others are random.
+/// The length of a serial number: the timestamp plus random bytes.
 pub(super) const SERIAL_BYTES: usize = SERIAL_TIME_BYTES + 8;
-/// The same for a certificate that renews itself.
+/// The serial number length that marks a certificate as automatically renewed.
 pub(super) const SERIAL_BYTES_RENEWING: usize = SERIAL_BYTES + 1;
-/// By as much the clocks of nodes and newcomers may differ.
+/// The maximum tolerated clock skew between a node and a joining machine.
 pub(crate) const CLOCKS_DIFFER: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Seconds since 1970 as a moment. Earlier moments count as 1970.
+/// Converts Unix seconds to a `SystemTime`, clamping negative values to the epoch.
 fn moment(unix_seconds: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(u64::try_from(unix_seconds).unwrap_or(0))
 }

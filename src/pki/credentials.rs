@@ -1,10 +1,8 @@
-//! Everything that one end of a connection needs to prove its identity and to judge the other end.
+//! The certificates and key that one end of a connection needs for mutual TLS.
 //!
-//! **In and out:** a directory and a name go in, or the same files from memory. Checked
-//! [`Credentials`] come out, or an [`Error`] that names the file and the next step.
-//!
-//! **Always:** a foreign authority, a wrong key or an expired certificate is found here, and not at
-//! the first handshake.
+//! [`Credentials`] are validated when they are loaded, so a wrong CA, a mismatched key or an
+//! expired certificate is reported here rather than at the first handshake. Each [`Error`]
+//! identifies the file and suggests a fix.
 
 use std::fmt;
 use std::path::Path;
@@ -28,7 +26,7 @@ use super::{Certificate, Error, Identity, Problem, Subject, Trust};
 use crate::proto::users::Revocations;
 use crate::text;
 
-/// A certificate with its private key, and the authorities that are trusted.
+/// A certificate, its private key, and the trusted CAs.
 #[derive(Clone)]
 pub struct Credentials {
     identity: Identity,
@@ -41,13 +39,13 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Loads `ca.crt`, `NAME.crt` and `NAME.key` from `dir` and checks them against each other and
-    /// the clock. If there is a `crl.pem`, it has revocation lists. `ca.crt` may hold several
-    /// authorities while one replaces another: see [`Credentials::left_out`].
+    /// Loads `ca.crt`, `NAME.crt`, `NAME.key` and the optional revocation lists in `crl.pem` from
+    /// `dir`, and validates them against each other and the clock. During a CA rotation, `ca.crt`
+    /// may contain several CAs; see [`Credentials::left_out`].
     ///
     /// # Errors
-    /// [`Error`] for a file that is missing, unreadable, damaged, readable by others, of another
-    /// cluster, expired, or not valid yet.
+    /// [`Error`] if a file is missing, unreadable or corrupt, the key is readable by others, or the
+    /// certificate belongs to another cluster, has expired, or is not yet valid.
     pub fn load(dir: &Path, name: &str) -> Result<Credentials, Error> {
         super::check_name(name)?;
         let files = Files {
@@ -58,11 +56,12 @@ impl Credentials {
         };
         let authorities = read(
             files.authorities,
-            "make a cluster's authority with `quicraft cert init`, or copy it from where it was \
-             made",
+            "create the cluster's CA with `quicraft cert init`, or copy it from the machine where \
+             it was created",
         )?;
         let hint = format!(
-            "make it with `quicraft cert node {name} --host HOST` or `quicraft cert client {name}`"
+            "issue it with `quicraft cert node {name} --host HOST` or `quicraft cert client \
+             {name}`"
         );
         let certificate = read(files.certificate, &hint)?;
         check_key_mode(files.key, &hint)?;
@@ -73,11 +72,11 @@ impl Credentials {
         files.parse(&authorities, &certificate, &read(files.key, &hint)?, lists)
     }
 
-    /// Credentials from memory: the text of the three files, in PEM form. Errors call them
-    /// `<authorities>`, `<certificate>` and `<key>`.
+    /// Creates credentials from the PEM contents of the three files. Error messages refer to them
+    /// as `<authorities>`, `<certificate>` and `<key>`.
     ///
     /// # Errors
-    /// [`Error`] for a certificate that is damaged, of another cluster, expired, or not valid yet.
+    /// [`Error`] if the certificate is corrupt, from another cluster, expired, or not yet valid.
     pub fn from_pem(
         authorities: impl AsRef<[u8]>,
         certificate: impl AsRef<[u8]>,
@@ -87,8 +86,7 @@ impl Credentials {
         Files::in_memory().parse(authorities, certificate, key.as_ref(), Vec::new())
     }
 
-    /// Credentials from the types of rustls. The first certificate of `chain` is the node's or the
-    /// client's own.
+    /// Creates credentials from rustls types. `chain` starts with the node or client certificate.
     ///
     /// # Errors
     /// As [`Credentials::from_pem`].
@@ -100,13 +98,13 @@ impl Credentials {
         Files::in_memory().check(authorities.into_iter().map(Some), chain, key, Vec::new())
     }
 
-    /// Combines credentials without the checks of [`Credentials::load`].
+    /// Assembles credentials without the validation that [`Credentials::load`] performs.
     pub(crate) fn assemble(
         roots: &[CertificateDer<'static>],
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
     ) -> Result<Credentials, rustls::Error> {
-        let bad = || rustls::Error::General("the certificate is of no node or client".to_owned());
+        let bad = || rustls::Error::General("not a node or client certificate".to_owned());
         let der = chain.first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let certificate = Certificate::parse(der).map_err(|_| bad())?;
         let Subject::Leaf(identity) = certificate.subject.clone() else { return Err(bad()) };
@@ -122,19 +120,19 @@ impl Credentials {
         Ok(Credentials { identity, certificate, authorities, left_out, trust, key, secret })
     }
 
-    /// A secret for one purpose. It is the same at every start with this private key, and unknown
-    /// to all others.
+    /// Derives a secret for `purpose` from the private key. The secret is stable across restarts,
+    /// and cannot be computed without the key.
     pub fn derive_secret(&self, purpose: &[u8]) -> [u8; 32] {
         let tag = hmac::sign(&self.secret, purpose);
-        *tag.as_ref().first_chunk().expect("SHA-256 gives 32 bytes")
+        *tag.as_ref().first_chunk().expect("SHA-256 yields 32 bytes")
     }
 
-    /// The identity of the owner.
+    /// The node or client identity in the certificate.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The certificate.
+    /// The node or client certificate.
     pub fn certificate(&self) -> &Certificate {
         &self.certificate
     }
@@ -144,25 +142,25 @@ impl Credentials {
         self.certificate.not_after
     }
 
-    /// The certificates of the trusted authorities.
+    /// The trusted CA certificates.
     pub fn authorities(&self) -> &[Certificate] {
         &self.authorities
     }
 
-    /// A line for each untrusted certificate among the authorities, with the reason. It has
-    /// expired, is not valid yet, or belongs to no authority.
+    /// A warning for each certificate in the CA bundle that was ignored because it has expired, is
+    /// not yet valid, or is not a CA certificate.
     pub fn left_out(&self) -> &[String] {
         &self.left_out
     }
 
-    /// The same credentials, for a cluster that has revoked these certificates.
+    /// Returns a copy that also rejects the certificates that the cluster has revoked.
     #[cfg(feature = "server")]
     pub(crate) fn revoking(&self, revocations: Arc<Revocations>) -> Credentials {
         let trust = Trust { revocations, ..self.trust.clone() };
         Credentials { trust, ..self.clone() }
     }
 
-    /// Whether both have the same certificates.
+    /// Whether both credentials have the same certificates, CAs and revocation lists.
     pub fn are(&self, others: &Credentials) -> bool {
         self.key.cert == others.key.cert
             && self.authorities == others.authorities
@@ -170,15 +168,14 @@ impl Credentials {
             && self.trust.lists == others.trust.lists
     }
 
-    /// Whether the trusted authorities issued the first certificate of a chain, and it is valid
-    /// now.
+    /// Verifies that a chain leads to a trusted CA and is currently valid.
     pub(crate) fn vouch_for(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         let [leaf, rest @ ..] = chain else { return Err(rustls::Error::NoCertificatesPresented) };
         self.trust.vouch_for(leaf, rest, UnixTime::now())
     }
 }
 
-/// Without the private key.
+/// Omits the private key.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials")
@@ -187,7 +184,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// The names of the parts in errors.
+/// The file paths to report in errors, or placeholders for in-memory credentials.
 struct Files<'a> {
     authorities: &'a Path,
     certificate: &'a Path,
@@ -218,7 +215,7 @@ impl Files<'_> {
         self.check(certificates_in(authorities).into_iter(), chain, key, lists)
     }
 
-    /// Combines the parts if they are valid; `None` stands for an unreadable authority.
+    /// Validates and assembles credentials. A `None` in `authorities` is an unparsable CA.
     fn check(
         &self,
         authorities: impl Iterator<Item = Option<CertificateDer<'static>>>,
@@ -237,7 +234,7 @@ impl Files<'_> {
                 certificate: self.certificate.to_owned(),
                 key: self.key.to_owned(),
             },
-            _ => Error::Pem { path: self.key.to_owned(), what: "private key that can be used" },
+            _ => Error::Pem { path: self.key.to_owned(), what: "usable private key" },
         })?;
         if !lists.is_empty() {
             let mut store = RootCertStore::empty();
@@ -258,7 +255,7 @@ impl Files<'_> {
         Ok(Credentials { left_out, ..made })
     }
 
-    /// The authorities that are trusted now, at least one, and a line for each other certificate.
+    /// Returns the currently valid CAs (at least one), and a warning for each ignored certificate.
     fn trusted(
         &self,
         found: impl Iterator<Item = Option<CertificateDer<'static>>>,
@@ -277,7 +274,7 @@ impl Files<'_> {
             let whose = der.and_then(|der| title(&der)).unwrap_or_default();
             let why = match &error {
                 Error::Expired { not_after, .. } => format!("expired on {not_after}"),
-                Error::NotYetValid { not_before, .. } => format!("is valid only from {not_before}"),
+                Error::NotYetValid { not_before, .. } => format!("is not valid until {not_before}"),
                 Error::Certificate { problem, .. } => problem.to_string(),
                 other => other.to_string(),
             };
@@ -290,7 +287,7 @@ impl Files<'_> {
     }
 }
 
-/// The owner of a certificate, for a message: ` (SUBJECT)`.
+/// Formats a certificate's subject for a message, as ` (SUBJECT)`.
 fn title(der: &[u8]) -> Option<String> {
     let (_, x509) = X509Certificate::from_der(der).ok()?;
     Some(format!(" ({})", text::part(&x509.subject().to_string())))
@@ -301,9 +298,10 @@ pub(super) fn check_authority(der: &[u8], path: &Path) -> Result<(), Error> {
     let certificate = Certificate::parse(der).map_err(at)?;
     match certificate.subject {
         Subject::Authority { .. } => check_validity(&certificate, path),
-        Subject::Leaf(_) => {
-            Err(at(Problem::Kind { expected: "an authority's", found: "a node's or a client's" }))
-        }
+        Subject::Leaf(_) => Err(at(Problem::Kind {
+            expected: "a CA certificate",
+            found: "a node or client certificate",
+        })),
     }
 }
 
@@ -320,7 +318,7 @@ fn check_validity(certificate: &Certificate, path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// A moment for a message, in UTC.
+/// Formats a time in UTC for a message.
 fn date(moment: SystemTime) -> String {
     let seconds = moment.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
     let time = i64::try_from(seconds).ok().and_then(|s| ASN1Time::from_timestamp(s).ok());

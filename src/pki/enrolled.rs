@@ -1,4 +1,4 @@
-//! The files of a machine that got its certificate for a join token.
+//! The key and certificate files of a machine that enrolls with a join token.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
@@ -17,39 +17,39 @@ use super::renewal::keep;
 use super::replacement::cluster_of;
 use super::{Certificate, Credentials, Error, signer};
 
-/// What a machine gets for its token, as the texts of files. It has no `Debug`, because a signer's
-/// key may be in it.
+/// The PEM files that a machine receives for its join token. Does not implement `Debug`, because it
+/// may contain the intermediate CA's private key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrolled {
-    /// The name in its certificate.
+    /// The node or client name in the certificate.
     pub name: String,
-    /// `ca.crt`.
+    /// The contents of `ca.crt`.
     pub authorities: String,
-    /// `NAME.crt`.
+    /// The contents of `NAME.crt`.
     pub certificate: String,
-    /// The signer's certificate and key, for a node.
+    /// The intermediate CA's certificate and key. Only nodes receive them.
     pub signer: Option<(String, String)>,
 }
 
-/// The private key of a machine that has no certificate yet. It never leaves the machine.
+/// The private key of a machine that is enrolling. It never leaves the machine.
 pub struct NewKey {
     path: PathBuf,
     pem: String,
-    /// Its public half.
+    /// The DER-encoded public key.
     pub public: Vec<u8>,
 }
 
 impl NewKey {
-    /// Makes a key in `dir`, or loads the one that an interrupted try has left there. So a token
-    /// that was used is still good for the same machine.
+    /// Generates a key in `dir`, or loads the key left by an interrupted attempt, so that the same
+    /// machine can retry with a token it has already used.
     ///
     /// # Errors
-    /// [`Error`] if it cannot be read or written.
+    /// [`Error`] if the key file cannot be read or written.
     pub fn load_or_make(dir: &Path) -> Result<NewKey, Error> {
         let path = dir.join("new.ca.key");
         let mut made = DirBuilder::new();
         made.recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
-        let hint = "it was there a moment ago";
+        let hint = "it was just removed";
         let key = match path.symlink_metadata() {
             Ok(_) => {
                 check_private(&path, hint)?;
@@ -66,22 +66,22 @@ impl NewKey {
         Ok(NewKey { path, pem: key.serialize_pem(), public: key.subject_public_key_info() })
     }
 
-    /// Signs with it.
+    /// Signs a message with the private key.
     ///
     /// # Errors
-    /// [`Error`] if the library cannot.
+    /// [`Error`] if signing fails.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         KeyPair::from_pem(&self.pem).and_then(|key| key.sign(message)).map_err(make)
     }
 
-    /// Forgets the key, once everything is done that its certificate is needed for.
+    /// Deletes the temporary key file once enrollment is complete.
     pub fn forget(self) {
-        // If that fails, the next token finds it, which does no harm.
+        // A leftover file is harmless: the next enrollment reuses the key.
         let _ = fs::remove_file(&self.path);
     }
 }
 
-/// Whether a signature is by the private half of this public key.
+/// Verifies an ECDSA P-256 signature with a DER-encoded public key.
 pub fn has_signed(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     SubjectPublicKeyInfo::from_der(public_key).is_ok_and(|(_, key)| {
         let bytes = &key.subject_public_key.data[..];
@@ -91,12 +91,12 @@ pub fn has_signed(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
 }
 
 impl Enrolled {
-    /// Writes the files to `dir`. They replace those of an earlier try, and former certificates of
-    /// the same name and role, which are kept as `NAME.crt.old` and `NAME.key.old`.
+    /// Writes the files to `dir`, replacing those of an earlier attempt. An existing certificate
+    /// with the same name and role is backed up as `NAME.crt.old` and `NAME.key.old`.
     ///
     /// # Errors
-    /// [`Error`] if the directory belongs to another cluster, the files do not fit to each other,
-    /// or they cannot be written.
+    /// [`Error`] if the directory belongs to another cluster, or if the files are inconsistent or
+    /// cannot be written.
     pub fn write(&self, dir: &Path, key: &NewKey) -> Result<(), Error> {
         let credentials = Credentials::from_pem(&self.authorities, &self.certificate, &key.pem)?;
         check_leaf_name(&self.name)?;
@@ -107,20 +107,20 @@ impl Enrolled {
             return Err(Error::Foreign { path, authority, left_out: String::new() });
         }
         if authorities.symlink_metadata().is_ok() && !is_of(&authorities, &identity.cluster) {
-            let hint = ": it belongs to another cluster. Make another token, and give --certs \
-                        another directory";
+            let hint = ": it belongs to another cluster. Create a new token, and pass a different \
+                 directory with --certs";
             return Err(Error::Exists { path: authorities, hint });
         }
         let own = |end: &str| dir.join(format!("{}.{end}", self.name));
         if own("key").symlink_metadata().is_ok()
-            && read(&own("key"), "it was there a moment ago")? != key.pem.as_bytes()
+            && read(&own("key"), "it was just removed")? != key.pem.as_bytes()
         {
-            let old = read_certificates(&own("crt"), "it belongs to the key")
+            let old = read_certificates(&own("crt"), "its key exists")
                 .ok()
                 .and_then(|old| Certificate::parse(&old[0]).ok());
             let is_same = |old: &Certificate| old.subject == credentials.certificate().subject;
             if !old.as_ref().is_some_and(is_same) {
-                let hint = ": move it away if nobody needs it, and run the same command again";
+                let hint = ": move it away if it is unused, and run the same command again";
                 return Err(Error::Exists { path: own("key"), hint });
             }
             keep(&own("key"), 0o600)?;
@@ -137,7 +137,7 @@ impl Enrolled {
     }
 }
 
-/// Whether the authorities in a file are of this cluster.
+/// Whether a CA bundle file contains a CA of this cluster.
 fn is_of(authorities: &Path, cluster: &str) -> bool {
     read_certificates(authorities, "")
         .is_ok_and(|found| found.iter().any(|der| cluster_of(der).as_deref() == Some(cluster)))

@@ -1,4 +1,4 @@
-//! Reads the files of certificates: PEM texts, and private keys that only their owner may read.
+//! Reads PEM files, and checks the permissions of private keys.
 
 use std::fs;
 use std::io::{self, Read};
@@ -10,21 +10,21 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 
 use super::Error;
 
-/// The file with the revocation lists of authorities. It may be missing.
+/// The optional file that contains the CAs' certificate revocation lists (CRLs).
 pub(super) const REVOCATION_LISTS: &str = "crl.pem";
 
-/// The revocation lists of a file, at least one.
+/// Reads the revocation lists in a file. Fails if there are none.
 pub(super) fn parse_lists(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
-    let pem = read(path, "it was there a moment ago")?;
+    let pem = read(path, "it was just removed")?;
     let bad = || Error::Pem { path: path.to_owned(), what: "revocation list" };
     let found = CertificateRevocationListDer::pem_slice_iter(&pem);
     let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|_| bad())?;
     if found.is_empty() { Err(bad()) } else { Ok(found) }
 }
 
-/// All certificates of a file, at least one.
+/// Reads all certificates in a file. Fails if there are none.
 #[cfg(feature = "server")]
 pub(super) fn read_certificates(
     path: &Path,
@@ -33,19 +33,18 @@ pub(super) fn read_certificates(
     parse_certificates(path, &read(path, hint)?)
 }
 
-/// Checks that only the owner and the group of the private key at `path` may read it. A container
-/// gets a key of another owner through a group (a Kubernetes secret with an `fsGroup`, mode 0440 or
-/// 0640).
+/// Checks that a private key is accessible only to its owner, or also readable by its group. Group
+/// access is allowed because Kubernetes mounts secrets that way (`fsGroup`, mode 0440 or 0640).
 pub(super) fn check_key_mode(path: &Path, hint: &str) -> Result<(), Error> {
     const GROUP_READS: u32 = 0o040;
     let (mode, owner) = mode(path, hint)?;
     if mode & 0o077 & !GROUP_READS != 0 {
         return Err(Error::Exposed { path: path.to_owned(), mode });
     }
-    // The key of another owner can be read in no other way.
+    // Do not warn about another user's key, which can only be read through the group.
     let is_own = fs::metadata("/proc/self").is_ok_and(|process| process.uid() == owner);
     if mode & GROUP_READS != 0 && is_own {
-        tracing::warn!("the key {} can be read by its group (mode {mode:04o})", path.display());
+        tracing::warn!("the key {} is readable by its group (mode {mode:04o})", path.display());
     }
     Ok(())
 }
@@ -59,7 +58,7 @@ pub(super) fn parse_certificates(
     found.filter(|found| !found.is_empty()).ok_or_else(bad)
 }
 
-/// Each certificate in a text; `None` for a damaged one, which does not hide later ones.
+/// Parses each certificate in a PEM text. A corrupt one yields `None` and does not hide later ones.
 pub(super) fn certificates_in(pem: &[u8]) -> Vec<Option<CertificateDer<'static>>> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     let text = String::from_utf8_lossy(pem);
@@ -68,7 +67,7 @@ pub(super) fn certificates_in(pem: &[u8]) -> Vec<Option<CertificateDer<'static>>
         .collect()
 }
 
-/// Checks that only the owner may read `path`.
+/// Checks that only the owner has access to `path`.
 #[cfg(feature = "server")]
 pub(super) fn check_private(path: &Path, hint: &str) -> Result<(), Error> {
     match mode(path, hint)?.0 {
@@ -83,10 +82,10 @@ fn mode(path: &Path, hint: &str) -> Result<(u32, u32), Error> {
     Ok((metadata.mode() & 0o7777, metadata.uid()))
 }
 
-/// Reads a whole file. Only a revocation list may come near the limit.
+/// Reads a file of at most 16 MiB. Only a revocation list can come close to that size.
 pub(crate) fn read(path: &Path, hint: &str) -> Result<Vec<u8>, Error> {
     const FILE_BYTES_MAX: u64 = 16 << 20;
-    // The length of a device is meaningless.
+    // Limit the read instead of checking the file size, which is meaningless for a device.
     let mut bytes = Vec::new();
     let file = fs::File::open(path);
     file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))

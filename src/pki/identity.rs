@@ -1,9 +1,7 @@
-//! Identities: the URI in a certificate, parsed strictly.
+//! Node and client identities, parsed strictly from the URI in a certificate.
 //!
-//! **In and out:** the text of a URI goes in. An [`Identity`] comes out, or a [`Problem`].
-//!
-//! **Always:** each identity has exactly one spelling (no escapes, no upper case, no empty parts).
-//! So identities are equal if their values are.
+//! Each identity has exactly one canonical URI (no escapes, upper case or empty segments), so
+//! identities can be compared by value.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,13 +13,13 @@ use crate::proto::address::is_name;
 use crate::proto::command::Principal;
 
 const SCHEME: &str = "quicraft://";
-/// Random hex digits after a cluster's name.
+/// The number of random hex digits appended to a cluster's name.
 pub(super) const CLUSTER_SUFFIX_DIGITS: usize = 8;
 
-/// The owner of a certificate.
+/// The node or client that a certificate identifies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
-    /// The cluster: its name, `-`, and eight hex digits that no other cluster has.
+    /// The cluster's full name: its chosen name, `-`, and eight random hex digits.
     pub cluster: String,
     /// The node or client in that cluster.
     pub who: Who,
@@ -32,19 +30,19 @@ pub struct Identity {
 pub enum Who {
     /// A member of the cluster.
     Node {
-        /// Its name.
+        /// The node's name.
         name: String,
     },
-    /// A user of the cluster.
+    /// A client of the cluster.
     Client {
-        /// Its name.
+        /// The client's name.
         name: String,
-        /// Its rights.
+        /// The client's permissions.
         role: Role,
     },
 }
 
-/// The rights of a client.
+/// A client's role, which determines its permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
@@ -53,7 +51,7 @@ pub enum Role {
     ReadWrite,
     /// Read all keys.
     ReadOnly,
-    /// Read and write all keys, and change the cluster.
+    /// Read and write all keys, and administer the cluster.
     Admin,
 }
 
@@ -75,9 +73,9 @@ impl Identity {
         }
     }
 
-    /// The id of the owner in the log: a hash of its kind and name. The role does not count, so
-    /// sessions survive a change of role. The cluster does not count either, since all members and
-    /// clients share it. Never [`Principal::CLUSTER`].
+    /// The ID of this identity in the Raft log: a hash of its kind and name. It excludes the role,
+    /// so that sessions survive a role change, and the cluster name, which is the same for all
+    /// members and clients. Never [`Principal::CLUSTER`].
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn principal(&self) -> Principal {
         let kind = if self.is_node() { "node" } else { "client" };
@@ -116,7 +114,7 @@ impl FromStr for Identity {
     }
 }
 
-/// The URI, as it stands in the certificate.
+/// Formats the identity as the URI that appears in the certificate.
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
@@ -151,35 +149,35 @@ impl fmt::Display for Role {
     }
 }
 
-/// Checks the name of a cluster (without its random part), node or client. Names have the form
+/// Validates the name of a cluster (without its random suffix), node or client. Names must match
 /// `[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?`.
 ///
 /// # Errors
-/// [`Problem::Name`] for any other form.
+/// [`Problem::Name`] if the name is invalid.
 pub fn check_name(name: &str) -> Result<(), Problem> {
     if is_name(name) { Ok(()) } else { Err(Problem::Name(excerpt(name))) }
 }
 
-/// The cluster as 16 bytes: the first half of the SHA-256 of its name with the random part. Files
-/// and messages carry it, so that other clusters are recognised.
+/// The cluster ID: the first 16 bytes of the SHA-256 of the cluster's full name. Files and messages
+/// carry it, so that data from another cluster is detected.
 pub fn cluster_id(cluster: &str) -> [u8; 16] {
     let mut id = [0; 16];
     id.copy_from_slice(&digest(&SHA256, cluster.as_bytes()).as_ref()[..16]);
     id
 }
 
-/// The DNS name by which a node is dialled. It belongs to the node, not to its address.
+/// The synthetic DNS name in a node's certificate, which identifies the node at any address.
 pub fn node_dns_name(cluster: &str, name: &str) -> String {
     format!("{name}.{cluster}.quicraft")
 }
 
-/// The URI of the authority itself.
+/// The URI in a CA certificate.
 #[cfg(feature = "server")]
 pub(super) fn authority_uri(cluster: &str) -> String {
     format!("{SCHEME}{cluster}/ca")
 }
 
-/// The cluster, if `uri` names an authority.
+/// Returns the cluster name if `uri` is the URI of a CA.
 pub(super) fn parse_authority_uri(uri: &str) -> Option<&str> {
     split_cluster(uri).filter(|(_, rest)| *rest == "ca").map(|(cluster, _)| cluster)
 }
@@ -192,7 +190,7 @@ fn split_cluster(uri: &str) -> Option<(&str, &str)> {
     check_name(name).ok().filter(|()| good).map(|()| (cluster, rest))
 }
 
-/// Text from outside, cut to a length for messages, which show it with escapes.
+/// Truncates untrusted text for an error message, which escapes it when it is displayed.
 fn excerpt(text: &str) -> String {
     const CHARS_MAX: usize = 64;
     text.chars().take(CHARS_MAX).collect()
@@ -223,7 +221,7 @@ mod tests {
     fn a_principal_is_a_name_of_a_kind_whatever_its_role() {
         let client = |name, role| Identity::client("demo-00c0ffee", name, role).principal();
         let alice = client("alice", Role::ReadWrite);
-        // This value is in logs and snapshots: the first 8 bytes of the SHA-256 of "client/alice".
+        // Persisted in the WAL and snapshots: the first 8 bytes of SHA-256("client/alice").
         assert_eq!(alice, Principal(0x420d_4bc0_74be_85f2));
         assert_eq!(alice, client("alice", Role::Admin));
         assert_ne!(alice, client("bob", Role::ReadWrite));

@@ -1,7 +1,7 @@
-//! Join tokens: a machine without a certificate shows one, and gets a certificate for it.
+//! Join tokens, which a machine without a certificate exchanges for one.
 //!
-//! **Always:** a token also has the beginning of the digest of the signer's certificate. So the
-//! machine knows the cluster before it says anything, and shows its token to no other one.
+//! A token contains a secret and a truncated digest of the intermediate CA's certificate. The
+//! joining machine uses the digest to authenticate the cluster before it sends the secret.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,44 +10,42 @@ use super::Error;
 use super::authority::random;
 use super::token::token_digest;
 
-/// A text that is no token.
+/// The error for a string that is not a valid join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("this is no token: it begins with qcj_ or qcc_, and has 64 digits after that. Was it cut?")]
+#[error("invalid join token: expected qcj_ or qcc_ followed by 64 hex digits. Was it truncated?")]
 pub struct NoToken;
 
-/// What joins with a token.
+/// The kind of machine that a join token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Joins {
-    /// Another node.
     Node,
-    /// A client.
     Client,
 }
 
-/// A token; see the module.
+/// A join token: a secret, and a pin of the cluster's intermediate CA.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Who may use it.
+    /// Whether the token admits a node or a client.
     pub joins: Joins,
     secret: [u8; HALF],
     pin: [u8; HALF],
 }
 
 impl JoinToken {
-    /// A new token of the cluster whose signer has this certificate.
+    /// Generates a token that pins the given intermediate CA certificate.
     ///
     /// # Errors
-    /// If the system gives no random numbers.
+    /// If the system's random number generator fails.
     pub fn draw(joins: Joins, signer: &[u8]) -> Result<JoinToken, Error> {
         Ok(JoinToken { joins, secret: random()?, pin: pin_of(signer) })
     }
 
-    /// The secret that the machine shows.
+    /// The secret that the joining machine presents.
     pub fn secret(&self) -> [u8; HALF] {
         self.secret
     }
 
-    /// Whether the signer of the token's cluster has this certificate.
+    /// Whether this is the intermediate CA certificate that the token pins.
     pub fn pins(&self, certificate: &[u8]) -> bool {
         self.pin == pin_of(certificate)
     }
@@ -61,7 +59,7 @@ impl JoinToken {
 }
 
 fn pin_of(certificate: &[u8]) -> [u8; HALF] {
-    *token_digest(certificate).first_chunk().expect("32 bytes hold 16")
+    *token_digest(certificate).first_chunk().expect("a digest is longer than a pin")
 }
 
 impl fmt::Display for JoinToken {
@@ -71,7 +69,7 @@ impl fmt::Display for JoinToken {
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "JoinToken({:?})", self.joins)
@@ -95,7 +93,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// Bytes of each part.
+/// The length in bytes of both the secret and the pin.
 const HALF: usize = 16;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Makes a new certificate in the place of one that expires.
+//! Renews a certificate using a local CA.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,18 +10,18 @@ use super::files::{read, read_certificates};
 use super::{Authority, Certificate, Error, Problem};
 
 impl Authority {
-    /// Replaces `NAME.crt` by a certificate with the same identity, role and hosts that is valid
-    /// for `days` from now. The key stays, unless `with_new_key` is set; `NAME.key` need not be
-    /// here then. The old files are kept as `NAME.crt.old` and `NAME.key.old`. Returns the path of
-    /// the certificate.
+    /// Replaces `NAME.crt` with a certificate that has the same identity, role and hosts and is
+    /// valid for `days` from now. Unless `with_new_key` is set, the key is reused and `NAME.key`
+    /// need not be present. Replaced files are backed up as `NAME.crt.old` and `NAME.key.old`.
+    /// Returns the path of the certificate.
     ///
     /// # Errors
-    /// [`Error`] if there is no such certificate of this cluster, or the files cannot be written.
+    /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
     pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
         self.renew_on(name, Terms::now(life_of(days)?, false), with_new_key)
     }
 
-    /// The same on any terms.
+    /// Like [`Authority::renew`], with explicit validity parameters.
     pub(crate) fn renew_on(
         &self,
         name: &str,
@@ -31,7 +31,7 @@ impl Authority {
         check_leaf_name(name)?;
         let path = self.dir.join(format!("{name}.crt"));
         let hint =
-            format!("make one with `quicraft cert node {name}` or `quicraft cert client {name}`");
+            format!("issue one with `quicraft cert node {name}` or `quicraft cert client {name}`");
         let der = read_certificates(&path, &hint)?.swap_remove(0);
         let at = |problem| Error::Certificate { path: path.clone(), problem };
         let old = Certificate::parse(&der).map_err(at)?;
@@ -61,12 +61,12 @@ impl Authority {
     }
 }
 
-/// Copies a file to a place beside it, if it exists.
+/// Copies a file to `PATH.old`, if it exists.
 pub(super) fn keep(path: &Path, mode: u32) -> Result<(), Error> {
     if fs::exists(path).unwrap_or(true) {
         let mut old = path.as_os_str().to_owned();
         old.push(".old");
-        replace_file(Path::new(&old), mode, &read(path, "it was there a moment ago")?)?;
+        replace_file(Path::new(&old), mode, &read(path, "it was just removed")?)?;
     }
     Ok(())
 }

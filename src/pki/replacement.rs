@@ -1,14 +1,13 @@
-//! The way from one authority of a cluster to another, in a directory with certificates.
+//! CA rotation: the file operations for each step, on a certificate directory.
 //!
-//! The operator's directory has the next authority beside the present one: `next.ca.crt` and
-//! `next.ca.key`. Each step is done at all nodes before the next one begins:
+//! The operator's directory holds the new CA as `next.ca.crt` and `next.ca.key`. Each step
+//! completes on all nodes before the next step starts:
 //!
-//! 1. [`trust()`]: both authorities are trusted.
-//! 2. [`use_signer`]: a signer of the next authority makes all new certificates.
-//! 3. [`distrust`]: the old authority is not trusted any more.
+//! 1. [`trust()`]: both CAs are trusted.
+//! 2. [`use_signer`]: an intermediate of the new CA issues all new certificates.
+//! 3. [`distrust`]: the old CA is no longer trusted.
 //!
-//! **Always:** after each step the files of the owner fit to each other. An interrupted step can be
-//! done again.
+//! Each step leaves the directory's files consistent, and can be repeated if it is interrupted.
 
 use std::fs;
 use std::path::Path;
@@ -26,18 +25,18 @@ use super::{Authority, Certificate, Credentials, Error, Subject, Trust, token_di
 const AUTHORITIES: &str = "ca.crt";
 const NEXT: [&str; 2] = ["next.ca.crt", "next.ca.key"];
 const NEXT_SIGNER: [&str; 2] = ["next.signer.ca.crt", "next.signer.ca.key"];
-const HINT: &str = "the cluster's authority is there";
+const HINT: &str = "it should contain the cluster's CA";
 
-/// An authority that is trusted.
+/// A trusted CA.
 pub(crate) struct Trusted {
-    /// The first 16 hex digits of the digest of its certificate.
+    /// The first 16 hex digits of the SHA-256 digest of the CA certificate.
     pub(crate) id: String,
     pub(crate) certificate: Certificate,
-    /// Whether it vouches for the certificate that is in use.
+    /// Whether the certificate in use chains to this CA.
     pub(crate) is_own: bool,
 }
 
-/// The authorities in `dir` that the owner of these credentials trusts.
+/// Lists the CAs in `dir` that these credentials trust.
 ///
 /// # Errors
 /// [`Error`] if the file cannot be read.
@@ -65,14 +64,16 @@ fn id_of(der: &[u8]) -> String {
     token_digest(der)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Trusts an authority of the same cluster, too.
+/// Adds another CA of the same cluster to the CA bundle.
 ///
 /// # Errors
-/// [`Error`] if it is none, or if the file cannot be written.
+/// [`Error`] if it is not a valid CA of this cluster, or if the file cannot be written.
 pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
     let (path, given) = (dir.join(AUTHORITIES), Path::new("<authority>"));
     let new = parse_certificates(given, authority.as_bytes())?;
-    let [new] = &new[..] else { return Err(Error::Pem { path: given.into(), what: "authority" }) };
+    let [new] = &new[..] else {
+        return Err(Error::Pem { path: given.into(), what: "CA certificate" });
+    };
     check_authority(new, given)?;
     let known = read_certificates(&path, HINT)?;
     if known.contains(new) {
@@ -89,7 +90,7 @@ pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
     sync_dir(dir)
 }
 
-/// The cluster of an authority's certificate.
+/// The cluster name in a CA certificate.
 pub(super) fn cluster_of(authority: &[u8]) -> Option<String> {
     match Certificate::parse(authority).ok()?.subject {
         Subject::Authority { cluster } => Some(cluster),
@@ -97,10 +98,10 @@ pub(super) fn cluster_of(authority: &[u8]) -> Option<String> {
     }
 }
 
-/// Trusts the authority with this id no more. `name` owns the certificate there.
+/// Removes the CA with this ID from the CA bundle. `name` is the node that owns `dir`.
 ///
 /// # Errors
-/// [`Error`] if the owner's own certificate needs it, or if the file cannot be written.
+/// [`Error`] if the node's own certificate depends on that CA, or if the file cannot be written.
 pub(crate) fn distrust(dir: &Path, name: &str, id: &str) -> Result<(), Error> {
     const END: &str = "-----END CERTIFICATE-----";
     let path = dir.join(AUTHORITIES);
@@ -116,10 +117,10 @@ pub(crate) fn distrust(dir: &Path, name: &str, id: &str) -> Result<(), Error> {
     sync_dir(dir)
 }
 
-/// Makes certificates by this signer from now on: that of node `name` at once, for the same key.
+/// Switches to a new intermediate CA, and reissues node `name`'s certificate for the same key.
 ///
 /// # Errors
-/// [`Error`] if the signer's authority is not trusted here, or if the files cannot be written.
+/// [`Error`] if the intermediate's root CA is not trusted, or if the files cannot be written.
 pub(crate) fn use_signer(
     dir: &Path,
     name: &str,
@@ -132,7 +133,7 @@ pub(crate) fn use_signer(
     let signer = Authority::load_signer_from(dir, next, next_key)?;
     let old = Credentials::load(dir, name)?;
     let hosts = &old.certificate().hosts;
-    // A revocation of earlier ones may count for a while from now.
+    // A revocation can extend into the future, so never move the issue time backward.
     let made = SystemTime::now().max(old.certificate().made_at());
     let terms = Terms { made, life, renews: old.certificate().renews_itself() };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
@@ -146,8 +147,8 @@ pub(crate) fn use_signer(
     sync_dir(dir)
 }
 
-/// The id and the certificate of the next authority in the operator's directory, which is made if
-/// there is none.
+/// Returns the ID and certificate of the new CA in the operator's directory, creating the CA if
+/// necessary.
 ///
 /// # Errors
 /// [`Error`] if the files cannot be read or written.
@@ -156,9 +157,9 @@ pub(crate) fn next_authority(dir: &Path) -> Result<(String, String), Error> {
     if !has_next(dir) {
         let known = read_certificates(&dir.join(AUTHORITIES), HINT)?;
         let cluster = known.iter().find_map(|der| cluster_of(der));
-        let none = || Error::Pem { path: dir.join(AUTHORITIES), what: "authority" };
+        let none = || Error::Pem { path: dir.join(AUTHORITIES), what: "CA certificate" };
         let (new, new_key) = make_root(&cluster.ok_or_else(none)?)?;
-        // One of the two alone is left from an interrupted step, and nothing needs it.
+        // If only one of the two files exists, it is an unused leftover of an interrupted step.
         replace_file(&key, 0o600, new_key.as_bytes())?;
         replace_file(&certificate, 0o644, new.as_bytes())?;
         sync_dir(dir)?;
@@ -167,23 +168,23 @@ pub(crate) fn next_authority(dir: &Path) -> Result<(String, String), Error> {
     Ok((id, String::from_utf8_lossy(&read(&certificate, HINT)?).into_owned()))
 }
 
-/// Whether there is a next authority in the operator's directory.
+/// Whether the operator's directory contains a new CA.
 pub(crate) fn has_next(dir: &Path) -> bool {
     NEXT.iter().all(|file| dir.join(file).exists())
 }
 
-/// The id of the newest authority in the operator's directory, and a signer below it: certificate
-/// and key. That is the next authority, or the one that took over last.
+/// Creates an intermediate CA under the newest root CA in the operator's directory (the new CA
+/// during a rotation). Returns the root's ID, and the intermediate's certificate and key.
 ///
 /// # Errors
-/// [`Error`] if the authority's key is elsewhere.
+/// [`Error`] if the root CA's key is not in the directory.
 pub(crate) fn newest_signer(dir: &Path) -> Result<(String, [String; 2]), Error> {
     let [certificate, key] = if has_next(dir) { NEXT } else { [AUTHORITIES, "ca.key"] };
     let authority = Authority::load_from(dir, certificate, key)?;
     Ok((id_of(&authority.certificate), authority.make_signer()?))
 }
 
-/// The next authority takes the place of the present one, whose key is kept as `ca.key.old`.
+/// Makes the new CA the current one. The old CA's key is kept as `ca.key.old`.
 ///
 /// # Errors
 /// [`Error`] if the files cannot be renamed.
@@ -197,7 +198,7 @@ pub(crate) fn take_over(dir: &Path) -> Result<(), Error> {
         fs::rename(&own, &old).map_err(Error::io("rename", &own))?;
     }
     fs::rename(&key, &own).map_err(Error::io("rename", &key))?;
-    // It is in `ca.crt`, too.
+    // The certificate is already in `ca.crt`.
     fs::remove_file(&certificate).map_err(Error::io("remove", &certificate))?;
     sync_dir(dir)
 }

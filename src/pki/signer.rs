@@ -1,4 +1,4 @@
-//! The signer: an authority below the cluster's own. Its key lies on the nodes.
+//! The intermediate CA ("signer"), whose key is stored on the nodes.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -14,50 +14,50 @@ use super::files::{read, read_certificates};
 use super::identity::authority_uri;
 use super::{Authority, Error, Identity};
 
-/// No node or client can have such a name.
+/// Node and client names contain no dots, so their files cannot collide with these.
 pub(super) const CERTIFICATE: &str = "signer.ca.crt";
 pub(super) const KEY: &str = "signer.ca.key";
 
-/// Whether the key of a signer is in `dir`.
+/// Whether `dir` contains the key of an intermediate CA.
 pub fn has_signer(dir: &Path) -> bool {
     dir.join(KEY).symlink_metadata().is_ok()
 }
 
-/// The certificate of the signer in `dir`.
+/// Reads the intermediate CA's certificate from `dir`.
 ///
 /// # Errors
-/// [`Error`] if there is none, or it is damaged.
+/// [`Error`] if the file is missing or corrupt.
 pub fn signer_certificate(dir: &Path) -> Result<CertificateDer<'static>, Error> {
     Ok(read_certificates(&dir.join(CERTIFICATE), HINT)?.swap_remove(0))
 }
 
 impl Authority {
-    /// Loads the signer from `dir`, or the authority itself if the cluster has no signer.
+    /// Loads the intermediate CA from `dir`, or the root CA if there is no intermediate.
     ///
     /// # Errors
-    /// [`Error`] for a file that is missing, exposed or damaged.
+    /// [`Error`] if a file is missing or corrupt, or the key is readable by others.
     pub fn load(dir: &Path) -> Result<Authority, Error> {
         if has_signer(dir) { Authority::load_signer(dir) } else { Authority::load_root(dir) }
     }
 
-    /// Makes a signer beside the files of this authority.
+    /// Creates an intermediate CA in this CA's directory.
     ///
     /// # Errors
-    /// [`Error`] if the authority allows none, or if the files cannot be written.
+    /// [`Error`] if this CA does not allow intermediates, or if the files cannot be written.
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn create_signer(&self) -> Result<(), Error> {
         let [certificate, key] = self.make_signer()?;
-        // The key comes last: with it the signer is there.
+        // Write the key last, because its presence marks the intermediate CA as complete.
         replace_file(&self.dir.join(CERTIFICATE), 0o644, certificate.as_bytes())?;
         replace_file(&self.dir.join(KEY), 0o600, key.as_bytes())?;
         sync_dir(&self.dir)
     }
 
-    /// The certificate and the key of a new signer below this authority.
+    /// Generates an intermediate CA under this CA, and returns its certificate and key as PEM.
     pub(super) fn make_signer(&self) -> Result<[String; 2], Error> {
         if !self.allows_signer {
-            let reason = "this authority is of an older version, which allows no signer below it: \
-                          name an empty directory with --certs";
+            let reason = "this CA was created by an older version and cannot sign an intermediate CA: pass \
+                 an empty directory with --certs";
             return Err(Error::Make(reason.to_owned()));
         }
         let (key, title) = (new_key()?, format!("{} signer", self.cluster()));
@@ -71,7 +71,7 @@ impl Authority {
         Ok([certificate, key.serialize_pem()])
     }
 
-    /// Loads the signer in `dir`.
+    /// Loads the intermediate CA from `dir`.
     ///
     /// # Errors
     /// As [`Authority::load`].
@@ -91,8 +91,7 @@ impl Authority {
         Ok(signer)
     }
 
-    /// A certificate for a public key whose private key is on another machine, as the text of its
-    /// file.
+    /// Issues a PEM certificate for a public key whose private key is on another machine.
     ///
     /// # Errors
     /// [`Error`] for an invalid name, host or key.

@@ -1,4 +1,4 @@
-//! Detects whether the files of credentials have changed since they were read.
+//! Detects whether credential files have changed since they were read.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -6,16 +6,16 @@ use std::path::Path;
 
 use super::files::REVOCATION_LISTS;
 
-/// The file system's data about `ca.crt`, `crl.pem`, `NAME.crt` and `NAME.key`. Taking it costs
-/// four system calls.
+/// The file metadata of `ca.crt`, `crl.pem`, `NAME.crt` and `NAME.key`. Reading it costs four
+/// system calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stamp([Option<File>; 4]);
 
-/// Time of the last change with its nanoseconds, number and length.
+/// The mtime (seconds and nanoseconds), inode number and size.
 type File = (i64, i64, u64, u64);
 
 impl Stamp {
-    /// The present state of the files.
+    /// Reads the current metadata of the files.
     pub fn of(dir: &Path, name: &str) -> Stamp {
         let (certificate, key) = (format!("{name}.crt"), format!("{name}.key"));
         Stamp(["ca.crt", REVOCATION_LISTS, &certificate, &key].map(|file| {

@@ -1,4 +1,4 @@
-//! Making and loading certificates, with every way in which a file can be wrong.
+//! Tests of issuing and loading certificates, including every kind of invalid file.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -73,11 +73,11 @@ fn overwriting_gives_a_new_pair_that_loads() {
     assert_eq!(fs::metadata(dir.path().join("n1.key")).unwrap().mode() & 0o777, 0o600);
 }
 
-/// Version 0, and the algorithm: `id-ecPublicKey` with the curve `secp256r1`.
+/// The PKCS#8 prefix: version 0, and the algorithm `id-ecPublicKey` with curve `secp256r1`.
 const P256_KEY_BEGINS: &[u8] = b"\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\
     \x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
 
-/// The same key as `openssl ecparam -name prime256v1 -genkey` writes it.
+/// Encodes a key in the format of `openssl ecparam -name prime256v1 -genkey`.
 fn as_openssl(key: &rcgen::KeyPair) -> String {
     let whole = key.serialize_der();
     let begins = P256_KEY_BEGINS;
@@ -125,7 +125,7 @@ fn a_key_that_others_may_read_is_refused() {
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
     let exposed = message(dir.path(), "n1");
     assert!(exposed.contains("mode 0644") && exposed.contains("chmod 600"), "{exposed}");
-    // A container may get it through a group.
+    // Group read access is allowed, for containers.
     for (mode, is_good) in [(0o640, true), (0o440, true), (0o660, false), (0o604, false)] {
         fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
         assert_eq!(Credentials::load(dir.path(), "n1").is_ok(), is_good, "{mode:o}");
@@ -186,7 +186,7 @@ fn certificates_out_of_their_time_are_refused() {
     assert!(matches!(Credentials::load(dir.path(), "new"), Err(Error::NotYetValid { .. })));
 }
 
-/// An authority of the same cluster as that in `dir`, with any validity.
+/// Creates another CA for the cluster in `dir`, valid between the given years.
 fn another_authority(dir: &Path, title: &str, (from, to): (i32, i32)) -> String {
     let cluster = Authority::load(dir).unwrap().cluster().to_owned();
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
@@ -211,10 +211,10 @@ fn an_authority_that_cannot_be_trusted_now_is_left_out_and_named() {
     let future = another_authority(dir.path(), "the next one", (2090, 2091));
     for (other, why) in [
         (&*expired, "2021"),
-        (&future, "valid only from Jan  1"),
-        (damaged, "can be read"),
-        (empty, "can be read"),
-        (&leaf, "is a node's or a client's"),
+        (&future, "not valid until Jan  1"),
+        (damaged, "cannot be parsed"),
+        (empty, "cannot be parsed"),
+        (&leaf, "is a node or client certificate"),
     ] {
         for (place, bundle) in [(1, format!("{other}{good}")), (2, format!("{good}{other}"))] {
             fs::write(&path, bundle).unwrap();
@@ -228,7 +228,7 @@ fn an_authority_that_cannot_be_trusted_now_is_left_out_and_named() {
     }
     fs::write(&path, format!("{expired}{good}")).unwrap();
     assert!(Credentials::load(dir.path(), "n1").unwrap().left_out()[0].contains("old one"));
-    // Certificates can still be made, by the authority whose key is here.
+    // The CA whose key is present can still issue certificates.
     let authority = Authority::load(dir.path()).unwrap();
     authority.issue_node("n2", &[], Issue::default()).unwrap();
     Credentials::load(dir.path(), "n2").unwrap();
@@ -263,7 +263,7 @@ fn hosts_that_could_command_a_terminal_are_in_no_certificate() {
     }
 }
 
-/// A node's certificate with any validity, of the authority in `dir`.
+/// Issues a node certificate with an arbitrary validity period from the CA in `dir`.
 fn write_leaf<T>(dir: &Path, name: &str, not_before: T, not_after: T)
 where
     T: Into<std::time::SystemTime>,
@@ -319,7 +319,7 @@ fn a_certificate_on_a_revocation_list_counts_no_more() {
     assert!(node.vouch_for(&node.key.cert).is_ok());
     let revoked = rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked);
     assert_eq!(node.vouch_for(&other.key.cert), Err(revoked));
-    assert!(message(dir.path(), "alice").contains("was revoked by its authority"));
+    assert!(message(dir.path(), "alice").contains("was revoked by its CA"));
 
     fs::write(dir.path().join("crl.pem"), "no list").unwrap();
     assert!(message(dir.path(), "n1").contains("crl.pem"));
@@ -351,7 +351,7 @@ fn each_step_to_another_authority_leaves_files_that_fit() {
         trust(dir, &certificate).unwrap();
     }
     assert_eq!(trusted(), [(first.clone(), true), (second.clone(), false)]);
-    assert!(distrust(dir, "n1", &first).is_err(), "its own certificate needs it");
+    assert!(distrust(dir, "n1", &first).is_err(), "the node's certificate needs it");
 
     let before = load();
     use_signer(dir, "n1", (&signer, &key), LIFE).unwrap();
@@ -362,7 +362,7 @@ fn each_step_to_another_authority_leaves_files_that_fit() {
     distrust(dir, "n1", &first).unwrap();
     assert_eq!(trusted(), [(second.clone(), true)]);
     assert!(load().vouch_for(&before.key.cert).is_err());
-    // The authority that took over makes certificates, and can be replaced itself.
+    // The new CA issues certificates, and can itself be rotated.
     Authority::load_root(dir).unwrap().issue_client("app", Role::Admin, Issue::default()).unwrap();
     Credentials::load(dir, "app").unwrap();
     assert_ne!(next_authority(dir).unwrap().0, second);

@@ -1,7 +1,7 @@
-//! Whose certificates one end of a connection believes.
+//! The trust store of one end of a connection.
 //!
-//! **Always:** a certificate counts if a chain leads from it to a trusted authority, none of the
-//! chain is on a revocation list of an authority, and the cluster has not revoked it.
+//! A certificate is trusted if it chains to a trusted CA, no certificate in the chain is on a CA's
+//! revocation list, and the cluster has not revoked it.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,20 +15,20 @@ use rustls::server::danger::ClientCertVerifier;
 use super::Certificate;
 use crate::proto::users::Revocations;
 
-/// The authorities with their revocation lists, and the revocations of the cluster.
+/// The trusted CAs with their revocation lists, and the cluster's own revocations.
 #[derive(Clone, Debug)]
 pub(crate) struct Trust {
     pub(crate) authorities: Arc<dyn ClientCertVerifier>,
-    /// The lists, to see whether others are the same.
+    /// The raw revocation lists, kept to detect changes.
     pub(super) lists: Arc<Vec<CertificateRevocationListDer<'static>>>,
     pub(super) revocations: Arc<Revocations>,
 }
 
 impl Trust {
-    /// Believes these authorities.
+    /// Creates a trust store from CAs and their revocation lists.
     ///
     /// # Errors
-    /// If there is none, or if a revocation list is damaged.
+    /// If there is no CA, or if a revocation list is corrupt.
     pub(crate) fn new(
         authorities: RootCertStore,
         lists: Vec<CertificateRevocationListDer<'static>>,
@@ -36,14 +36,14 @@ impl Trust {
         let (authorities, provider) = (Arc::new(authorities), Arc::new(default_provider()));
         let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider)
             .with_crls(lists.clone())
-            // An authority may have no list.
+            // A CA need not have a revocation list.
             .allow_unknown_revocation_status();
         let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()));
         Ok(Trust { authorities: verifier?, lists: Arc::new(lists), revocations: Arc::default() })
     }
 
-    /// Whether an authority vouches for a certificate now. Nodes and clients alike may be clients
-    /// of TLS. That a node may also be a server is a part of its identity.
+    /// Verifies a certificate chain as a TLS client, which both nodes and clients may be. A node's
+    /// server usage is checked by [`Certificate::identity`].
     pub(crate) fn vouch_for(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -53,7 +53,7 @@ impl Trust {
         self.authorities.verify_client_cert(end_entity, intermediates, now).map(drop)
     }
 
-    /// Whether both believe the same authorities.
+    /// Whether both trust stores share the same CA verifier.
     pub(crate) fn has_authorities_of(&self, other: &Trust) -> bool {
         Arc::ptr_eq(&self.authorities, &other.authorities)
     }

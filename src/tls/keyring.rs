@@ -1,5 +1,5 @@
-//! Credentials that are replaced while they are in use, and the reasons to end connections that
-//! were made with earlier ones.
+//! Hot-reloadable credentials, and the checks that close connections whose peer certificate is no
+//! longer valid.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,17 +11,15 @@ use tokio::sync::watch;
 
 use crate::pki::{Certificate, Credentials, Subject};
 
-/// Credentials that all connections of a process share. Clones share them too.
+/// The current credentials of a process, shared by all its connections and by all clones.
 #[derive(Clone, Debug)]
 pub struct Keyring(Arc<watch::Sender<Arc<Credentials>>>);
 
 impl Keyring {
-    /// Begins with these credentials.
     pub fn new(credentials: Credentials) -> Keyring {
         Keyring(Arc::new(watch::Sender::new(Arc::new(credentials))))
     }
 
-    /// The credentials that are in use now.
     pub fn current(&self) -> Arc<Credentials> {
         Arc::clone(&self.0.borrow())
     }
@@ -30,7 +28,7 @@ impl Keyring {
         self.0.send_replace(Arc::new(credentials));
     }
 
-    /// Returns once other credentials than `seen` are in use.
+    /// Completes once the current credentials differ from `seen`.
     pub async fn changed(&self, seen: &Arc<Credentials>) {
         let mut watched = self.0.subscribe();
         // The sender lives as long as self.
@@ -38,14 +36,14 @@ impl Keyring {
     }
 }
 
-/// Why a sound connection must end.
+/// Why the peer certificate of an established connection is no longer valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outlived {
-    /// The certificate of the other end has expired.
+    /// The peer's certificate has expired.
     Expired { name: String },
-    /// The certificate of the other end was revoked.
+    /// The peer's certificate was revoked.
     Revoked { name: String },
-    /// No authority that is trusted now issued the certificate of the other end.
+    /// The CA that issued the peer's certificate is no longer trusted.
     Untrusted { name: String },
 }
 
@@ -57,14 +55,14 @@ impl fmt::Display for Outlived {
             }
             Outlived::Revoked { name } => write!(f, "the certificate of {name} was revoked"),
             Outlived::Untrusted { name } => {
-                write!(f, "the authority of the certificate of {name} is not trusted any more")
+                write!(f, "the CA that issued the certificate of {name} is no longer trusted")
             }
         }
     }
 }
 
-/// Whether a connection must end now. `chain` is the other end's certificate, judged by these
-/// credentials.
+/// Revalidates a peer's certificate chain against these credentials. Returns the reason if the
+/// connection must be closed.
 pub fn outlived(chain: &[CertificateDer<'_>], credentials: &Credentials) -> Option<Outlived> {
     let (certificate, name) = owner(chain)?;
     let is_trusted = match credentials.vouch_for(chain) {
@@ -73,13 +71,13 @@ pub fn outlived(chain: &[CertificateDer<'_>], credentials: &Credentials) -> Opti
         }
         vouched => vouched.is_ok(),
     };
-    // The end has a message of its own.
+    // Expiry also fails chain verification, but has a more specific message.
     let outlived = outlived_trust(&certificate, credentials, name.clone());
     outlived.or_else(|| (!is_trusted).then_some(Outlived::Untrusted { name }))
 }
 
-/// The same for a chain that was good with `judged`. Signatures are not checked again if the
-/// authorities are the same, because a revocation concerns all connections at one moment.
+/// Like [`revalidate`], for a chain that was valid under `verified`. Skips the signature checks if
+/// the CAs are unchanged, because one revocation makes all connections revalidate at once.
 pub fn outlived_since(
     chain: &[CertificateDer<'_>],
     credentials: &Credentials,
@@ -112,7 +110,7 @@ fn owner(chain: &[CertificateDer<'_>]) -> Option<(Certificate, String)> {
     Some((certificate, name))
 }
 
-/// How long a certificate is still valid.
+/// The time until a certificate expires.
 pub fn time_left(certificate: &Certificate) -> Duration {
     let end = certificate.not_after + LAST_SECOND;
     end.duration_since(SystemTime::now()).unwrap_or_default()

@@ -1,13 +1,11 @@
-//! TLS settings of both sides, and the judgement of the other side's certificate, for QUIC and TCP
-//! alike.
+//! TLS client and server configuration and peer certificate verification, for both QUIC and TCP.
 //!
-//! **In and out:** [`Keyring`] holds the credentials that are in use now. A [`Judge`] keeps the
-//! dialler's objection as a [`Rejection`], since the protocols themselves pass on only an alert
-//! number.
+//! [`Keyring`] holds the current credentials. A [`ServerVerifier`] records why it rejected a server
+//! as a [`Rejection`], because TLS itself conveys only an alert number.
 //!
-//! **Always:** webpki verifies chains and signatures. On top of that `judge` demands an identity of
-//! our own cluster that suits the port, and the extended key usage for it. All of it happens in the
-//! handshake, so an open connection has passed.
+//! webpki verifies chains and signatures. In addition, the verifiers require an identity from this
+//! cluster that is allowed on the port and has the matching extended key usage. All checks run
+//! during the handshake, so every open connection has passed them.
 
 mod keyring;
 #[cfg(feature = "server")]
@@ -43,48 +41,48 @@ pub use tcp::{ClientAuth, tcp_server};
 use crate::lock::Mutex;
 use crate::pki::{Certificate, Credentials, Identity, Problem, Trust};
 
-/// The two kinds of ports of a node.
+/// The kind of a node's port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortKind {
-    /// Between nodes, and for no client.
+    /// The port for traffic between nodes. Clients are rejected.
     Peer,
-    /// For clients; nodes may use it too.
+    /// The port for clients. Nodes may use it too.
     Client,
 }
 
-/// What is wrong with the other side's certificate.
+/// Why the peer's certificate was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// Another authority issued it.
-    #[error("its certificate is not of our authority, so it is of another cluster")]
+    /// The certificate was issued by an untrusted CA.
+    #[error("its certificate was not signed by this cluster's CA")]
     ForeignAuthority,
-    /// It has expired or is not valid yet.
-    #[error("its certificate has expired or is not valid yet: renew it, or set the clocks right")]
+    /// The certificate has expired or is not valid yet.
+    #[error("its certificate has expired or is not valid yet: renew it, or correct the clocks")]
     OutOfTime,
-    /// Our authority issued it, for another cluster.
+    /// The certificate was issued by a trusted CA, but for another cluster.
     #[error("it belongs to cluster {found}")]
     OtherCluster { found: String },
-    /// Another node answers than the one that was dialled.
-    #[error("it is node {found}, not {expected}: is the address right?")]
+    /// A different node than the one that was dialed responded.
+    #[error("it is node {found}, not {expected}: is the address correct?")]
     WrongNode { expected: String, found: String },
-    /// A client where a node must be.
-    #[error("{found} is a client, and only a node may be there")]
+    /// A client certificate was presented where a node certificate is required.
+    #[error("{found} is a client, but a node certificate is required")]
     NotANode { found: String },
     /// The certificate has no usable identity.
     #[error("its certificate {0}")]
     Problem(#[from] Problem),
-    /// It was revoked.
+    /// The certificate was revoked.
     #[error("its certificate was revoked")]
     Revoked,
-    /// The chain or a signature is bad.
-    #[error("its certificate does not hold: {0}")]
+    /// The chain or a signature is invalid.
+    #[error("its certificate is invalid: {0}")]
     Invalid(String),
 }
 
-/// The cryptography of QUIC: TLS 1.3, with AES-128-GCM first, the fastest here. X25519 comes first,
-/// because a first message with a post-quantum key needs two packets, and the packets of strangers
-/// are few ([`crate::quic`]). Who offers such a key alone gets it.
+/// The crypto provider for QUIC: TLS 1.3, preferring AES-128-GCM for speed. X25519 is preferred
+/// because a post-quantum key share needs two Initial packets, and those are rate limited
+/// ([`crate::quic`]). A peer that offers only a post-quantum key exchange still gets it.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
@@ -93,10 +91,10 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// The TLS settings of a port for this protocol.
+/// The TLS server configuration for a port with this ALPN protocol.
 ///
 /// # Errors
-/// If TLS refuses the credentials.
+/// If rustls rejects the credentials.
 pub fn server(
     kind: PortKind,
     protocol: &[u8],
@@ -109,7 +107,7 @@ pub fn server(
     Ok(finish(builder, &[protocol], credentials))
 }
 
-/// The settings that all ports share.
+/// Applies the settings that all ports share.
 fn finish(
     builder: ConfigBuilder<rustls::ServerConfig, WantsServerCert>,
     protocols: &[&[u8]],
@@ -118,17 +116,17 @@ fn finish(
     let key = SingleCertAndKey::from(credentials.key.clone());
     let mut tls = builder.with_cert_resolver(Arc::new(key));
     tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    // A resumed session would keep an identity that was judged long ago.
+    // Disable resumption: a resumed session would reuse an identity that was verified long ago.
     tls.send_tls13_tickets = 0;
     tls.session_storage = Arc::new(NoServerSessionStorage {});
     tls.max_early_data_size = 0;
     tls
 }
 
-/// The TLS settings of a dialler for this protocol.
+/// The TLS client configuration for this ALPN protocol.
 ///
 /// # Errors
-/// If TLS refuses the credentials.
+/// If rustls rejects the credentials.
 pub fn client(
     protocol: &[u8],
     credentials: &Credentials,
@@ -145,16 +143,16 @@ pub fn client(
     Ok(tls)
 }
 
-/// The certificate of the other end, from its chain.
+/// Parses the peer's certificate, which is the first in its chain.
 ///
 /// # Errors
-/// [`Problem`] if there is none, or if it has no usable identity.
+/// [`Problem`] if the chain is empty, or the certificate has no usable identity.
 pub fn certificate(chain: &[CertificateDer<'_>]) -> Result<Certificate, Problem> {
     Certificate::parse(chain.first().ok_or(Problem::Encoding)?)
 }
 
-/// The identity in a certificate with a verified chain, if it is of `cluster`, has the right usage
-/// and was not revoked.
+/// Returns the identity in a certificate whose chain is already verified, after checking that it
+/// belongs to `cluster`, has the right key usage, and has not been revoked.
 fn judge(der: &[u8], trust: &Trust, cluster: &str) -> Result<Identity, Rejection> {
     let certificate = Certificate::parse(der)?;
     let identity = certificate.identity()?;
@@ -174,7 +172,7 @@ fn must_be_node(identity: &Identity) -> Result<(), Rejection> {
     }
 }
 
-/// Both ends verify the signatures of a handshake in the same way.
+/// Implements handshake signature verification, which is the same for client and server.
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(
@@ -204,13 +202,13 @@ macro_rules! verify_signatures {
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| aws_lc_rs::default_provider().signature_verification_algorithms);
 
-/// Judges the diallers of a port.
+/// Verifies the certificates of incoming connections on a port.
 #[derive(Debug)]
 struct Doorkeeper {
     trust: Trust,
     kind: PortKind,
     cluster: String,
-    /// Whether a client may show no certificate.
+    /// Whether clients may connect without a certificate.
     is_optional: bool,
     refusals: Refusals,
 }
@@ -246,11 +244,12 @@ impl ClientCertVerifier for Doorkeeper {
         match judgement {
             Ok(()) => Ok(ClientCertVerified::assertion()),
             Err(rejection) => {
-                // Only holders of a certificate of our authority get this far.
+                // Only holders of a certificate from our CA get this far.
                 let whose = Certificate::parse(end_entity).map(|found| found.subject.to_string());
-                let whose = whose.unwrap_or_else(|_| "somebody".to_owned());
+                let whose = whose.unwrap_or_else(|_| "an unknown peer".to_owned());
                 let port = self.kind;
-                let text = format!("refused the certificate of {whose} on the {port}: {rejection}");
+                let text =
+                    format!("rejected the certificate of {whose} on the {port}: {rejection}");
                 self.refusals.warn(&text.clone(), text);
                 Err(match rejection {
                     Rejection::Revoked => CertificateError::Revoked.into(),
@@ -263,7 +262,7 @@ impl ClientCertVerifier for Doorkeeper {
     verify_signatures!();
 }
 
-/// Judges the answer to one dial: any node of the cluster, or one of a certain name.
+/// Verifies the server's certificate for one dial: a specific node, or any node of the cluster.
 #[derive(Debug)]
 pub struct Judge {
     known: Known,
@@ -271,18 +270,18 @@ pub struct Judge {
     rejection: Mutex<Option<Rejection>>,
 }
 
-/// What a dialler knows of its cluster.
+/// What a dialer uses to authenticate the cluster.
 #[derive(Debug)]
 enum Known {
-    /// Whom it trusts, and the cluster's name.
+    /// A trust store and the cluster's name.
     Cluster(Trust, String),
-    /// What a join token says.
+    /// A join token, which pins the intermediate CA.
     #[cfg(feature = "server")]
     Token(crate::pki::JoinToken),
 }
 
 impl Judge {
-    /// For a dial to the node of this name, or to any.
+    /// Creates a verifier that accepts the node `node_name`, or any node of the cluster.
     pub fn new(credentials: &Credentials, node_name: Option<&str>) -> Judge {
         let cluster = credentials.identity().cluster.clone();
         Judge::knowing(Known::Cluster(credentials.trust.clone(), cluster), node_name)
@@ -292,7 +291,7 @@ impl Judge {
         Judge { known, node_name: node_name.map(str::to_owned), rejection: Mutex::new(None) }
     }
 
-    /// Why the certificate of the other side was refused, if it was.
+    /// Why the server's certificate was rejected, if it was.
     pub fn rejection(&self) -> Option<Rejection> {
         self.rejection.lock().clone()
     }
@@ -344,7 +343,7 @@ impl ServerCertVerifier for Judge {
 fn chain_rejection(error: rustls::Error) -> Rejection {
     use CertificateError as E;
     match error {
-        // A self-made authority of the same name has another key: its signatures do not fit.
+        // A different CA with the same name has a different key, so the signature check fails.
         rustls::Error::InvalidCertificate(E::UnknownIssuer | E::BadSignature) => {
             Rejection::ForeignAuthority
         }

@@ -1,4 +1,4 @@
-//! The TLS of a machine that has no certificate yet, and knows the cluster by its token.
+//! TLS for a joining machine, which has no certificate and authenticates the cluster by its token.
 
 use std::sync::Arc;
 
@@ -11,14 +11,14 @@ use super::{Judge, Known, Rejection, chain_rejection, provider};
 use crate::pki::{Certificate, JoinToken, Subject, Trust};
 
 impl Judge {
-    /// For a dial to any node of the cluster that has made the token.
+    /// Creates a verifier that accepts any node of the cluster that issued the token.
     pub fn of_token(token: JoinToken) -> Judge {
         Judge::knowing(Known::Token(token), None)
     }
 }
 
-/// Trust in the signer that the token names alone, and the name of its cluster. A node
-/// shows the signer's certificate behind its own.
+/// Returns a trust store with only the intermediate CA that the token pins, and its cluster name. A
+/// node sends that CA's certificate as part of its chain.
 pub(super) fn signer(
     token: &JoinToken,
     intermediates: &[CertificateDer<'_>],
@@ -33,10 +33,10 @@ pub(super) fn signer(
     Ok((Trust::new(roots, Vec::new()).map_err(chain_rejection)?, cluster))
 }
 
-/// The TLS settings of such a machine for this protocol.
+/// The TLS client configuration of a joining machine for this ALPN protocol.
 ///
 /// # Errors
-/// If TLS has none of the needed ciphers.
+/// If the crypto provider lacks the required cipher suites.
 pub fn pinned_client(
     protocol: &[u8],
     judge: Arc<Judge>,

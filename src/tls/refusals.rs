@@ -1,5 +1,5 @@
-//! Logs refused connections: one line for each cause and origin, then a count. So repeated attempts
-//! cannot fill the log.
+//! Rate-limited logging of rejected connections, so that repeated attempts cannot flood the logs.
+//! Each cause and origin is logged once per minute, with a count of the suppressed repeats.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
 
-/// The last refusals, by their subject.
+/// The time each kind of rejection was last logged, and the number of repeats since.
 #[derive(Debug, Default)]
 pub struct Refusals {
     lately: Mutex<BTreeMap<String, (Instant, u64)>>,
 }
 
 impl Refusals {
-    /// Logs a refusal, unless one with the same `about` was logged within the last minute. `about`
-    /// has the name and the reason. It must not contain text that the refused side can change with
-    /// each try.
+    /// Logs a rejection, unless one with the same `key` was logged within the last minute. `key`
+    /// identifies the peer and the reason, and must not contain text that the peer can vary with
+    /// each attempt.
     pub fn warn(&self, about: &str, text: String) {
         if let Some(line) = self.line(about.to_owned(), text, Instant::now()) {
             tracing::warn!("{line}");
         }
     }
 
-    /// The line to log; none if one with the same `about` was logged within the last minute.
+    /// Returns the line to log, or `None` if it is suppressed.
     fn line(&self, about: String, text: String, now: Instant) -> Option<String> {
         let mut lately = self.lately.lock();
         if let Some((since, count)) = lately.get_mut(&about) {
@@ -35,13 +35,13 @@ impl Refusals {
             *since = now;
             return Some(match times {
                 0 => text,
-                times => format!("{text} (and {times} times more since this was said last)"),
+                times => format!("{text} (repeated {times} times since last logged)"),
             });
         }
         if lately.len() >= TEXTS_MAX {
             lately.retain(|_, (since, _)| now.duration_since(*since) < QUIET);
         }
-        // Further refusals are not logged.
+        // When the table is full, new kinds of rejection are not logged.
         if lately.len() < TEXTS_MAX {
             lately.insert(about, (now, 0));
             return Some(text);
@@ -50,9 +50,9 @@ impl Refusals {
     }
 }
 
-/// The same refusal is logged once in this time.
+/// The minimum interval between log lines for the same rejection.
 const QUIET: Duration = Duration::from_secs(60);
-/// Texts that are remembered: names of certificates times reasons.
+/// The maximum number of tracked keys (certificate names × reasons).
 const TEXTS_MAX: usize = 256;
 
 #[cfg(test)]
@@ -71,7 +71,7 @@ mod tests {
         assert_eq!(say("n9", 59), None);
         assert_eq!(say("n8", 59).as_deref(), Some("n8 with id 59"));
         let again = say("n9", 61).unwrap();
-        assert!(again.contains("2 times more"), "{again}");
+        assert!(again.contains("repeated 2 times"), "{again}");
         assert_eq!(say("n9", 122).as_deref(), Some("n9 with id 122"));
     }
 

@@ -1,4 +1,4 @@
-//! The settings of TCP ports, whose clients are made by others.
+//! TLS configuration for the TCP ports, which serve third-party clients.
 
 use std::sync::Arc;
 
@@ -8,22 +8,22 @@ use rustls::version::{TLS12, TLS13};
 use super::{Doorkeeper, PortKind, finish};
 use crate::pki::Credentials;
 
-/// Whether clients show a certificate.
+/// Whether a port requires client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// Each must.
+    /// Every client must present a certificate.
     Required,
-    /// Each may.
+    /// A client certificate is verified if it is presented.
     Optional,
-    /// They are not asked.
+    /// Client certificates are not requested.
     Off,
 }
 
-/// The TLS settings of a TCP port for clients with these protocols. Clients of etcd 3.5 and before
-/// offer TLS 1.2 only.
+/// The TLS server configuration for a TCP port with these ALPN protocols. TLS 1.2 is enabled
+/// because clients of etcd 3.5 and earlier offer nothing newer.
 ///
 /// # Errors
-/// If TLS refuses the credentials.
+/// If rustls rejects the credentials.
 pub fn tcp_server(
     protocols: &[&[u8]],
     clients: ClientAuth,
