@@ -1,19 +1,18 @@
-//! The congestion control of connections between nodes: Cubic between a floor and a ceiling.
+//! Congestion control for peer connections: Cubic, with the window clamped to a range.
 //!
-//! - The floor: after a cut Cubic falls to two datagrams. Heartbeats alone never fill a window, so
-//!   Cubic never grows again. The next cut would fill such a window with heartbeats, and then only
-//!   probes at doubled intervals leave. The link stays dead for as long again after the path has
-//!   healed. Above the floor heartbeats go on, and the first one that arrives is answered.
-//! - The new start: persistent congestion on a path between nodes is a cut. Cubic's knowledge of
-//!   the path is then dropped, and the connection begins as a new one does.
-//! - Single losses: a long path loses a packet now and then. For each one Cubic would take a third
-//!   off the window, and need many seconds to recover. A loss is congestion only if more than one
-//!   byte in [`LOSS_SHARE`] of the last round trips is lost, and more than the few packets of a
-//!   handshake. A bottleneck that overflows loses more at once.
-//! - The ceiling: Cubic grows until a queue overflows, and a heartbeat would wait behind that
-//!   queue. The ceiling is the amount that the shortest round trip carries at [`RATE_BYTES`]:
-//!   little between neighbours, megabytes over a distance. The shortest round trip has no queue in
-//!   it, so a growing queue does not raise the ceiling.
+//! - Floor: after a partition, Cubic shrinks to two datagrams, and heartbeats alone never fill the
+//!   window, so it never grows again. In the next partition, heartbeats would fill that window and
+//!   leave only exponentially spaced probes, so the link would stay dead long after the network has
+//!   healed. With the floor, heartbeats keep flowing, and the first to arrive is acknowledged.
+//! - Restart: persistent congestion between nodes indicates a partition, so Cubic's state is
+//!   discarded and the connection starts over like a new one.
+//! - Sporadic loss: a long path drops the occasional packet, and each time Cubic would cut the
+//!   window by a third and take many seconds to recover. Loss is treated as congestion only if it
+//!   exceeds 1/[`LOSS_SHARE`] of the bytes of the last two round trips, and [`LOSS_BYTES_MIN`]. An
+//!   overflowing bottleneck loses more than that.
+//! - Ceiling: Cubic grows until a queue overflows, and heartbeats would wait in that queue. The
+//!   ceiling is the bandwidth-delay product of [`RATE_BYTES`] and the minimum RTT. The minimum RTT
+//!   excludes queueing delay, so a growing queue does not raise the ceiling.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -22,23 +21,23 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-/// Room for the heartbeats, votes and read rounds of many seconds.
+/// The minimum window: enough for many seconds of heartbeats, votes and read-index rounds.
 pub(super) const FLOOR_BYTES: u64 = 128 << 10;
-/// The ceiling of a short path.
+/// The window ceiling on a low-latency path.
 const CEILING_BYTES_MIN: u64 = 256 << 10;
-/// The ceiling of a long path; the receiver's window of one stream is the same.
+/// The window ceiling on a high-latency path. Equals the receive window of one stream.
 pub(super) const CEILING_BYTES_MAX: u64 = 16 << 20;
-/// The rate of one connection, over distances up to 125 ms.
+/// The target throughput of a connection in bytes per second, for RTTs up to 125 ms.
 const RATE_BYTES: u64 = 128 << 20;
 
-/// Losses up to this share of the sent bytes are no sign of congestion.
+/// Losing up to one in this many bytes is not treated as congestion.
 const LOSS_SHARE: u64 = 50;
-/// Smaller losses mean nothing: the floor may be in flight in any case.
+/// Smaller losses are ignored, because the floor may be in flight regardless.
 const LOSS_BYTES_MIN: u64 = FLOOR_BYTES / 4;
 
 const _: () = assert!(FLOOR_BYTES <= CEILING_BYTES_MIN && CEILING_BYTES_MIN <= CEILING_BYTES_MAX);
 
-/// Makes the controllers of connections between nodes.
+/// The congestion controller factory for peer connections.
 #[derive(Debug)]
 pub(super) struct Bounded {
     cubic: Arc<CubicConfig>,
@@ -71,15 +70,15 @@ struct BoundedCubic {
     inner: Box<dyn Controller>,
     mtu: u16,
     ceiling: u64,
-    /// When Cubic last started over. Packets that were sent before do not count.
+    /// When Cubic was last restarted. Losses of packets sent before then are ignored.
     began: Option<Instant>,
     losses: Losses,
 }
 
-/// The bytes that arrived and those that were lost, in this round trip and the one before.
+/// The bytes acknowledged and lost in the current and the previous round trip.
 #[derive(Clone, Copy)]
 struct Losses {
-    /// When this round trip ends.
+    /// The end of the current round trip.
     ends: Instant,
     acked: [u64; 2],
     lost: [u64; 2],
@@ -95,7 +94,7 @@ impl Losses {
         self.acked[0] += bytes;
     }
 
-    /// Whether the losses are so high that the path must be full.
+    /// Records a loss. Returns whether the loss rate indicates congestion.
     fn on_lost(&mut self, bytes: u64) -> bool {
         self.lost[0] += bytes;
         let lost = self.lost[0] + self.lost[1];
@@ -118,7 +117,7 @@ impl Controller for BoundedCubic {
     ) {
         self.losses.on_ack(now, bytes, rtt.get());
         self.ceiling = ceiling(rtt.min());
-        // A window above the ceiling would have no use, and would fall far after a loss.
+        // Do not grow past the ceiling: the excess is unusable, and a loss would cut it sharply.
         let is_limited = app_limited || self.inner.window() >= self.ceiling;
         self.inner.on_ack(now, sent, bytes, is_limited, rtt);
     }
@@ -146,7 +145,7 @@ impl Controller for BoundedCubic {
             self.losses = Losses { ends: now, acked: [0; 2], lost: [0; 2] };
             return;
         }
-        // Without any loss, the network itself reports that a queue grows.
+        // An event without lost bytes is an explicit congestion notification (ECN).
         let is_full = self.losses.on_lost(lost_bytes) || lost_bytes == 0;
         if is_full && self.began.is_none_or(|began| sent > began) {
             self.inner.on_congestion_event(now, sent, false, lost_bytes);
@@ -185,9 +184,9 @@ impl Controller for BoundedCubic {
     }
 }
 
-/// The bytes that may be in flight if the shortest round trip takes this long.
+/// The maximum bytes in flight for a given minimum RTT.
 fn ceiling(round_trip: Duration) -> u64 {
-    // Longer ones do not occur: the idle timeout is 3 s.
+    // Longer RTTs cannot occur, because the idle timeout is 3 s.
     let micros = u64::try_from(round_trip.min(Duration::from_secs(10)).as_micros()).unwrap_or(0);
     (RATE_BYTES * micros / 1_000_000).clamp(CEILING_BYTES_MIN, CEILING_BYTES_MAX)
 }
@@ -223,7 +222,7 @@ mod tests {
         controller.on_congestion_event(at(1000), at(900), true, 100_000);
         assert_eq!(controller.window(), CEILING_BYTES_MIN);
         controller.on_congestion_event(at(1001), at(950), false, 100_000);
-        assert_eq!(controller.window(), CEILING_BYTES_MIN, "sent before the start over");
+        assert_eq!(controller.window(), CEILING_BYTES_MIN, "sent before the restart");
         controller.on_congestion_event(at(1100), at(1050), false, 100_000);
         assert!(controller.window() < CEILING_BYTES_MIN);
     }
@@ -242,7 +241,7 @@ mod tests {
         for ms in 140..400 {
             losses.on_ack(at(ms), 60_000, Duration::from_millis(70));
         }
-        assert!(!losses.on_lost(100_000), "the others are long ago");
+        assert!(!losses.on_lost(100_000), "earlier losses have aged out");
     }
 
     #[test]

@@ -1,11 +1,8 @@
-//! Endpoints: opens ports, accepts connections, and dials.
+//! QUIC endpoints: listening, accepting and dialing.
 //!
-//! **In and out:** a dial ends in a connection with the node that was meant, or in an [`Error`]
-//! that gives the reason.
-//!
-//! QUIC ignores ICMP, which anyone can forge, so it cannot tell a closed port from a silent
-//! machine. Therefore each dial also sends one datagram of a byte from a connected socket. The
-//! kernel reports "connection refused" for it. A forged report only makes one dial fail.
+//! QUIC ignores ICMP, which anyone can forge, so it cannot distinguish a closed port from an
+//! unresponsive host. Each dial therefore also sends a one-byte datagram from a connected socket,
+//! for which the kernel reports "connection refused". A forged ICMP error fails only that one dial.
 
 use std::future::pending;
 use std::io;
@@ -24,23 +21,23 @@ use super::{Error, PortKind, explain, transport};
 use crate::pki::{Certificate, Credentials, Identity, node_dns_name};
 use crate::tls;
 
-/// The default limit of connections of one endpoint.
+/// The default connection limit of an endpoint.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 1024;
-/// From the first packet of a connection to its certificate.
+/// The time allowed from a connection's first packet to the end of its handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Peers dial again and again, and a running node answers at once.
+/// The dial timeout for peers. It is short because peers redial continuously.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Clients may be far away, and set their own time limit. QUIC gives up after its idle timeout.
+/// Clients may be far away and set their own timeout, so only QUIC's idle timeout applies.
 const CLIENT_DIAL_TIMEOUT: Duration = Duration::MAX;
 
-/// Opens a port. Must be called in the tokio runtime that shall drive it.
+/// Opens a listening endpoint. Must be called in the tokio runtime that will drive it.
 ///
-/// `secret` is optional. It belongs to this node and survives its restarts, so that others notice a
-/// restart at once. With it, packets that ask for a connection are dropped beyond a rate, and
-/// `ignored` counts them.
+/// `secret` should be private to this node and stable across restarts. It enables stateless resets,
+/// so that peers detect a restart immediately, and rate limiting of new connections. `ignored`
+/// counts the packets that the rate limit drops.
 ///
 /// # Errors
-/// [`Error::AddressInUse`], [`Error::Bind`], or [`Error::Tls`] for credentials that TLS refuses.
+/// [`Error::AddressInUse`], [`Error::Bind`], or [`Error::Tls`] if TLS rejects the credentials.
 pub fn server_endpoint(
     kind: PortKind,
     addr: SocketAddr,
@@ -52,28 +49,28 @@ pub fn server_endpoint(
     open(addr, Some(server), secret, ignored)
 }
 
-/// Opens a socket to dial from, on any free port, for IPv6 and IPv4 if the machine has both. Must
-/// be called in the tokio runtime that shall drive it.
+/// Opens an endpoint for dialing, on an ephemeral port and dual-stack if possible. Must be called
+/// in the tokio runtime that will drive it.
 ///
 /// # Errors
-/// [`Error::Bind`] if the system has no socket left.
+/// [`Error::Bind`] if no socket can be opened.
 pub fn client_endpoint() -> Result<Endpoint, Error> {
-    // An endpoint that only dials has no limit for new connections.
+    // A dial-only endpoint needs no rate limit for new connections.
     let open = |ip: IpAddr| open(SocketAddr::from((ip, 0)), None, None, &Arc::default());
     open(Ipv6Addr::UNSPECIFIED.into()).or_else(|_| open(Ipv4Addr::UNSPECIFIED.into()))
 }
 
-/// Uses new credentials for further handshakes. Open connections stay.
+/// Switches to new credentials for future handshakes. Open connections are not affected.
 ///
 /// # Errors
-/// [`Error::Tls`]. The old credentials then stay in use.
+/// [`Error::Tls`], in which case the old credentials stay in use.
 pub fn reload(endpoint: &Endpoint, kind: PortKind, credentials: &Credentials) -> Result<(), Error> {
     endpoint.set_server_config(Some(server_config(kind, credentials)?));
     Ok(())
 }
 
-/// Takes a connection: completes the handshake within a time limit, and returns the proven identity
-/// of the other side. Connections that are not allowed on this port fail.
+/// Completes the handshake of an incoming connection within a timeout, and returns the peer's
+/// authenticated identity. Fails if the peer is not allowed on this port.
 ///
 /// # Errors
 /// [`Error::Disconnected`] if the handshake fails, [`Error::TimedOut`] if it takes too long.
@@ -89,11 +86,11 @@ pub async fn accept(incoming: Incoming) -> Result<(Connection, Identity), Error>
     Ok((connection, identity))
 }
 
-/// Dials a node by name. Only node `node_name` of our cluster may answer.
+/// Dials `addr`, and accepts only the node `node_name` of this cluster.
 ///
 /// # Errors
-/// [`Error::NothingListening`], [`Error::TimedOut`], [`Error::Rejected`] if we refuse the other
-/// side. If the other side refuses us, that is usually the error of the first read, and sometimes
+/// [`Error::NothingListening`], [`Error::TimedOut`], or [`Error::Rejected`] if we reject the peer.
+/// If the peer rejects us, that usually surfaces as an error on the first read, and sometimes as
 /// [`Error::Disconnected`] here.
 pub async fn dial(
     endpoint: &Endpoint,
@@ -106,7 +103,7 @@ pub async fn dial(
     dial_as(endpoint, addr, &server_name, Some(node_name), credentials, kind).await
 }
 
-/// Dials the client port at an address. Any node of our cluster may answer.
+/// Dials the client port at `addr`, and accepts any node of this cluster.
 ///
 /// # Errors
 /// As [`dial`].
@@ -115,31 +112,31 @@ pub async fn dial_any(
     addr: SocketAddr,
     credentials: &Credentials,
 ) -> Result<Connection, Error> {
-    // An address as the name. TLS then sends no name.
+    // With an IP address as the server name, TLS sends no SNI.
     let server_name = addr.ip().to_string();
     dial_as(endpoint, addr, &server_name, None, credentials, PortKind::Client).await
 }
 
-/// The identity of the other end.
+/// Returns the peer's identity.
 ///
 /// # Errors
-/// [`Error::Identity`] for a connection that this module did not make.
+/// [`Error::Identity`] if the connection was not established by this module.
 pub fn identity_of(connection: &Connection) -> Result<Identity, Error> {
     let addr = connection.remote_address();
     let bad = |problem| Error::Identity { addr, problem };
     Ok(certificate_of(connection)?.identity().map_err(bad)?.clone())
 }
 
-/// The certificate of the other end, for closing connections whose certificate expires.
+/// Returns the peer's certificate, for example to close the connection when it expires.
 ///
 /// # Errors
-/// [`Error::Identity`] for a connection that this module did not make.
+/// [`Error::Identity`] if the connection was not established by this module.
 pub fn certificate_of(connection: &Connection) -> Result<Certificate, Error> {
     let addr = connection.remote_address();
     tls::certificate(&chain_of(connection)).map_err(|problem| Error::Identity { addr, problem })
 }
 
-/// The certificates of the other end; none on a connection that this module did not make.
+/// The peer's certificate chain. Empty if the connection was not established by this module.
 pub(super) fn chain_of(connection: &Connection) -> Vec<CertificateDer<'static>> {
     let shown = connection.peer_identity().and_then(|identity| identity.downcast().ok());
     shown.map(|chain| *chain).unwrap_or_default()
@@ -205,11 +202,11 @@ async fn dial_as(
     }
 }
 
-/// Returns once it is certain that no process can be reached at `addr`. Either the machine there
-/// reports that the port is closed, or this machine has no route. Otherwise it never returns. QUIC
-/// ignores such reports, since anyone can forge them. Here a forged one only makes one dial fail.
+/// Probes `addr`, and completes only if it is definitely unreachable: the host reports that the
+/// port is closed, or there is no route. QUIC ignores such ICMP errors because they can be forged,
+/// but here a forged one fails only a single dial.
 pub async fn unreachable(addr: SocketAddr) -> Error {
-    // The probe is more reliable from a socket of the address's real family.
+    // The probe is more reliable from a socket of the address's canonical family.
     let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let unspecified = match addr.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -218,7 +215,7 @@ pub async fn unreachable(addr: SocketAddr) -> Error {
     let probe = async || -> io::Result<()> {
         let socket = tokio::net::UdpSocket::bind((unspecified, 0)).await?;
         socket.connect(addr).await?;
-        // No QUIC packet is this short: an endpoint ignores it.
+        // No QUIC packet is this short, so an endpoint ignores it.
         socket.send(&[0]).await?;
         socket.recv(&mut [0; 1]).await.map(|_| ())
     };
@@ -234,7 +231,7 @@ pub async fn unreachable(addr: SocketAddr) -> Error {
     }
 }
 
-/// The error for credentials that TLS refuses.
+/// The error for credentials that TLS rejects.
 fn refused(error: impl std::fmt::Display) -> Error {
     Error::Tls(error.to_string())
 }

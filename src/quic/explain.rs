@@ -1,9 +1,7 @@
-//! Explains in words why a connection ended.
+//! Classifies why a connection was closed.
 //!
-//! **In and out:** quinn's error goes in. A [`Disconnect`] comes out: a value to decide on, with a
-//! text that an operator can act on.
-//!
-//! **Always:** TLS alerts are told apart by number (RFC 8446, 6.2), never by text.
+//! Converts quinn's errors to a [`Disconnect`], which callers can match on and whose message an
+//! operator can act on. TLS alerts are identified by number (RFC 8446, 6.2), never by text.
 
 use quinn::{ConnectionError, StoppedError, VarInt, WriteError};
 
@@ -12,77 +10,76 @@ use crate::proto::closing::Closing;
 use crate::proto::greeting::Versions;
 use crate::text;
 
-/// Why a connection ended or was never established.
+/// Why a connection was closed or was never established.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Disconnect {
-    /// No packet arrived for the idle timeout.
-    #[error("timed out: the other side is down, paused or cut off")]
+    /// No packet arrived within the idle timeout.
+    #[error("timed out: the peer is down, paused or partitioned")]
     TimedOut,
-    /// The other side has restarted.
-    #[error("the other side has restarted")]
+    /// The peer has restarted.
+    #[error("the peer has restarted")]
     Restarted,
-    /// The other side demands a certificate and got none.
-    #[error("refused: the other side wants a certificate")]
+    /// The peer requires a certificate and received none.
+    #[error("refused: the peer requires a certificate")]
     CertificateMissing,
-    /// The other side does not know the authority of our certificate.
-    #[error("refused: our certificate is not of the other side's cluster")]
+    /// The peer does not trust the CA that issued our certificate.
+    #[error("refused: our certificate was not signed by the peer's CA")]
     CertificateForeign,
     /// Our certificate has expired or is not valid yet.
     #[error("refused: our certificate has expired or is not valid yet")]
     CertificateExpired,
-    /// Our certificate is valid, but not allowed there.
+    /// Our certificate is valid, but is not allowed on that port.
     #[error(
-        "refused: our certificate is not allowed there (of another cluster, or a client's on the \
-         port between nodes)"
+        "refused: our certificate is not allowed on that port (it belongs to another cluster, or \
+         is a client certificate on the peer port)"
     )]
     CertificateNotAllowed,
     /// Our certificate was revoked.
     #[error(
-        "refused: our certificate was revoked. `quicraft token client NAME` lets NAME in again"
+        "refused: our certificate was revoked. `quicraft token client NAME` enrolls NAME again"
     )]
     CertificateRevoked,
-    /// Our certificate is damaged.
-    #[error("refused: our certificate is not accepted (alert {alert})")]
+    /// The peer considers our certificate corrupt or unsupported.
+    #[error("refused: our certificate was not accepted (TLS alert {alert})")]
     CertificateBad {
         /// The TLS alert.
         alert: u8,
     },
-    /// TLS on this side refused the other one.
+    /// TLS on this side rejected the peer.
     #[error("refused by this side: {reason}")]
     RefusedHere {
-        /// The TLS alert that was sent to the other side.
+        /// The TLS alert that was sent to the peer.
         alert: u8,
-        /// The reason that TLS gives.
+        /// The reason reported by TLS.
         reason: String,
     },
-    /// The port has another purpose.
-    #[error("refused: this is another port (nodes have one for clients and one for nodes)")]
+    /// The port serves a different protocol (ALPN mismatch).
+    #[error("refused: wrong port (each node has a client port and a peer port)")]
     WrongPort,
-    /// The other side accepts no more connections.
-    #[error("refused: the other side takes no more connections now")]
+    /// The peer is not accepting more connections.
+    #[error("refused: the peer is not accepting more connections")]
     Busy,
-    /// The other side speaks no version of the protocol that this one speaks.
-    #[error("{}", .0.disagreement("the other side", "this side"))]
+    /// The two sides have no protocol version in common.
+    #[error("{}", .0.disagreement("the peer", "this side"))]
     OtherVersions(Versions),
-    /// The program at the other end closed the connection.
-    #[error("closed by the other side with code {code}{reason}")]
+    /// The peer's application closed the connection.
+    #[error("closed by the peer with code {code}{reason}")]
     Closed {
-        /// The code, as agreed between the two programs.
+        /// The application-defined close code.
         code: u64,
-        /// The reason that the other side gave, escaped and cut. Starts with a separator or is
-        /// empty.
+        /// The peer's reason, escaped and truncated. Either empty or starts with a separator.
         reason: String,
     },
     /// This side closed the connection.
-    #[error("closed by us")]
+    #[error("closed locally")]
     ClosedHere,
-    /// Any other error of TLS or QUIC.
-    #[error("broken: {0}")]
+    /// Any other TLS or QUIC error.
+    #[error("protocol error: {0}")]
     Protocol(String),
 }
 
-/// Explains why a connection ended.
+/// Classifies why a connection was closed.
 pub fn explain(error: &ConnectionError) -> Disconnect {
     match error {
         ConnectionError::TimedOut => Disconnect::TimedOut,
@@ -111,7 +108,7 @@ pub fn explain(error: &ConnectionError) -> Disconnect {
     }
 }
 
-/// The meaning of a code with which the other side's QUIC or TLS closed the connection.
+/// Interprets the transport error code with which the peer closed the connection.
 fn refusal(code: u64) -> Option<Disconnect> {
     const CONNECTION_REFUSED: u64 = 2;
     if code == CONNECTION_REFUSED {
@@ -130,13 +127,13 @@ fn refusal(code: u64) -> Option<Disconnect> {
     })
 }
 
-/// The TLS alert in a code of QUIC, if it is one (RFC 9001, 4.8).
+/// Extracts the TLS alert from a QUIC error code, if it contains one (RFC 9001, 4.8).
 fn alert(code: u64) -> Option<u8> {
     const CRYPTO: u64 = 0x100;
     u8::try_from(code.checked_sub(CRYPTO)?).ok()
 }
 
-/// Text from outside, for a message.
+/// Sanitizes a peer's close reason and formats it as a message suffix.
 fn words(reason: &[u8]) -> String {
     match reason {
         [] => String::new(),
@@ -144,10 +141,10 @@ fn words(reason: &[u8]) -> String {
     }
 }
 
-/// The result of a stream's end for its writer.
+/// Converts the way a stream was stopped to the result for its writer.
 ///
 /// # Errors
-/// Unless the other side has received everything.
+/// Unless the peer has received all data.
 pub(super) fn stop_outcome(end: Result<Option<VarInt>, StoppedError>) -> Result<(), Error> {
     match end {
         Ok(None) => Ok(()),
@@ -157,12 +154,12 @@ pub(super) fn stop_outcome(end: Result<Option<VarInt>, StoppedError>) -> Result<
     }
 }
 
-/// Why a stream accepts no more bytes.
+/// Converts a stream write error.
 pub(super) fn write_error(error: WriteError) -> Error {
     match error {
         WriteError::ConnectionLost(lost) => Error::Lost(explain(&lost)),
         WriteError::Stopped(code) => Error::StreamEnded { code: code.into_inner() },
-        // Neither occurs on a stream of our own without early data.
+        // Neither can occur, because we own the stream and do not use 0-RTT.
         WriteError::ClosedStream | WriteError::ZeroRttRejected => Error::Truncated,
     }
 }
@@ -178,7 +175,7 @@ mod tests {
             let close = quinn::ApplicationClose { error_code, reason };
             explain(&ConnectionError::ApplicationClosed(close)).to_string()
         };
-        assert_eq!(close(b""), "closed by the other side with code 3");
+        assert_eq!(close(b""), "closed by the peer with code 3");
         let forged = close(b"bye\x1b[2J\n2026-01-01T00:00:00Z ERROR n1 lost all");
         assert!(forged.ends_with(r": bye\u{1b}[2J\n2026-01-01T00:00:00Z ERROR n1 lost all"));
         assert!(close(&[b'x'; 100_000]).len() < 400);

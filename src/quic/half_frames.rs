@@ -1,13 +1,13 @@
-//! The incomplete frames of one connection, with the permission to read on.
+//! Limits the memory that one connection holds in partially received frames.
 //!
-//! **In and out:** each reader of the connection counts its bytes here. They also count in the
-//! [`Meter`] of the principal. While that is full, one connection at a time reads on.
+//! Each reader of the connection counts its bytes here and in the principal's [`Meter`]. While that
+//! meter is full, an overdraft permit lets one connection at a time keep reading.
 //!
-//! **Always:** a connection reads on with all its streams, because they share one flow control
-//! window. Unread bytes of some streams would fill it, and no frame of the others would get
-//! complete. The permission ends once the connection holds no more than at the beginning. So
-//! connections that had it one after the other never add up. A connection that holds little is read
-//! without it, so short requests never wait for the long ones of other connections.
+//! The permit covers all streams of the connection, because they share a flow-control window:
+//! unread bytes on some streams could fill it and keep the others from completing a frame. It is
+//! released once the connection holds no more than when it acquired the permit, so overdrafts never
+//! accumulate. A connection that holds few bytes needs no permit, so small requests never wait
+//! behind the large requests of other connections.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -19,29 +19,29 @@ use super::meter::Meter;
 use crate::lock::Mutex;
 use crate::proto::limits::LARGE_BYTES;
 
-/// The incomplete frames of a connection; see the module.
+/// Accounts for the partially received frames of one connection.
 #[derive(Debug)]
 pub struct HalfFrames {
     meter: Arc<Meter>,
     bytes: AtomicUsize,
-    /// Whether there is a permission, so that most readers need no lock.
+    /// Whether the connection holds the overdraft permit. Lets most readers skip the lock.
     exceeds: AtomicBool,
     permission: Mutex<Option<Permission>>,
-    /// The connection has ended. Its readers see that only if they read.
+    /// Whether the connection has closed, which its readers can discover only by reading.
     has_ended: AtomicBool,
-    /// Rung when waiting readers of this connection have to check again.
+    /// Notified when waiting readers of this connection must recheck whether they may read.
     changed: Notify,
 }
 
 #[derive(Debug)]
 struct Permission {
     _exceeding: OwnedSemaphorePermit,
-    /// The connection's bytes at the beginning.
+    /// The bytes that the connection held when it acquired the permit.
     bytes: usize,
 }
 
 impl HalfFrames {
-    /// For a connection of the principal whose incomplete frames `meter` counts.
+    /// Creates the accounting for a connection. `meter` counts its principal's partial frames.
     pub fn new(meter: Arc<Meter>) -> Arc<HalfFrames> {
         Arc::new(HalfFrames {
             meter,
@@ -53,14 +53,14 @@ impl HalfFrames {
         })
     }
 
-    /// The connection has ended. All its readers read on, and so find out.
+    /// Marks the connection as closed, and unblocks all its readers so that they notice.
     pub fn end(&self) {
         self.has_ended.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
 
-    /// Whether a reader that holds so many bytes of a frame may read on. With the permission, the
-    /// other streams of the connection may hold as much as the meter's limit.
+    /// Whether a reader that holds `own_bytes` of a frame may keep reading. With the overdraft
+    /// permit, the connection's other streams may hold up to the meter's limit.
     pub(super) fn may_read(&self, own_bytes: usize) -> bool {
         if !self.meter.is_full() || self.has_ended.load(Ordering::SeqCst) {
             return true;
@@ -71,8 +71,8 @@ impl HalfFrames {
             || self.exceeds.load(Ordering::SeqCst) && others < self.meter.bytes_max()
     }
 
-    /// Waits until such a reader may read on. Only readers that hold a part of a frame ask for the
-    /// permission, since others may have nothing to read.
+    /// Waits until a reader that holds `own_bytes` may keep reading. Only readers in the middle of
+    /// a frame request the overdraft permit, because other readers may have nothing to read.
     pub(super) async fn room(&self, own_bytes: usize) {
         loop {
             let mut changed = pin!(self.changed.notified());
@@ -96,7 +96,7 @@ impl HalfFrames {
         self.changed.notify_waiters();
     }
 
-    /// A reader holds `now` bytes instead of `before`.
+    /// Records that a reader now holds `now` bytes instead of `before`.
     pub(super) fn count(&self, before: usize, now: usize) {
         if now > before {
             self.bytes.fetch_add(now - before, Ordering::SeqCst);
@@ -108,7 +108,7 @@ impl HalfFrames {
         }
     }
 
-    /// A frame is complete, or its stream has ended.
+    /// Releases the overdraft permit if possible. Called when a frame completes or a stream ends.
     pub(super) fn settle(&self) {
         if !self.exceeds.load(Ordering::SeqCst) {
             return;
@@ -133,7 +133,7 @@ mod tests {
 
     const KIB: usize = 1 << 10;
 
-    /// Two connections that fill their principal's meter, and a reader of each that holds a part.
+    /// Two connections whose partial frames together fill their principal's meter.
     fn full() -> [Arc<HalfFrames>; 2] {
         let meter = Meter::new(1000 * KIB);
         let both = [(); 2].map(|()| HalfFrames::new(Arc::clone(&meter)));
@@ -151,7 +151,7 @@ mod tests {
         assert!(!goes_on(&first, 0).await, "a reader between two frames may have nothing to read");
         assert!(goes_on(&first, 500 * KIB).await && goes_on(&first, 0).await);
         assert!(!goes_on(&second, 500 * KIB).await);
-        // Another stream of the first has begun a frame meanwhile.
+        // Meanwhile, another stream of the first connection starts a frame.
         first.count(0, 600 * KIB);
         first.count(500 * KIB, 0);
         first.settle();
@@ -166,7 +166,7 @@ mod tests {
         let [first, _second] = full();
         assert!(goes_on(&first, 500 * KIB).await);
         first.count(0, 1000 * KIB);
-        assert!(!first.may_read(500 * KIB), "the others hold as much as the limit");
+        assert!(!first.may_read(500 * KIB), "the other streams are at the limit");
         assert!(first.may_read(1000 * KIB), "one frame may be longer than the limit");
         assert!(!first.may_read(0));
     }
@@ -175,7 +175,7 @@ mod tests {
     async fn readers_of_a_connection_that_has_ended_need_no_room() {
         let [first, _second] = full();
         assert!(goes_on(&first, 500 * KIB).await);
-        // Each of two streams waits for the other one.
+        // Two streams are deadlocked, each waiting for the other.
         first.count(0, 1000 * KIB);
         first.count(500 * KIB, 1000 * KIB);
         assert!(!goes_on(&first, 1000 * KIB).await);
@@ -192,7 +192,7 @@ mod tests {
         });
         tokio::task::yield_now().await;
         assert!(goes_on(&first, 500 * KIB).await);
-        timeout(Duration::from_secs(5), waiting).await.expect("it is rung").expect("it ends");
+        timeout(Duration::from_secs(5), waiting).await.expect("it is notified").expect("it ends");
     }
 
     #[tokio::test]

@@ -1,13 +1,13 @@
-//! Maps whose keys are numbers that this process draws itself. Nobody can choose colliding keys, so
-//! one multiplication is hash enough.
+//! Hash maps keyed by locally generated IDs. An attacker cannot choose colliding keys, so a single
+//! multiplication is a sufficient hash.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// A map whose keys are numbers of our own.
+/// A hash map keyed by locally generated IDs.
 pub type IdMap<V> = HashMap<u64, V, BuildHasherDefault<IdHasher>>;
 
-/// A hash for such numbers; see the module.
+/// A fast multiplicative hasher that is not collision resistant.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IdHasher(u64);
 
@@ -21,7 +21,7 @@ impl Hasher for IdHasher {
     }
 
     fn write_u64(&mut self, id: u64) {
-        // The map uses the highest and the lowest bits.
+        // `HashMap` uses both the highest and the lowest bits of the hash.
         let product = (self.0 ^ id).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         self.0 = product ^ (product >> 32);
     }

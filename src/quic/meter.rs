@@ -1,44 +1,44 @@
-//! Counts bytes that are held in queues and readers, with limits at which the holders wait.
+//! Memory accounting with backpressure for the bytes held in queues and readers.
 //!
-//! **In and out:** a queue or a reader adds the bytes that it holds, and removes those that it has
-//! passed on. A [`Meter`] may be part of another: a principal's is part of the node's.
+//! A holder adds the bytes that it buffers to a [`Meter`], and removes them when it passes them on.
+//! Meters form a hierarchy: a principal's meter is a child of the node's.
 //!
-//! **Always:** counting costs one addition for each of the two. No byte is refused here: the holder
-//! waits for [`Meter::room`] when a meter is full. The limit of the whole binds only holders of
-//! more than a sixteenth of their own limit. So a few holders of much never stop the many holders
-//! of little. Once the whole has eight times its limit, everybody waits.
+//! Adding never fails, and costs one atomic addition per level. Instead, a holder calls
+//! [`Meter::wait_for_capacity`] while a meter is full. A parent's limit applies only to children
+//! above 1/16 of their own limit, so a few heavy users do not block the many light ones. Once the
+//! root reaches eight times its limit, it is overloaded and all holders wait.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// A count of bytes with a limit; see the module.
+/// A byte counter with a limit, optionally nested in a parent meter.
 #[derive(Debug)]
 pub struct Meter {
     bytes: AtomicUsize,
     bytes_max: usize,
     whole: Option<Arc<Meter>>,
-    /// Rung when there is room again.
+    /// Notified when capacity is freed.
     room: Notify,
-    /// The number of waiting holders. A holder counts here before it looks at `bytes` for the last
-    /// time. Removed bytes are subtracted before this is read. So no holder misses its ring.
+    /// The number of waiting holders. A holder increments it before its final check of `bytes`, and
+    /// `remove` reads it after subtracting, so no wakeup is lost.
     waiting: AtomicUsize,
-    /// Bytes that were removed since it was rung.
+    /// The bytes removed since waiters were last notified.
     freed: AtomicUsize,
-    /// For the one holder that goes on although the meter is full.
+    /// The permit that lets one holder proceed although the meter is full.
     exceeding: Arc<Semaphore>,
-    /// Rung while it is crowded.
+    /// Notified when bytes are added while the meter is overloaded.
     crowd: Notify,
 }
 
 impl Meter {
-    /// A meter that is part of no other.
+    /// Creates a root meter.
     pub fn new(bytes_max: usize) -> Arc<Meter> {
         Arc::new(Meter::with(bytes_max, None))
     }
 
-    /// A meter whose bytes also count in `whole`.
+    /// Creates a child meter, whose bytes also count toward `parent`.
     pub fn part_of(whole: &Arc<Meter>, bytes_max: usize) -> Arc<Meter> {
         Arc::new(Meter::with(bytes_max, Some(Arc::clone(whole))))
     }
@@ -56,17 +56,15 @@ impl Meter {
         }
     }
 
-    /// The limit.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
     }
 
-    /// Bytes that are held now.
+    /// The bytes currently held.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::SeqCst)
     }
 
-    /// Counts so many more bytes.
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         match &self.whole {
@@ -76,18 +74,18 @@ impl Meter {
         }
     }
 
-    /// Counts so many more bytes until the result is dropped.
+    /// Adds `bytes` until the returned guard is dropped.
     pub fn weigh(self: &Arc<Meter>, bytes: usize) -> Weight {
         self.add(bytes);
         Weight { meter: Arc::clone(self), bytes }
     }
 
-    /// Counts so many fewer bytes.
+    /// Subtracts `bytes`, and wakes waiting holders once enough has been freed.
     pub fn remove(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::SeqCst);
-        debug_assert!(before >= bytes, "{bytes} bytes are given back of {before}");
+        debug_assert!(before >= bytes, "removing {bytes} bytes from a meter that holds {before}");
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            // Not for each byte, because every waiting holder checks again.
+            // Batch the wakeups, because each one makes every waiting holder recheck.
             let freed = self.freed.fetch_add(bytes, Ordering::Relaxed) + bytes;
             if freed >= self.bytes_max / STEPS {
                 self.ring();
@@ -98,13 +96,13 @@ impl Meter {
         }
     }
 
-    /// Tells waiting holders to check again.
+    /// Wakes waiting holders so that they recheck.
     pub fn ring(&self) {
         self.freed.store(0, Ordering::Relaxed);
         self.room.notify_waiters();
     }
 
-    /// Bytes that may still be added before a holder must wait.
+    /// The bytes that can still be added before a holder must wait.
     pub fn room_bytes(&self) -> usize {
         let held = self.bytes();
         let own = self.bytes_max.saturating_sub(held);
@@ -117,13 +115,13 @@ impl Meter {
         self.full().is_some()
     }
 
-    /// Whether all holders together have so much that even holders of little must wait.
+    /// Whether the root meter is so far over its limit that even light users must wait.
     pub fn is_crowded(&self) -> bool {
         let outermost = self.outermost();
         outermost.bytes() >= outermost.bytes_max.saturating_mul(CROWD)
     }
 
-    /// Waits until it is crowded.
+    /// Waits until the root meter is overloaded.
     pub async fn crowded(&self) {
         let mut rung = std::pin::pin!(self.outermost().crowd.notified());
         rung.as_mut().enable();
@@ -136,7 +134,7 @@ impl Meter {
         self.whole.as_ref().map_or(self, |whole| whole.outermost())
     }
 
-    /// The meter that is full.
+    /// Returns the meter that blocks this holder: this meter or one of its ancestors.
     fn full(&self) -> Option<&Meter> {
         if self.is_crowded() {
             return Some(self.outermost());
@@ -148,7 +146,7 @@ impl Meter {
         self.whole.as_deref().filter(|_| held >= self.bytes_max / STEPS).and_then(Meter::full)
     }
 
-    /// Waits until it is not full.
+    /// Waits until the meter is no longer full.
     pub async fn room(&self) {
         while let Some(full) = self.full() {
             let _waiting = Waiting::new(&full.waiting);
@@ -161,16 +159,15 @@ impl Meter {
         }
     }
 
-    /// Waits for the permission to go on although the meter is full, until the result is dropped.
-    /// One holder at a time has it, in the order of asking. Without it, holders of incomplete parts
-    /// would wait for each other.
+    /// Acquires the permit to proceed although the meter is full. One holder at a time has it, in
+    /// FIFO order. Without it, holders of partial frames would deadlock.
     pub async fn exceed(&self) -> OwnedSemaphorePermit {
         let exceeding = Arc::clone(&self.full().unwrap_or(self).exceeding);
-        exceeding.acquire_owned().await.expect("it is never closed")
+        exceeding.acquire_owned().await.expect("the semaphore is never closed")
     }
 }
 
-/// Bytes that count until this is dropped.
+/// A guard that counts bytes in a meter until it is dropped.
 #[derive(Debug)]
 pub struct Weight {
     meter: Arc<Meter>,
@@ -198,9 +195,9 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A meter is crowded when it has so many times its limit.
+/// A root meter is overloaded at this multiple of its limit.
 const CROWD: usize = 8;
-/// Waiting holders are woken when this share of the limit is free.
+/// Waiters are woken each time the limit divided by this has been freed.
 const STEPS: usize = 16;
 
 #[cfg(test)]
@@ -220,7 +217,7 @@ mod tests {
         assert!(greedy.is_full() && !modest.is_full());
         assert_eq!((greedy.room_bytes(), modest.room_bytes()), (0, 100));
         modest.add(100);
-        assert!(modest.is_full(), "it holds as much as anybody may when the whole is full");
+        assert!(modest.is_full(), "it has reached the share allowed while the parent is full");
         greedy.remove(500);
         assert!(!modest.is_full() && !greedy.is_full());
         assert_eq!(greedy.room_bytes(), 400);
@@ -238,7 +235,7 @@ mod tests {
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
         own.remove(100);
-        timeout(Duration::from_secs(5), waiting).await.expect("it goes on").expect("it ends");
+        timeout(Duration::from_secs(5), waiting).await.expect("it resumes").expect("it ends");
         assert_eq!(node.waiting.load(Ordering::Relaxed), 0);
     }
 
@@ -256,7 +253,7 @@ mod tests {
         });
         tokio::task::yield_now().await;
         greedy.add(1);
-        timeout(Duration::from_secs(5), crowded).await.expect("it is rung").expect("it ends");
+        timeout(Duration::from_secs(5), crowded).await.expect("it is notified").expect("it ends");
         assert!(modest.is_full() && modest.is_crowded());
         let waiting = tokio::spawn({
             let modest = Arc::clone(&modest);
@@ -264,7 +261,7 @@ mod tests {
         });
         tokio::task::yield_now().await;
         greedy.remove(100);
-        timeout(Duration::from_secs(5), waiting).await.expect("it goes on").expect("it ends");
+        timeout(Duration::from_secs(5), waiting).await.expect("it resumes").expect("it ends");
     }
 
     #[tokio::test]
@@ -275,6 +272,6 @@ mod tests {
         assert!(timeout(Duration::ZERO, own.exceed()).await.is_err());
         drop(first);
         let next = timeout(Duration::from_secs(5), own.exceed()).await;
-        drop(next.expect("the next one goes on"));
+        drop(next.expect("the next waiter gets the permit"));
     }
 }

@@ -1,20 +1,18 @@
-//! Connections between the processes of a cluster: QUIC with mutual TLS, and errors in words for an
-//! operator.
+//! QUIC connections with mutual TLS between the processes of a cluster.
 //!
-//! A service of one's own can use them too. `examples/provider.rs` and `examples/consumer.rs` show
-//! one, which needs nothing else from this crate but [`Credentials`](crate::pki::Credentials).
+//! Your own services can use this transport too, and need only
+//! [`Credentials`](crate::pki::Credentials); see `examples/provider.rs` and `examples/consumer.rs`.
 //!
-//! **In and out:** [`server_endpoint`] opens a port, and [`accept`] takes a connection from it
-//! together with the caller's identity. [`client_endpoint`], [`dial`] and [`dial_any`] make a
-//! connection. [`explain()`] says why one ended.
+//! [`server_endpoint`] opens a port, and [`accept`] returns a connection with the caller's
+//! identity. [`client_endpoint`], [`dial`] and [`dial_any`] open connections. [`explain()`] reports
+//! why a connection was closed. Reconnecting is left to the caller.
 //!
-//! **Always:** both ends show a certificate of the same cluster in the handshake (TLS 1.3). On the
-//! port between nodes both are nodes ([`PortKind`]). Sessions are not resumed and early data is
-//! refused, so every connection is judged anew. Every buffer has a limit, and received bytes never
-//! cause a panic.
+//! Both ends present a certificate of the same cluster in the TLS 1.3 handshake, and on the peer
+//! port both must be nodes ([`PortKind`]). Session resumption and 0-RTT are disabled, so every
+//! connection is fully verified. Every buffer is bounded, and received bytes never cause a panic.
 //!
-//! **Left out:** reconnecting, and revocation lists. In TLS 1.3 the dialler is connected before the
-//! other side has judged its certificate. A refusal therefore shows as the error of the first read.
+//! In TLS 1.3 the dialer's handshake completes before the server has verified its certificate, so a
+//! rejection surfaces as an error on the first read.
 
 #![warn(missing_docs)]
 
@@ -42,10 +40,10 @@ pub use endpoint::{
     accept, certificate_of, client_endpoint, dial, dial_any, identity_of, reload, server_endpoint,
 };
 pub use explain::{Disconnect, explain};
-/// The connections and streams of `quinn` 0.11, with all that they can do.
+/// Re-exports of the connection and stream types of `quinn` 0.11.
 pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 
-/// Parts that a node and the client library share; no part of the crate's public surface.
+/// Internals shared by the node and the client library. Not part of the public API.
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
     endpoint::{CONNECTIONS_MAX_DEFAULT, unreachable},
@@ -74,7 +72,7 @@ impl From<Closing> for quinn::VarInt {
 }
 
 impl PortKind {
-    /// The protocol name in the handshake.
+    /// The ALPN protocol name of this kind of port.
     pub fn alpn(self) -> &'static [u8] {
         match self {
             PortKind::Peer => PEER_ALPN,
@@ -86,34 +84,34 @@ impl PortKind {
 impl fmt::Display for PortKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            PortKind::Peer => "port for nodes",
-            PortKind::Client => "port for clients",
+            PortKind::Peer => "peer port",
+            PortKind::Client => "client port",
         })
     }
 }
 
-/// Why another process could not be reached, or was lost. Each message is one line for an operator.
+/// Why a connection could not be established, or was lost. Each message is a single line.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another process has the port.
+    /// Another process is using the port.
     #[error("UDP address {addr} is in use: stop the other process or choose another address")]
     AddressInUse {
         /// The address.
         addr: SocketAddr,
     },
-    /// The operating system refuses a socket.
+    /// The operating system failed to open a socket.
     #[error("cannot open UDP address {addr}: {source}")]
     Bind {
         /// The address.
         addr: SocketAddr,
-        /// Why not.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// TLS cannot be set up with these credentials.
     #[error("cannot set up TLS: {0}")]
     Tls(String),
-    /// The address cannot be dialled.
+    /// The address cannot be dialed.
     #[error("cannot dial {addr}: {reason}")]
     Dial {
         /// The address.
@@ -121,106 +119,104 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
-    /// A name without an address.
-    #[error("cannot find {address}: {source}")]
+    /// A host name could not be resolved to a usable address.
+    #[error("cannot resolve {address}: {source}")]
     Unresolved {
         /// `HOST:PORT`.
         address: String,
-        /// The reason.
+        /// The resolver's error.
         source: io::Error,
     },
-    /// The socket is for IPv4 and the address for IPv6, or the other way round.
+    /// The socket is IPv4 and the address is IPv6, or vice versa.
     #[error(
-        "cannot reach {addr} from {local}, which is of the other family: listen on [::], which has \
-         both"
+        "cannot reach {addr} from {local}, because their address families differ: listen on [::] \
+         to use both IPv4 and IPv6"
     )]
     OtherFamily {
-        /// The dialled address.
+        /// The address that was dialed.
         addr: SocketAddr,
-        /// The address of the socket.
+        /// The local address of the socket.
         local: SocketAddr,
     },
     /// The machine has no route to the address.
-    #[error("no way leads from this machine to {addr}: {source}")]
+    #[error("no route to {addr}: {source}")]
     NoRoute {
         /// The address.
         addr: SocketAddr,
-        /// The system's reason.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// None of a node's addresses works.
+    /// Every address of a node failed. Holds the error for each address.
     #[error("{}", .0.iter().map(Error::to_string).collect::<Vec<_>>().join("; "))]
     Nowhere(Vec<Error>),
-    /// The machine reports that no process has this port.
-    #[error("nothing listens at {addr}: is the node running, and is this its address?")]
+    /// The host reported that nothing is listening on the port.
+    #[error("nothing is listening at {addr}: is the node running, and is this its address?")]
     NothingListening {
         /// The address.
         addr: SocketAddr,
     },
-    /// No answer came in time.
-    #[error(
-        "no answer from {addr} in time: the machine is down, or a firewall stops UDP on the way"
-    )]
+    /// The handshake timed out.
+    #[error("timed out connecting to {addr}: the machine is down, or a firewall is blocking UDP")]
     TimedOut {
         /// The address.
         addr: SocketAddr,
     },
-    /// This side refuses the certificate of the other one.
-    #[error("not connected to {addr}: {rejection}")]
+    /// This side rejected the peer's certificate.
+    #[error("cannot connect to {addr}: {rejection}")]
     Rejected {
         /// The address.
         addr: SocketAddr,
-        /// The problem of its certificate.
+        /// Why the certificate was rejected.
         rejection: Rejection,
     },
-    /// The connection failed for another reason, or ended.
+    /// The connection failed for another reason, or was closed.
     #[error("connection with {addr}: {disconnect}")]
     Disconnected {
-        /// The other side.
+        /// The peer's address.
         addr: SocketAddr,
-        /// The reason.
+        /// Why the connection was closed.
         disconnect: Disconnect,
     },
-    /// The connection ended under a stream.
-    #[error("the connection ended: {0}")]
+    /// The connection was closed while a stream was in use.
+    #[error("connection lost: {0}")]
     Lost(Disconnect),
-    /// The other side ended this stream.
-    #[error("the other side gave up the stream with code {code}{}", stream_code_words(*.code))]
+    /// The peer reset or stopped the stream.
+    #[error("the peer aborted the stream with code {code}{}", stream_code_words(*.code))]
     StreamEnded {
-        /// Its reason, as agreed between the two programs.
+        /// The application-defined error code.
         code: u64,
     },
     /// The stream ended in the middle of a frame.
     #[error("the stream ended in the middle of a frame")]
     Truncated,
-    /// The other side greets in versions of the protocol that are unknown here.
-    #[error("{}", .0.disagreement("the other side", "this side"))]
+    /// The peer's handshake offers no protocol version that this side supports.
+    #[error("{}", .0.disagreement("the peer", "this side"))]
     OtherVersions(Versions),
-    /// The bytes are no frame. The connection is of no further use.
+    /// The bytes received are not a valid frame. The connection is unusable.
     #[error(transparent)]
     Malformed(#[from] Malformed),
-    /// The connection has no certificate with an identity.
+    /// The peer has no certificate with a valid identity.
     #[error("the certificate of {addr} {problem}")]
     Identity {
-        /// The other side.
+        /// The peer's address.
         addr: SocketAddr,
-        /// The problem.
+        /// What is wrong with the certificate.
         problem: Problem,
     },
 }
 
 impl Error {
-    /// One error for several.
+    /// Combines several errors into one.
     fn of_all(mut errors: Vec<Error>) -> Error {
         if errors.len() == 1 { errors.remove(0) } else { Error::Nowhere(errors) }
     }
 }
 
-/// The meaning of the codes with which a node ends a stream.
+/// Describes the codes with which a node aborts a stream, as a message suffix.
 fn stream_code_words(code: u64) -> &'static str {
     match u32::try_from(code) {
-        Ok(STREAM_NOT_TAKEN) => ": its answers waited too long and nothing of them was taken",
-        Ok(STREAM_HALF_FRAME) => ": a request was not whole in time",
+        Ok(STREAM_NOT_TAKEN) => ": its responses were not read in time",
+        Ok(STREAM_HALF_FRAME) => ": a request was not received completely in time",
         _ => "",
     }
 }

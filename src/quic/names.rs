@@ -1,10 +1,8 @@
-//! Dials `HOST:PORT`: all addresses of the name are tried, and the first that answers wins.
+//! Resolves `HOST:PORT` and dials all its addresses, using the first that responds.
 //!
-//! **Always:** IPv6 and IPv4 take turns, and attempts run beside each other (RFC 8305, 4 and 5). So
-//! a dead address costs a quarter of a second and not a timeout. Addresses that the socket cannot
-//! send to are left out.
-//!
-//! **Left out:** a time limit, which the caller sets.
+//! Attempts alternate between IPv6 and IPv4 and run concurrently (Happy Eyeballs, RFC 8305, 4 and
+//! 5), so a dead address costs 250 ms rather than a timeout. Addresses that the socket cannot send
+//! to are skipped. The caller must apply the overall timeout.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -20,19 +18,19 @@ use super::{Error, PortKind, dial};
 use crate::pki::Credentials;
 use crate::proto::address::check_resolved;
 
-/// The time between the starts of two attempts, unless the earlier one fails before (RFC 8305, 8).
+/// The delay between starting two attempts, unless the earlier one fails first (RFC 8305, 8).
 const STAGGER: Duration = Duration::from_millis(250);
-/// Addresses of one name that are tried.
+/// The maximum number of addresses tried per host name.
 const ADDRESSES_MAX: usize = 16;
-/// Names that are looked up at the same time; each takes a thread.
+/// The maximum number of concurrent DNS lookups, each of which uses a thread.
 const LOOKUPS_MAX: usize = 64;
 static LOOKUPS: Semaphore = Semaphore::const_new(LOOKUPS_MAX);
 
-/// Dials the node of this name at all of these addresses, the best guess first. Returns the
-/// connection and the address that worked.
+/// Dials a node at each of `addresses`, in order of preference. Returns the first connection and
+/// the address that succeeded.
 ///
 /// # Errors
-/// The errors of all addresses, as one error.
+/// The combined errors of all addresses.
 pub async fn dial_anywhere(
     endpoint: &Endpoint,
     addresses: &[String],
@@ -48,18 +46,18 @@ pub async fn dial_anywhere(
     dialled.await.map_err(|errors| Error::of_all(errors.into_iter().flatten().collect()))
 }
 
-/// The addresses of `HOST:PORT` to which the endpoint can send, in the order in which they are to
-/// be tried; at least one.
+/// Resolves `HOST:PORT` to a non-empty list of addresses that the endpoint can send to, in the
+/// order in which to try them.
 ///
 /// # Errors
-/// [`Error::Unresolved`] for a name that has none, [`Error::OtherFamily`] if the endpoint can send
-/// to none.
+/// [`Error::Unresolved`] if the name has no usable address, [`Error::OtherFamily`] if the endpoint
+/// cannot send to any of its addresses.
 pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAddr>, Error> {
     let failed = |source| Error::Unresolved { address: address.to_owned(), source };
     let mut found = look_up(address).await.map_err(failed)?;
     found.retain(|addr| check_resolved(*addr).is_ok());
     let Some(&first) = found.first() else {
-        return Err(failed(io::Error::other("it has no address that can be dialled")));
+        return Err(failed(io::Error::other("it has no address that can be dialed")));
     };
     let local = endpoint.local_addr().map_err(failed)?;
     found.retain(|addr| can_send(local, *addr));
@@ -71,11 +69,11 @@ pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAdd
     Ok(ordered)
 }
 
-/// Starts an attempt at each place, one after the other. Returns the result of the first that
-/// succeeds, and drops the others.
+/// Starts a staggered attempt for each candidate. Returns the first success, and cancels the other
+/// attempts.
 ///
 /// # Errors
-/// All errors, in the order of the places.
+/// The errors of all attempts, in the order of the candidates.
 pub fn race<'a, P, T, E, F>(
     places: &'a [P],
     attempt: impl Fn(&'a P) -> F + Copy + Send + Sync + 'a,
@@ -92,7 +90,7 @@ where
         let mut own = pin!(async { attempt(first).await.inspect_err(|_| has_failed.notify_one()) });
         let mut others = pin!(async {
             if !later.is_empty() {
-                // Whichever comes first.
+                // Start the next attempt after the delay, or as soon as this one fails.
                 let _ = timeout(STAGGER, has_failed.notified()).await;
             }
             race(later, attempt).await
@@ -114,8 +112,8 @@ where
     })
 }
 
-/// Asks the system, on a thread of its own that no task joins. A look-up that hangs cannot be
-/// cancelled, and must not keep the process from ending.
+/// Runs the system resolver on a detached thread, because a hung lookup cannot be canceled and must
+/// not keep the process from exiting.
 async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -125,7 +123,7 @@ async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
     let address = address.to_owned();
     thread::Builder::new().name("lookup".to_owned()).spawn(move || {
         let _place = place;
-        // The caller may have given up.
+        // The caller may have canceled the lookup.
         let _ = answer.send(ask_system(&address));
     })?;
     answered.await.map_err(io::Error::other)?
@@ -139,15 +137,14 @@ fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
     address.to_socket_addrs().map(Iterator::collect)
 }
 
-/// Whether a socket at `local` can send to `addr`: one for IPv4 sends to IPv4, one on `[::]` to
-/// both.
+/// Whether a socket at `local` can send to `addr`: the address families must match, unless the
+/// socket is dual-stack (`[::]`).
 fn can_send(local: SocketAddr, addr: SocketAddr) -> bool {
     let (local, addr) = (local.ip().to_canonical(), addr.ip().to_canonical());
     local.is_ipv4() == addr.is_ipv4() || local.is_ipv6() && local.is_unspecified()
 }
 
-/// The same addresses with alternating families, beginning with the family of the first (RFC 8305,
-/// 4).
+/// Interleaves IPv6 and IPv4 addresses, starting with the first address's family (RFC 8305, 4).
 fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_first = found.first().is_some_and(SocketAddr::is_ipv6);
     let (one, other): (Vec<_>, Vec<_>) =

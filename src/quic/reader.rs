@@ -1,7 +1,7 @@
-//! Reads a stream and returns batches of frames.
+//! Reads frames from a stream in batches.
 //!
-//! **Always:** one read takes all bytes that have arrived, and returns all frames that are
-//! complete. So the next stage is woken once per batch and not once per frame.
+//! Each read takes all bytes that have arrived and returns all complete frames, so the next stage
+//! is woken once per batch rather than once per frame.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -17,11 +17,11 @@ use super::half_frames::HalfFrames;
 use super::{Error, explain};
 use crate::proto::frame::{Frame, FrameDecoder};
 
-/// Chunks of the stream that one read takes: more than arrive in one turn of quinn.
+/// The maximum chunks per read: more than quinn delivers in one iteration of its driver.
 const CHUNKS_MAX: usize = 256;
-/// Chunks that one read of a quiet stream takes.
+/// The maximum chunks per read on a mostly idle stream.
 const QUIET_CHUNKS_MAX: usize = 4;
-/// Shorter incomplete frames are not counted.
+/// Partial frames smaller than this are not counted against the memory limit.
 const COUNTED_BYTES_MIN: usize = 1 << 10;
 
 /// Reads frames from a stream.
@@ -33,54 +33,54 @@ pub struct FrameReader {
     halves: Option<Halves>,
 }
 
-/// The incomplete frame of a reader, as others see it.
+/// The memory accounting and progress tracking of a reader's partial frame.
 #[derive(Debug)]
 struct Halves {
     connection: Arc<HalfFrames>,
-    /// Bytes that are counted there.
+    /// The bytes currently counted in `connection`.
     counted: usize,
     progress: Arc<Progress>,
-    /// The time for which the rest of the incomplete frame was waited for, ...
+    /// The time spent so far waiting for the rest of the current partial frame.
     waits: Duration,
-    /// ... and the size of the last complete frame which came in parts.
+    /// The time spent waiting for the rest of the most recently completed frame.
     waited: Duration,
 }
 
-/// The progress of a reader, for observers.
+/// A reader's progress, which other tasks poll to detect a stalled frame.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Twice the number of complete frames, and one more if another one has begun.
+    /// Twice the number of complete frames, plus one if a partial frame is pending.
     frames: AtomicU64,
 }
 
 impl Progress {
-    /// The number of the incomplete frame; `None` between two frames.
+    /// The sequence number of the pending partial frame; `None` between frames.
     pub fn half_frame(&self) -> Option<u64> {
         let frames = self.frames.load(Ordering::Relaxed);
         (frames % 2 == 1).then_some(frames / 2)
     }
 
-    /// Sets the number of complete frames, and whether another one has begun.
+    /// Sets the number of complete frames, and whether a partial frame is pending.
     pub(crate) fn set(&self, whole: u64, has_begun: bool) {
         self.frames.store(2 * whole + u64::from(has_begun), Ordering::Relaxed);
     }
 }
 
 impl FrameReader {
-    /// A reader that refuses frames longer than `frame_bytes_max` (header included).
+    /// Creates a reader that rejects frames longer than `frame_bytes_max`, including the header.
     pub fn new(stream: RecvStream, frame_bytes_max: usize) -> FrameReader {
         let decoder = FrameDecoder::new(frame_bytes_max);
         FrameReader { stream, decoder, chunks: vec![Bytes::new(); CHUNKS_MAX], halves: None }
     }
 
-    /// For a stream that is mostly quiet. It takes 8 KiB less memory.
+    /// Shrinks the reader for a mostly idle stream, which saves 8 KiB.
     #[must_use]
     pub fn quiet(mut self) -> FrameReader {
         self.chunks = vec![Bytes::new(); QUIET_CHUNKS_MAX];
         self
     }
 
-    /// A reader for a connection whose incomplete frames are limited.
+    /// Creates a reader whose partial frames count toward the connection's memory limit.
     pub fn limited(
         stream: RecvStream,
         frame_bytes_max: usize,
@@ -91,31 +91,31 @@ impl FrameReader {
         FrameReader { halves: Some(halves), ..FrameReader::new(stream, frame_bytes_max) }
     }
 
-    /// The reader's progress. Without a limit it does not change.
+    /// The reader's progress. Only a [`FrameReader::limited`] reader updates it.
     pub fn progress(&self) -> Arc<Progress> {
         self.halves.as_ref().map(|halves| Arc::clone(&halves.progress)).unwrap_or_default()
     }
 
-    /// How long the other side took for the rest of a frame that it had begun, if the last read has
-    /// completed one. Only a limited reader measures it.
+    /// Returns and resets the time spent waiting for the rest of the last completed frame. Only a
+    /// [`FrameReader::limited`] reader measures it.
     pub fn take_waited(&mut self) -> Duration {
         self.halves.as_mut().map(|halves| std::mem::take(&mut halves.waited)).unwrap_or_default()
     }
 
-    /// From now on frames up to this length are accepted, header included.
+    /// Changes the maximum frame size, including the header.
     pub fn set_frame_bytes_max(&mut self, frame_bytes_max: usize) {
         self.decoder.set_frame_bytes_max(frame_bytes_max);
     }
 
-    /// Waits until at least one frame is complete, and appends all complete ones to `frames`.
-    /// `false` means that the stream has ended between two frames and nothing was appended.
+    /// Waits for at least one complete frame, and appends all complete frames to `frames`. Returns
+    /// `false` if the stream ended at a frame boundary and nothing was appended.
     ///
-    /// Cancel safe: what was read before is kept for the next call.
+    /// Cancel safe: bytes that were already read are kept for the next call.
     ///
     /// # Errors
-    /// [`Error::Malformed`] or [`Error::Truncated`] for a stream that is no sequence of frames;
-    /// earlier frames are appended. [`Error::Lost`] or [`Error::StreamEnded`] if it was aborted.
-    /// The reader is then of no use.
+    /// [`Error::Malformed`] or [`Error::Truncated`] for invalid framing, after appending any
+    /// earlier frames. [`Error::Lost`] or [`Error::StreamEnded`] if the stream was aborted. The
+    /// reader is unusable after an error.
     pub async fn read_batch(&mut self, frames: &mut Vec<Frame>) -> Result<bool, Error> {
         let before = frames.len();
         while frames.len() == before {
@@ -126,7 +126,7 @@ impl FrameReader {
                 };
             };
             for chunk in &mut self.chunks[..count] {
-                // Taken, since a chunk that stays here would pin its receive buffer.
+                // Take the chunk, because leaving it here would pin its receive buffer.
                 self.decoder.push(&std::mem::take(chunk));
             }
             while let Some(frame) = self.decoder.next_frame()? {
@@ -139,14 +139,13 @@ impl FrameReader {
         Ok(true)
     }
 
-    /// Takes everything that has arrived, once there is room. The check for room and the read
-    /// happen at the same moment. Otherwise many streams with new bytes could exceed the limit
-    /// together.
+    /// Reads everything that has arrived, once the memory limit allows it. The limit is checked in
+    /// the same poll as the read, because otherwise many ready streams could exceed it together.
     async fn read_chunks(&mut self) -> Result<Option<usize>, ReadError> {
         let FrameReader { stream, decoder, chunks, halves } = self;
         let mut read = pin!(stream.read_chunks(chunks));
         loop {
-            // Between two frames nobody owes anything.
+            // Time spent waiting between frames is not the sender's delay.
             let since = (halves.is_some() && decoder.half_bytes() > 0).then(Instant::now);
             let polled = poll_fn(|context| {
                 let held = decoder.half_bytes();
@@ -172,17 +171,17 @@ impl FrameReader {
         }
     }
 
-    /// Tells the other side that no more will be read.
+    /// Tells the peer to stop sending on this stream.
     pub fn stop(mut self, code: u32) {
-        // Fails only if the stream has ended already.
+        // Fails only if the stream is already closed.
         let _ = self.stream.stop(code.into());
     }
 }
 
 impl Halves {
-    /// Counts complete frames, and the bytes that are held of the next.
+    /// Records newly completed frames, and the buffered bytes of the next frame.
     fn count(&mut self, whole: usize, half_bytes: usize) {
-        // A few bytes are not worth the work, and the number of streams bounds them.
+        // Small amounts are not worth counting, and the stream limit bounds their total.
         let held = if half_bytes < COUNTED_BYTES_MIN { 0 } else { half_bytes };
         self.connection.count(self.counted, held);
         self.counted = held;
@@ -206,7 +205,7 @@ fn read_error(error: ReadError) -> Error {
     match error {
         ReadError::ConnectionLost(lost) => Error::Lost(explain(&lost)),
         ReadError::Reset(code) => Error::StreamEnded { code: code.into_inner() },
-        // None of these occurs in ordered reads without early data.
+        // None of these can occur with ordered reads and without 0-RTT.
         ReadError::ClosedStream | ReadError::IllegalOrderedRead | ReadError::ZeroRttRejected => {
             Error::Truncated
         }

@@ -1,4 +1,4 @@
-//! The limits and times of the QUIC transport, for each kind of port.
+//! QUIC transport parameters (windows, limits and timeouts) for each kind of port.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -14,41 +14,39 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::congestion::{Bounded, CEILING_BYTES_MAX};
 use super::{Error, PortKind};
 
-/// Every path carries datagrams of this size (RFC 9000, 14.1).
+/// The datagram size that every path must support (RFC 9000, 14.1).
 const MTU_BYTES_MIN: u16 = 1200;
-/// The limit of discovery. quinn passes ten segments to the kernel at once. Ten times more than
-/// 6550 do not fit into one call, and all of them would be lost.
+/// The upper bound of MTU discovery. quinn passes ten segments to the kernel per call, and segments
+/// above 6550 bytes would exceed the size limit of a call, losing all ten.
 const MTU_BYTES_MAX: u16 = 6500;
-/// The kernel's buffer for the socket of an endpoint. Cubic loses packets with the default of 212
-/// kB.
+/// The kernel buffer size of an endpoint's socket. With the default of 212 kB, Cubic loses packets.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// One stream of a client. A slowly read scan costs a node no more than this.
+/// The receive window of a client stream, which bounds what a slowly read scan costs a node.
 const CLIENT_STREAM_WINDOW_BYTES: u32 = 256 << 10;
-/// One stream between nodes, enough for a long path. `congestion` limits the bytes in flight by the
-/// distance.
+/// The receive window of a peer stream, sized for high-latency paths. `congestion` limits the bytes
+/// in flight according to the RTT.
 const PEER_STREAM_WINDOW_BYTES: u32 = CEILING_BYTES_MAX as u32;
-/// The bytes that a connection to the peer port may send before its other end has proved to be a
-/// member.
+/// The receive window of an incoming peer connection until the peer has proved to be a member.
 const STRANGER_WINDOW_BYTES: u32 = 1 << 20;
-/// The most memory of a peer connection in each direction. Entries and a snapshot each fill their
-/// stream's window, and a heartbeat must still fit.
+/// The send and receive window of a peer connection. Log entries and a snapshot can each fill a
+/// stream's window, and heartbeats must still get through.
 const PEER_WINDOW_BYTES: u32 = 2 * PEER_STREAM_WINDOW_BYTES + (4 << 20);
-/// The window that a client grants to the connection with a node.
+/// The connection window that a client grants to a node.
 const CLIENT_WINDOW_BYTES: u32 = 2 << 20;
-/// The window that a node grants to a client's connection at first: a few of the largest datagrams.
-/// There are many such connections. The server widens the window once it knows the client, as far
-/// as there is memory.
+/// The initial connection window that a node grants to a client: a few full-size datagrams, because
+/// there are many such connections. The server widens it after authenticating the client, if memory
+/// allows.
 pub const CLIENT_WINDOW_BYTES_MIN: u32 = 16 << 10;
-/// Streams of a client at the same time, without the streams of its watches. quinn keeps a slot for
-/// each permitted stream, so only few are permitted.
+/// The maximum concurrent streams of a client connection, excluding watch streams. It is small
+/// because quinn allocates a slot for each permitted stream.
 pub const CLIENT_STREAMS_MAX: u32 = 32;
-/// Snapshots and forwarded writes.
+/// The maximum bidirectional streams per peer, which carry snapshots and forwarded writes.
 const PEER_BIDI_STREAMS_MAX: u32 = 32;
 const PEER_UNI_STREAMS_MAX: u32 = 16;
 
 const _: () = assert!(MTU_BYTES_MAX <= 6550);
 
-/// The transport of one connection to or from a port of this kind.
+/// The transport configuration of a connection to or from a port of this kind.
 pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig> {
     let mut config = TransportConfig::default();
     let mut discovery = MtuDiscoveryConfig::default();
@@ -72,7 +70,7 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig
                 .keep_alive_interval(Some(Duration::from_millis(500)));
         }
         PortKind::Client => {
-            // A server opens no streams towards a client.
+            // A server never opens streams to a client.
             let streams_max = if is_dialler { 0 } else { CLIENT_STREAMS_MAX };
             let window = if is_dialler { CLIENT_WINDOW_BYTES } else { CLIENT_WINDOW_BYTES_MIN };
             config
@@ -90,12 +88,12 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig
     Arc::new(config)
 }
 
-/// The other end of a connection to the peer port is a member, and gets the full window.
+/// Grants the full receive window to a peer that has proved to be a member.
 pub fn widen(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(PEER_WINDOW_BYTES));
 }
 
-/// Handshake limits of a port.
+/// Limits the pending handshakes of a port.
 pub(super) fn limit_handshakes(config: &mut quinn::ServerConfig) {
     config
         .max_incoming(256)
@@ -104,8 +102,8 @@ pub(super) fn limit_handshakes(config: &mut quinn::ServerConfig) {
         .migration(false);
 }
 
-/// Settings of an endpoint. With a `secret` that survives a restart, connections of the earlier
-/// process are reset at once. Without it, they wait for their idle timeout.
+/// The endpoint configuration. With a `secret` that is stable across restarts, connections to the
+/// previous process are reset immediately instead of waiting for their idle timeout.
 pub(super) fn endpoint(secret: Option<&[u8; 32]>) -> Result<EndpointConfig, Error> {
     let mut config = EndpointConfig::default();
     config
@@ -120,7 +118,7 @@ pub(super) fn endpoint(secret: Option<&[u8; 32]>) -> Result<EndpointConfig, Erro
     Ok(config)
 }
 
-/// The key by which an endpoint with this secret recognises its own connection ids.
+/// Derives the key with which an endpoint recognizes its own connection IDs.
 pub(super) fn id_key(secret: &[u8; 32]) -> u64 {
     let mut key = [0; 8];
     let signed = sign(&Key::new(HMAC_SHA256, secret), b"quicraft connection id");
@@ -128,7 +126,7 @@ pub(super) fn id_key(secret: &[u8; 32]) -> u64 {
     u64::from_le_bytes(key)
 }
 
-/// A UDP socket with big buffers; one on `[::]` takes IPv4 too.
+/// Binds a UDP socket with large buffers. A socket on `[::]` also accepts IPv4.
 ///
 /// # Errors
 /// [`Error::AddressInUse`], [`Error::Bind`].
@@ -138,7 +136,7 @@ pub fn bind(addr: SocketAddr, is_server: bool) -> Result<UdpSocket, Error> {
         if addr.is_ipv6() {
             socket.set_only_v6(false)?;
         }
-        // The kernel silently cuts this to net.core.rmem_max. The check below finds that out.
+        // The kernel silently caps this at net.core.rmem_max, which the check below detects.
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         let granted = socket.recv_buffer_size()?;

@@ -1,8 +1,8 @@
-//! Ends a connection together with its certificate.
+//! Closes a connection when the peer's certificate is no longer valid.
 //!
-//! A handshake judges a certificate once. The connection may last longer than the other side's
-//! certificate, or than the trust in the authority that issued it. [`while_valid`] then ends it,
-//! with a reason that the other side shows.
+//! The handshake verifies a certificate only once, but a connection may outlive the certificate or
+//! the trust in its CA. [`while_valid`] then closes the connection, with a reason that the peer can
+//! display.
 
 use std::time::{Duration, SystemTime};
 
@@ -16,28 +16,28 @@ use crate::proto::closing::Closing;
 use crate::tls::{self, Keyring, Outlived};
 
 impl Outlived {
-    /// Ends the connection and tells the other end the reason.
+    /// Closes the connection, and sends this reason to the peer.
     pub fn close(&self, connection: &Connection) {
         connection.close(Closing::Outlived.into(), self.to_string().as_bytes());
     }
 }
 
-/// Whether the connection must end now, judged by these credentials.
+/// Revalidates the peer's certificate. Returns the reason if the connection must be closed.
 pub fn outlived(connection: &Connection, credentials: &Credentials) -> Option<Outlived> {
     tls::outlived(&chain_of(connection), credentials)
 }
 
-/// Returns when the connection must end.
+/// Completes when the peer's certificate is no longer valid.
 pub async fn outlives(connection: &Connection, keyring: &Keyring) -> Outlived {
     chain_outlives(&chain_of(connection), keyring).await
 }
 
-/// Returns when a connection must end whose other end has shown this chain, if it has shown one.
+/// Completes when a certificate chain is no longer valid. Never completes for an empty chain.
 pub async fn chain_outlives(chain: &[CertificateDer<'_>], keyring: &Keyring) -> Outlived {
     let Ok(certificate) = tls::certificate(chain) else { return std::future::pending().await };
     let end = certificate.not_after + tls::LAST_SECOND;
     let mut judged = keyring.current();
-    // The handshake may have begun with former credentials.
+    // The handshake may have used earlier credentials.
     let mut outlived = tls::outlived(chain, &judged);
     loop {
         if let Some(outlived) = outlived {
@@ -45,7 +45,7 @@ pub async fn chain_outlives(chain: &[CertificateDer<'_>], keyring: &Keyring) -> 
         }
         let left = end.duration_since(SystemTime::now()).unwrap_or_default();
         tokio::select! {
-            // Not in one sleep, because the machine may sleep too, or its clock may be changed.
+            // Sleep in steps, because the machine may be suspended or its clock may be changed.
             () = sleep(left.min(LOOK_EVERY) + Duration::from_millis(1)) => {}
             () = keyring.changed(&judged) => {}
         }
@@ -55,8 +55,7 @@ pub async fn chain_outlives(chain: &[CertificateDer<'_>], keyring: &Keyring) -> 
     }
 }
 
-/// Runs `work` on a connection while the other end's certificate is valid, and then ends the
-/// connection.
+/// Runs `work`, and closes the connection if the peer's certificate becomes invalid first.
 pub async fn while_valid(
     connection: &Connection,
     keyring: &Keyring,
@@ -65,11 +64,11 @@ pub async fn while_valid(
     tokio::select! {
         () = work => {}
         outlived = outlives(connection, keyring) => {
-            tracing::info!("a connection ends: {outlived}");
+            tracing::info!("closing a connection: {outlived}");
             outlived.close(connection);
         }
     }
 }
 
-/// How long a wrong clock may go unnoticed.
+/// The maximum interval between expiry checks, which bounds how long a clock change is missed.
 const LOOK_EVERY: Duration = Duration::from_secs(600);

@@ -1,18 +1,17 @@
-//! Sends frames of many callers with as few writes of a stream as possible.
+//! Batches the frames of many callers into as few stream writes as possible.
 //!
-//! Callers append encoded frames to a queue under a short lock and never wait. One driver takes all
-//! queued frames and hands them to QUIC in one call. So the cost of a wake-up and of a datagram is
-//! paid per batch.
+//! Callers append encoded frames to a queue under a short lock and never wait. One driver passes
+//! all queued frames to QUIC in a single call, so wakeups and datagrams are amortized per batch.
 //!
-//! **Always:**
-//! - Bytes leave in the order of the pushes. Each push is whole: no frame of another caller is
-//!   inside it.
-//! - `queued_bytes` counts the bytes that QUIC has not taken yet, also those that the driver holds.
-//!   A push at or above the limit is refused with [`PushError::Full`] and changes nothing. One push
-//!   may exceed the limit, so that any frame fits somewhere.
-//! - The driver ends once the queue is closed (or all handles are gone), and everything is sent and
-//!   acknowledged. It also ends when the stream or connection fails, or when it is dropped. From
-//!   then on pushes give [`PushError::Closed`].
+//! # Invariants
+//!
+//! - Bytes are sent in push order, and pushes are never interleaved.
+//! - `queued_bytes` counts all bytes that QUIC has not accepted, including the driver's batch. At
+//!   or above the limit, a push fails with [`PushError::Full`] and has no effect. A single push may
+//!   exceed the limit, so that a frame of any size can be sent.
+//! - The driver exits once the queue is closed (or all handles are dropped) and all data is
+//!   acknowledged, or when the stream fails or the driver is dropped. Later pushes fail with
+//!   [`PushError::Closed`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -26,31 +25,31 @@ use super::Error;
 use super::explain::{stop_outcome, write_error};
 use super::meter::Meter;
 
-/// Longest piece given to QUIC: window space is freed only when a whole one is acknowledged.
+/// The largest chunk passed to QUIC, which frees window space only per fully acknowledged chunk.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
-/// Shorter shared bodies are copied, because a chunk of their own costs more.
+/// Shared bodies smaller than this are copied, which is cheaper than a separate chunk.
 const SHARED_BYTES_MIN: usize = 4 << 10;
-/// First allocation of a batch.
+/// The minimum initial capacity of a batch.
 const BATCH_BYTES_MIN: usize = 512;
 
-/// Why a push was refused; nothing of it was queued.
+/// Why a push failed. Nothing was queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PushError {
-    /// The other side reads too slowly: try again later, or give up the connection.
-    #[error("too much is waiting to be sent: the other side reads too slowly")]
+    /// The peer reads too slowly: retry later, or close the connection.
+    #[error("the send queue is full: the peer reads too slowly")]
     Full,
-    /// Nothing more is sent on this stream.
+    /// The stream is closed.
     #[error("the stream is closed")]
     Closed,
 }
 
-/// A handle to push frames; clones push to the same stream.
+/// A handle for queuing frames. Clones write to the same stream.
 #[derive(Clone, Debug)]
 pub struct FrameWriter {
     handles: Arc<Handles>,
 }
 
-/// The task that writes; exactly one per stream.
+/// Writes the queued frames to the stream. There is exactly one driver per stream.
 #[derive(Debug)]
 pub struct WriterDriver {
     shared: Arc<Shared>,
@@ -60,11 +59,11 @@ pub struct WriterDriver {
 struct Shared {
     limit_bytes: usize,
     queue: Mutex<Queue>,
-    /// Signalled when the queue was empty and is not, and when it is closed.
+    /// Notified when the queue becomes non-empty or is closed.
     wake: Notify,
-    /// Signalled when the stream is to end at once.
+    /// Notified when the stream must be reset immediately.
     aborted: Notify,
-    /// Signalled when the queue is as short as a waiting task needs, and when it is closed.
+    /// Notified when the queue drops below a waiter's threshold or is closed.
     room: Notify,
     /// Counts the queued bytes.
     meter: Option<Arc<Meter>>,
@@ -73,36 +72,36 @@ struct Shared {
 #[derive(Debug, Default)]
 struct Queue {
     chunks: VecDeque<Bytes>,
-    /// Behind all chunks: new frames are appended here.
+    /// The buffer to which new frames are appended. It is sent after all `chunks`.
     tail: Vec<u8>,
-    /// The length of the last batch's tail, which is allocated for the next.
+    /// The size of the previous tail, used as the initial capacity of the next.
     tail_bytes_hint: usize,
     queued_bytes: usize,
-    /// A task waits until less than this is queued.
+    /// Waiters are woken when fewer than this many bytes are queued.
     room_below: usize,
-    /// Bytes that QUIC has taken, in all.
+    /// The total number of bytes that QUIC has accepted.
     taken_bytes: u64,
-    /// The longest time in which QUIC took nothing.
+    /// The longest time for which QUIC accepted no bytes.
     longest_wait: Duration,
     is_closed: bool,
-    /// The stream is reset with this code.
+    /// If set, the error code with which to reset the stream.
     abort: Option<u32>,
 }
 
-/// Closes the queue when the last handle goes.
+/// Closes the queue when the last `FrameWriter` is dropped.
 #[derive(Debug)]
 struct Handles {
     shared: Arc<Shared>,
 }
 
 impl FrameWriter {
-    /// A queue with a limit, and the driver that empties it: spawn [`WriterDriver::drive`] and keep
-    /// its handle.
+    /// Creates a bounded queue and its driver. The caller must spawn [`WriterDriver::drive`] and
+    /// keep the task's handle.
     pub fn new(limit_bytes: usize) -> (FrameWriter, WriterDriver) {
         FrameWriter::with(limit_bytes, None)
     }
 
-    /// A queue whose bytes are counted by `meter`.
+    /// Like [`FrameWriter::new`], but also counts the queued bytes in `meter`.
     pub fn metered(limit_bytes: usize, meter: Arc<Meter>) -> (FrameWriter, WriterDriver) {
         FrameWriter::with(limit_bytes, Some(meter))
     }
@@ -115,21 +114,21 @@ impl FrameWriter {
         (FrameWriter { handles }, WriterDriver { shared })
     }
 
-    /// Lets `encode` append frames to the next batch. It runs under the lock, so it must only
-    /// append.
+    /// Calls `encode` to append frames to the next batch. `encode` runs under the queue's lock, and
+    /// must only append.
     ///
     /// # Errors
-    /// [`PushError`]; `encode` is then not called.
+    /// [`PushError`], in which case `encode` is not called.
     pub fn push(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), PushError> {
         self.with_queue(|queue| {
             queue.append(encode);
         })
     }
 
-    /// Queues `header` and `body`, the body without a copy (unless it is small).
+    /// Queues `header` and `body`, without copying the body unless it is small.
     ///
     /// # Errors
-    /// [`PushError`]; nothing is then queued.
+    /// [`PushError`], in which case nothing is queued.
     pub fn push_shared(&self, header: &[u8], mut body: Bytes) -> Result<(), PushError> {
         if body.len() < SHARED_BYTES_MIN {
             return self.push(|buffer| {
@@ -147,35 +146,34 @@ impl FrameWriter {
         })
     }
 
-    /// Bytes that QUIC has not taken yet.
+    /// The number of bytes that QUIC has not accepted yet.
     pub fn queued_bytes(&self) -> usize {
         self.handles.shared.lock().map_or(0, |queue| queue.queued_bytes)
     }
 
-    /// Bytes that may be queued before `limit_bytes` are; none if the stream has ended.
+    /// The bytes that can be queued before reaching `limit_bytes`; 0 if the stream is closed.
     pub fn room_bytes(&self, limit_bytes: usize) -> usize {
         let queue = self.handles.shared.lock().filter(|queue| !queue.is_closed);
         queue.map_or(0, |queue| limit_bytes.saturating_sub(queue.queued_bytes))
     }
 
-    /// Whether nothing more is sent on this stream.
     pub fn is_closed(&self) -> bool {
         self.handles.shared.is_closed()
     }
 
-    /// Bytes that QUIC has taken since the beginning. If the number stays the same, the other side
-    /// reads nothing.
+    /// The total number of bytes that QUIC has accepted. It stops growing if the peer stops
+    /// reading.
     pub fn taken_bytes(&self) -> u64 {
         self.handles.shared.lock().map_or(0, |queue| queue.taken_bytes)
     }
 
-    /// The longest time since the last call in which the other side took nothing.
+    /// Returns and resets the longest time for which the peer accepted no data.
     pub fn take_longest_wait(&self) -> Duration {
         let queue = self.handles.shared.lock();
         queue.map(|mut queue| std::mem::take(&mut queue.longest_wait)).unwrap_or_default()
     }
 
-    /// Waits until less than `bytes` are queued, or the stream has ended.
+    /// Waits until fewer than `bytes` are queued, or the stream is closed.
     pub async fn room(&self, bytes: usize) {
         let shared = &self.handles.shared;
         loop {
@@ -191,7 +189,7 @@ impl FrameWriter {
         }
     }
 
-    /// Ends the stream at once. Queued frames are dropped, and the other side gets the code.
+    /// Resets the stream immediately with an error code, discarding queued frames.
     pub fn abort(&self, code: u32) {
         let shared = &self.handles.shared;
         if let Some(mut queue) = shared.lock() {
@@ -201,16 +199,16 @@ impl FrameWriter {
         shared.close();
     }
 
-    /// Ends the stream after the queued frames.
+    /// Finishes the stream once the queued frames are sent.
     pub fn close(&self) {
         self.handles.shared.close();
     }
 
-    /// Runs `push` on an open queue with room and wakes the driver if it sleeps.
+    /// Runs `push` if the queue is open and not full, and wakes the driver if it is idle.
     fn with_queue(&self, push: impl FnOnce(&mut Queue)) -> Result<(), PushError> {
         let shared = &self.handles.shared;
         let Some(mut queue) = shared.lock() else {
-            // After a panic no push wakes the driver, so this does.
+            // The lock is poisoned, so no push will succeed. Wake the driver so that it exits.
             shared.wake.notify_one();
             return Err(PushError::Closed);
         };
@@ -224,7 +222,7 @@ impl FrameWriter {
         push(&mut queue);
         let must_wake = was_empty && !queue.is_empty();
         if let Some(meter) = &shared.meter {
-            // Under the lock, so that the driver removes only counted bytes.
+            // Add under the lock, so that the driver never removes bytes that were not yet counted.
             meter.add(queue.queued_bytes - before);
         }
         drop(queue);
@@ -242,19 +240,18 @@ impl Drop for Handles {
 }
 
 impl WriterDriver {
-    /// Writes everything that is pushed to `stream` until the queue is closed. Then finishes the
-    /// stream and waits until the other side has received everything. Dropping the future earlier
-    /// resets the stream.
+    /// Writes all pushed frames to `stream` until the queue is closed, then finishes the stream and
+    /// waits until the peer has received everything. Dropping the future early resets the stream.
     ///
     /// # Errors
-    /// [`Error::Lost`] or [`Error::StreamEnded`] if the connection or the other side ended it.
+    /// [`Error::Lost`] if the connection closes, [`Error::StreamEnded`] if the stream is aborted.
     pub async fn drive(self, mut stream: SendStream) -> Result<(), Error> {
         let mut guard = ResetOnDrop { stream: &mut stream, is_armed: true, code: 0 };
         let mut batch = VecDeque::new();
         let mut stopped = Box::pin(guard.stream.stopped());
         loop {
-            // Checked before taking: nothing is pushed after the queue is closed, so an empty queue
-            // is then the end.
+            // Check before taking: nothing is pushed after the queue is closed, so an empty queue
+            // then means that everything has been written.
             let is_closed = self.shared.is_closed();
             if let Some(code) = self.shared.abort_code() {
                 guard.code = code;
@@ -266,7 +263,7 @@ impl WriterDriver {
                     let written = tokio::select! {
                         biased;
                         written = guard.stream.write_chunks(chunks) => written,
-                        // The code is read at the top of the loop.
+                        // The abort code is handled at the top of the loop.
                         () = self.shared.aborted.notified() => break,
                     };
                     let written = written.map_err(write_error)?;
@@ -282,7 +279,7 @@ impl WriterDriver {
                 }
             }
         }
-        // Fails only if the other side has stopped it, which `stopped` reports too.
+        // Fails only if the peer has stopped the stream, which `stopped` also reports.
         let _ = guard.stream.finish();
         let outcome = stop_outcome(stopped.await);
         guard.is_armed = false;
@@ -290,7 +287,7 @@ impl WriterDriver {
     }
 }
 
-/// The end of the driver closes the queue, and drops everything in it.
+/// Dropping the driver closes the queue and discards its contents.
 impl Drop for WriterDriver {
     fn drop(&mut self) {
         if let Some(mut queue) = self.shared.lock() {
@@ -303,7 +300,7 @@ impl Drop for WriterDriver {
     }
 }
 
-/// A dropped stream counts as finished. An interrupted one must not look complete.
+/// Resets an interrupted stream, which quinn would otherwise finish as if it were complete.
 struct ResetOnDrop<'a> {
     stream: &'a mut SendStream,
     is_armed: bool,
@@ -313,15 +310,15 @@ struct ResetOnDrop<'a> {
 impl Drop for ResetOnDrop<'_> {
     fn drop(&mut self) {
         if self.is_armed {
-            // Fails only if it has ended already.
+            // Fails only if the stream is already closed.
             let _ = self.stream.reset(VarInt::from_u32(self.code));
         }
     }
 }
 
 impl Shared {
-    /// `None` after a panic in some `encode`. Half a frame may be queued, so nothing more may be
-    /// sent.
+    /// Returns `None` if an `encode` callback has panicked. A partial frame may then be queued, so
+    /// nothing more may be sent.
     fn lock(&self) -> Option<MutexGuard<'_, Queue>> {
         self.queue.lock().ok()
     }
@@ -342,7 +339,7 @@ impl Shared {
         self.lock().is_none_or(|queue| queue.is_closed)
     }
 
-    /// Moves everything that is queued to `batch`, which is empty. `false` if nothing is queued.
+    /// Moves all queued data into the empty `batch`. Returns false if nothing was queued.
     fn take(&self, batch: &mut VecDeque<Bytes>) -> bool {
         let Some(mut queue) = self.lock() else { return false };
         queue.seal();
@@ -386,7 +383,7 @@ impl Queue {
         }
     }
 
-    /// Makes chunks of the tail.
+    /// Splits the tail into chunks and appends them to the queue.
     fn seal(&mut self) {
         if self.tail.is_empty() {
             return;

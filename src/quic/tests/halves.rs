@@ -1,4 +1,4 @@
-//! Long frames on many streams, while the limit for incomplete ones is reached.
+//! Tests of large frames on many streams while the partial-frame memory limit is reached.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use tokio::time::timeout;
 use super::*;
 use crate::proto::frame::{FrameKind, encode_frame};
 
-/// Enough for the frames of one connection, and far more than its window.
+/// Large enough for the frames of one connection, and much larger than its window.
 const LIMIT_BYTES: usize = 256 << 10;
 const STREAMS: usize = 4;
 const BODY_BYTES: usize = 60_000;
 const FRAMES: usize = 6;
 
-/// Sends frames on all streams of each connection at once.
+/// Sends frames concurrently on all streams of each connection.
 async fn send_all(connections: usize, meter: Arc<Meter>) {
     let mut tasks = JoinSet::new();
     for _ in 0..connections {
@@ -39,7 +39,7 @@ async fn send(pair: Arc<Pair>) {
         send.write_all(&frame).await.unwrap();
     }
     send.finish().unwrap();
-    // The connection lives until the other end has everything.
+    // Keep the connection alive until the peer has received everything.
     send.stopped().await.unwrap();
 }
 
@@ -48,7 +48,7 @@ async fn read(pair: Arc<Pair>, half_frames: Arc<HalfFrames>, meter: Arc<Meter>) 
     let mut reader = FrameReader::limited(receive, 2 * BODY_BYTES, half_frames);
     let mut frames = Vec::new();
     while reader.read_batch(&mut frames).await.unwrap() {
-        // The limit, one connection beyond it, and the little that each may always hold.
+        // The bound covers the limit, one overdraft, and each connection's small allowance.
         assert!(meter.bytes() <= 6 * LIMIT_BYTES, "{} bytes", meter.bytes());
     }
     assert_eq!(frames.len(), FRAMES);
@@ -59,7 +59,7 @@ async fn long_frames_get_complete_while_others_hold_the_limit() {
     let meter = Meter::new(LIMIT_BYTES);
     meter.add(LIMIT_BYTES);
     let sent = timeout(Duration::from_secs(60), send_all(1, Arc::clone(&meter)));
-    sent.await.expect("the connection's window is full of bytes that nobody reads");
+    sent.await.expect("deadlock: unread bytes fill the connection's window");
     assert_eq!(meter.bytes(), LIMIT_BYTES);
 }
 
@@ -67,6 +67,6 @@ async fn long_frames_get_complete_while_others_hold_the_limit() {
 async fn long_frames_on_many_connections_of_one_client_get_complete() {
     let meter = Meter::new(LIMIT_BYTES);
     let sent = timeout(Duration::from_secs(60), send_all(9, Arc::clone(&meter)));
-    sent.await.expect("no connection gets a frame complete");
+    sent.await.expect("deadlock: no connection completes a frame");
     assert_eq!(meter.bytes(), 0);
 }

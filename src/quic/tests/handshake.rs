@@ -1,4 +1,4 @@
-//! Which certificates are accepted on which port.
+//! Tests of which certificates are accepted on which port.
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
@@ -92,8 +92,8 @@ async fn clusters_of_one_name_and_two_authorities_do_not_mix() {
     assert_eq!(rejection(dialled), Rejection::ForeignAuthority);
     assert!(port.accepted.await.unwrap().is_err());
 
-    // The same if only the dialled node objects: the dialler trusts the other authority, and has a
-    // certificate of ours.
+    // The connection also fails if only the server objects: the dialer trusts the server's CA, but
+    // presents a certificate from another CA.
     let port = open(PortKind::Peer, &theirs.credentials("n1"));
     let mut credentials = ours.credentials("n2");
     credentials.trust = theirs.credentials("n2").trust;
@@ -232,7 +232,7 @@ async fn a_restart_is_noticed_at_once_with_a_lasting_secret() {
             death.await.unwrap();
             (server, connection)
         });
-        // The tasks that would send a goodbye end first.
+        // Drop the runtime first, so that no task can send a close frame.
         drop(runtime);
         drop(open);
     });

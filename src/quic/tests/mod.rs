@@ -1,4 +1,4 @@
-//! Both ends on loopback: accepted and refused connections, and the frames on them.
+//! Loopback tests of accepted and rejected connections, and of the frames sent on them.
 
 mod halves;
 mod handshake;
@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 
-/// An authority with nodes `n1` and `n2` and the client `alice`.
+/// A CA with the nodes `n1` and `n2` and the client `alice`.
 struct Cluster {
     dir: TempDir,
     authority: Authority,
@@ -38,7 +38,7 @@ impl Cluster {
         Credentials::load(self.dir.path(), name).unwrap()
     }
 
-    /// Credentials that `load` would refuse or `quicraft cert` would not make.
+    /// Credentials that `load` would reject or `quicraft cert` would not issue.
     fn odd_credentials(&self, uri: &str, usages: &[rcgen::ExtendedKeyUsagePurpose]) -> Credentials {
         let read = |file: &str| fs::read(self.dir.path().join(file)).unwrap();
         let text = |file: &str| String::from_utf8(read(file)).unwrap();
@@ -59,7 +59,7 @@ impl Cluster {
     }
 }
 
-/// A port of `n1`, and the outcome of the first connection to it.
+/// A listening endpoint, and the outcome of the first connection to it.
 struct Port {
     endpoint: Endpoint,
     addr: SocketAddr,
@@ -81,7 +81,7 @@ fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-/// Two connected ends.
+/// Both ends of a connection.
 struct Pair {
     dialler: Connection,
     acceptor: Connection,
@@ -101,7 +101,7 @@ async fn connect_to(kind: PortKind, name: &str) -> Pair {
     Pair { dialler, acceptor, _endpoints: [endpoint, port.endpoint] }
 }
 
-/// The refusal, as the dialler learns of it.
+/// The reason for a rejection, as the dialer sees it.
 async fn refusal(dialled: Result<Connection, Error>) -> Disconnect {
     match dialled {
         Ok(connection) => explain(&connection.closed().await),

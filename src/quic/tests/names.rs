@@ -1,4 +1,4 @@
-//! Dialling a name with several addresses.
+//! Tests of dialing a host name that has several addresses.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// Names that only tests know. `two.test` has an address of each family. `dead.test` has three
-/// addresses where tests put silent sockets, and then that of this machine. A lookup of
-/// `hangs.test` takes longer than any test.
+/// A mock resolver. `two.test` has one address of each family. `dead.test` has three addresses
+/// where tests bind unresponsive sockets, followed by localhost. A lookup of `hangs.test` takes
+/// longer than any test.
 pub(crate) fn look_up(address: &str) -> Option<Vec<SocketAddr>> {
     let (name, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
@@ -29,7 +29,7 @@ pub(crate) fn look_up(address: &str) -> Option<Vec<SocketAddr>> {
     }
 }
 
-/// Sockets that never answer, at the first addresses of `dead.test`.
+/// Binds unresponsive sockets at the first three addresses of `dead.test`.
 fn silent(port: u16) -> Vec<std::net::UdpSocket> {
     (1..=3).map(|host| bind([127, 9, 0, host], port)).collect()
 }
@@ -56,7 +56,7 @@ fn port() -> Port {
 
 #[tokio::test]
 async fn the_family_that_answers_wins_whatever_the_socket_is_of() {
-    // An endpoint that only dials has both families. The port of a node on 127.0.0.1 has one.
+    // A dial-only endpoint is dual-stack, whereas a node's endpoint on 127.0.0.1 is IPv4 only.
     let credentials = CLUSTER.with(|cluster| cluster.credentials("n2"));
     let of_node =
         server_endpoint(PortKind::Peer, loopback(), &credentials, None, &Default::default());
@@ -70,7 +70,7 @@ async fn the_family_that_answers_wins_whatever_the_socket_is_of() {
     let error = resolve(&of_node, "[::1]:7101").await.unwrap_err().to_string();
     assert!(error.contains("[::1]:7101") && error.contains("listen on [::]"), "{error}");
     let error = resolve(&of_node, "any.test:7101").await.unwrap_err().to_string();
-    assert!(error.contains("no address that can be dialled"), "{error}");
+    assert!(error.contains("no address that can be dialed"), "{error}");
 }
 
 #[tokio::test]
@@ -90,7 +90,7 @@ async fn all_that_went_wrong_is_told() {
     let error = dial_names(&endpoint, &["two.test", "gone.test"], closed).await;
     let error = error.unwrap_err().to_string();
     assert!(error.contains(&format!("127.0.0.1:{closed}")), "{error}");
-    assert!(error.contains("cannot find gone.test"), "{error}");
+    assert!(error.contains("cannot resolve gone.test"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Frames arrive as they were sent.
+//! Tests that frames arrive intact and in order.
 
 use bytes::Bytes;
 
@@ -9,8 +9,8 @@ const FRAME_BYTES_MAX: usize = 8 << 20;
 const LIMIT_BYTES: usize = 1 << 20;
 
 impl Pair {
-    /// A stream with a driver at one end and a reader at the other. The reader's stream exists from
-    /// the first bytes on.
+    /// Opens a stream and spawns its writer's driver. The peer sees the stream only once the first
+    /// bytes arrive.
     async fn writer(&self, limit_bytes: usize) -> (FrameWriter, JoinHandle<Result<(), Error>>) {
         let stream = self.dialler.open_uni().await.unwrap();
         let (writer, driver) = FrameWriter::new(limit_bytes);
@@ -21,7 +21,7 @@ impl Pair {
         FrameReader::new(self.acceptor.accept_uni().await.unwrap(), FRAME_BYTES_MAX)
     }
 
-    /// The result of reading `bytes` as a whole stream.
+    /// Sends `bytes` as an entire stream, and returns the result of reading it.
     async fn read_raw(&self, bytes: &[u8]) -> Result<bool, Error> {
         let mut stream = self.dialler.open_uni().await.unwrap();
         stream.write_all(bytes).await.unwrap();
@@ -57,7 +57,7 @@ async fn ten_thousand_frames_arrive_in_order() {
                 tokio::task::yield_now().await;
             }
         }
-        // The last handle goes here: that closes the stream.
+        // Dropping the last handle here closes the stream.
     });
     let frames = read_all(pair.reader().await).await.unwrap();
     assert_eq!(frames.len(), 10_000);
@@ -101,8 +101,7 @@ async fn a_slow_reader_fills_the_queue_and_frees_it() {
     let (writer, driver) = pair.writer(LIMIT_BYTES).await;
     let body = Bytes::from(vec![1; 100_000]);
     let header = encode_header(FrameKind::Reply, 0, body.len());
-    // The other side does not read, so the windows bound QUIC's part, and the limit bounds the
-    // queue.
+    // The peer does not read, so flow control bounds QUIC's buffers and the limit bounds the queue.
     let mut pushed = 0;
     let mut full_in_a_row = 0;
     while full_in_a_row < 1000 {
@@ -114,7 +113,7 @@ async fn a_slow_reader_fills_the_queue_and_frees_it() {
                 tokio::task::yield_now().await;
             }
         }
-        assert!(pushed < 1000, "nothing bounds the queue");
+        assert!(pushed < 1000, "the queue is unbounded");
     }
     assert!(writer.queued_bytes() <= LIMIT_BYTES + body.len() + header.len());
     writer.close();
