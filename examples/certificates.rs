@@ -1,4 +1,4 @@
-//! A cluster's authority, certificates of two roles, and a connection between them.
+//! Creates a CA, issues a node and a client certificate, and connects the two over mutual TLS.
 //!
 //! `cargo run --example certificates` needs no cluster.
 
@@ -58,7 +58,7 @@ async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
 
     if let Some(text) = draw_token() {
         std::fs::write(dir.join("token"), &text)?;
-        // Others may not read it.
+        // `Token::load` rejects a file that others can read.
         std::fs::set_permissions(dir.join("token"), Permissions::from_mode(0o600))?;
         assert!(Token::load(&dir.join("token"))?.is(&text) && token_digest(text) != [0; 32]);
     }
@@ -70,16 +70,16 @@ fn show(certificate: &Certificate) -> Result<(), Box<dyn Error>> {
     println!("{serial} for {hosts:?}, {:?}", not_after.duration_since(*not_before)?);
     println!("client {}, server {}", certificate.is_for_clients, certificate.is_for_servers);
     match &certificate.subject {
-        Subject::Authority { cluster } => println!("the authority of {cluster}"),
+        Subject::Authority { cluster } => println!("the CA of {cluster}"),
         Subject::Leaf(Identity { cluster, who: Who::Node { name } }) => {
-            println!("node {name} of {cluster}, called {}", node_dns_name(cluster, name));
+            println!("node {name} of {cluster}, DNS name {}", node_dns_name(cluster, name));
         }
         Subject::Leaf(Identity { cluster, who: Who::Client { name, role } }) => {
             let may = match role {
                 Role::ReadOnly => "reads",
                 Role::ReadWrite => "reads and writes",
-                Role::Admin => "changes the members, too",
-                _ => "has a role of later",
+                Role::Admin => "administers the cluster",
+                _ => "has an unknown role",
             };
             println!("{name} of {cluster} {may}, for {:?} days", certificate.ends_in_days());
         }
@@ -112,14 +112,14 @@ async fn connect(node: &Credentials, app: &Credentials) -> Result<(), Box<dyn Er
     assert_eq!(certificate_of(&any)?.identity()?, &identity_of(&named)?);
     for caller in accepts.await? {
         let (connection, caller) = caller?;
-        println!("{caller} came by {kind}, {} bytes of ALPN", kind.alpn().len());
+        println!("{caller} connected to the {kind}, {} bytes of ALPN", kind.alpn().len());
         connection.close(0_u32.into(), b"done");
     }
-    println!("the end: {}", explain(&named.closed().await));
+    println!("disconnected: {}", explain(&named.closed().await));
     let (old, new) = (Versions { min: 1, max: 1 }, Versions { min: 1, max: 2 });
     assert!(old.common(new) == Some(1) && Versions::at_start_of(&old.to_bytes())? == old);
-    println!("{}", old.disagreement("this one", "that one"));
-    // Nodes have a port among themselves.
+    println!("{}", old.disagreement("this side", "the peer"));
+    // The peer port uses a different ALPN name than the client port.
     assert_ne!(PortKind::Peer.alpn(), kind.alpn());
     Ok(())
 }

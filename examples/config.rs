@@ -1,6 +1,6 @@
-//! Follows the configuration of a service: reads it, and then hears of each change.
+//! Keeps a service's configuration up to date: reads it once, then watches for changes.
 //!
-//! `cargo run --example config`, beside a running cluster.
+//! Run `cargo run --example config` against a running cluster.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ async fn main() -> Result<(), Error> {
     let writer = tokio::spawn(change(client.clone()));
 
     let (mut config, revision) = read(&client).await?;
-    println!("it begins with {config:?}");
+    println!("initial config: {config:?}");
     let mut changes = client.watch(prefix("config/")).since(revision + 1).start().await?;
     while !config.contains_key("config/stop") {
         match changes.next().await {
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Error> {
                     None => config.remove(&name),
                 };
             }
-            // This program was away for longer than the history reaches.
+            // The changes that this watch missed have been compacted, so start over.
             Err(Error::Compacted { .. }) => {
                 let revision;
                 (config, revision) = read(&client).await?;
@@ -37,13 +37,13 @@ async fn main() -> Result<(), Error> {
             Err(error) => return Err(error),
         }
     }
-    println!("it ends with {config:?}");
+    println!("final config: {config:?}");
     writer.await.map_err(|error| Error::Local(error.to_string()))??;
     client.close().await;
     Ok(())
 }
 
-/// The configuration and its revision.
+/// Reads the configuration and returns it with its revision.
 async fn read(client: &Client) -> Result<(BTreeMap<String, String>, u64), Error> {
     let mut rows = client.scan(ScanRequest::prefix("config/")).await?;
     let mut config = BTreeMap::new();
@@ -54,7 +54,7 @@ async fn read(client: &Client) -> Result<(BTreeMap<String, String>, u64), Error>
     Ok((config, rows.finish().await?.revision))
 }
 
-/// Somebody else changes it.
+/// Simulates another process that updates the configuration.
 async fn change(client: Client) -> Result<(), Error> {
     client.put("config/color", "green").await?;
     client.delete("config/size").await?;

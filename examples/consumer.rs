@@ -1,7 +1,7 @@
 //! Calls the service of `examples/provider.rs` ten times on one connection.
 //!
-//! `cargo run --example consumer -- 127.0.0.1:7788 certs client` calls with the certificate
-//! `client.crt`.
+//! `cargo run --example consumer -- 127.0.0.1:7788 certs
+//! client` authenticates with the certificate `client.crt`.
 
 use std::error::Error;
 use std::path::Path;
@@ -32,17 +32,17 @@ async fn main() -> ExitCode {
 }
 
 async fn run(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Error>> {
-    let address = address.parse().map_err(|_| format!("{address} is no IP:PORT"))?;
+    let address = address.parse().map_err(|_| format!("{address} is not a valid IP:PORT"))?;
     let credentials = Credentials::load(Path::new(certs), name)?;
     let endpoint = client_endpoint()?;
-    // Any node of the cluster may answer. `dial` insists on one by its name.
+    // Accept any node of the cluster. Use `dial` to require a specific node.
     let connection = dial_any(&endpoint, address, &credentials).await?;
 
     for number in 1..=CALLS {
         let question = format!("{number} {number}");
         match call(&connection, &question).await {
             Ok(answer) => println!("{question} = {answer}"),
-            // A provider that refuses this certificate says so after the handshake.
+            // If the provider rejects our certificate, that surfaces only after the handshake.
             Err(error) => {
                 let ended = connection.close_reason().map(|reason| explain(&reason).to_string());
                 return Err(ended.unwrap_or_else(|| error.to_string()).into());
@@ -55,7 +55,7 @@ async fn run(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Error
     Ok(())
 }
 
-/// One call is one stream: the question, then the answer.
+/// Makes one call on its own stream: sends the request, then reads the response.
 async fn call(connection: &Connection, question: &str) -> Result<String, Box<dyn Error>> {
     let (mut send, mut receive) = connection.open_bi().await?;
     send.write_all(question.as_bytes()).await?;

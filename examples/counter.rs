@@ -1,6 +1,6 @@
-//! Many tasks append to one key. Kill the leader meanwhile: each append is there exactly once.
+//! Many tasks append to one key. Each append is applied exactly once, even if you kill the leader.
 //!
-//! `cargo run --example counter`, beside a running cluster.
+//! Run `cargo run --example counter` against a running cluster.
 
 use quicraft::client::{Client, Error, Options};
 
@@ -29,7 +29,7 @@ async fn main() -> Result<(), Error> {
     }
 
     let counted = client.get("counter").await?.map_or(0, |value| value.bytes.len());
-    println!("{counted} of {} appends are there", TASKS * APPENDS);
+    println!("{counted} of {} appends were applied", TASKS * APPENDS);
     client.close().await;
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! Two candidates lead one after the other, and an observer sees both.
+//! Leader election: two candidates become the leader in turn, and an observer sees both.
 //!
-//! `cargo run --example election`, beside a running cluster.
+//! Run `cargo run --example election` against a running cluster.
 
 use quicraft::client::{Client, Error};
 
@@ -13,7 +13,7 @@ async fn main() -> Result<(), Error> {
     let ann = client.elect("boss", "ann").await?;
     println!("{} leads", String::from_utf8_lossy(&leaders.next().await?.value));
 
-    // Bob waits until Ann resigns. He would also lead if her process ended.
+    // Bob waits until Ann resigns. He would also be elected if her process exited.
     let bob = tokio::spawn({
         let client = client.clone();
         async move { client.elect("boss", "bob").await }

@@ -1,6 +1,6 @@
-//! What a program can learn from an error, and what it can do then.
+//! Shows the information in each error, and how a program can respond to it.
 //!
-//! `cargo run --example errors`, beside a running cluster.
+//! Run `cargo run --example errors` against a running cluster.
 
 use std::net::UdpSocket;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ async fn main() -> Result<(), Error> {
     own_service().map_err(|error| Error::Local(error.to_string()))
 }
 
-/// A service of one's own finds its port taken, and misses a certificate.
+/// Triggers errors in a custom service: a port that is in use, and a missing certificate.
 fn own_service() -> Result<(), Box<dyn std::error::Error>> {
     let credentials = pki::Credentials::load("certs".as_ref(), "client")?;
     let taken = UdpSocket::bind("127.0.0.1:0")?;
@@ -44,44 +44,44 @@ fn own_service() -> Result<(), Box<dyn std::error::Error>> {
 fn advice(error: &Error) -> String {
     match error {
         Error::Invalid { reason } | Error::ScanBroken { reason } => format!("because: {reason}"),
-        Error::KeyInvalid { bytes } => format!("{bytes} bytes are none or too many"),
+        Error::KeyInvalid { bytes } => format!("a key of {bytes} bytes is empty or too long"),
         Error::TooLarge { limit } => format!("at most {limit} bytes"),
         Error::KeyMissing | Error::LeaseUnknown => "write it again".into(),
         Error::ConditionFailed { found } => format!("read again: it is {found:?}"),
-        Error::Compacted { oldest } => format!("read from {oldest} on"),
+        Error::Compacted { oldest } => format!("read from revision {oldest} or later"),
         Error::BeforeHistory { oldest, ago } => format!("the oldest, {oldest}, is {ago:?} old"),
         Error::FutureRevision { newest } => format!("the newest is {newest}"),
-        Error::LeaseExists | Error::TooManyLeases => "take another, or end some".into(),
+        Error::LeaseExists | Error::TooManyLeases => "use another ID, or revoke some leases".into(),
         Error::LevelTooLow { level, needed } => format!("upgrade all nodes: {level} to {needed}"),
         Error::NoSpace => "free some space".into(),
-        Error::Denied { role } => format!("{role} may not do it"),
+        Error::Denied { role } => format!("the role {role} lacks permission"),
         Error::Timeout { may_have_happened, last } => format!("{may_have_happened}, {last:?}"),
-        Error::Unknown => "look whether the write happened".into(),
+        Error::Unknown => "check whether the write was applied".into(),
         Error::ResultsLost { revision } => format!("read what was written at {revision}"),
-        Error::Lost | Error::Closed => "begin again".into(),
+        Error::Lost | Error::Closed => "start over".into(),
         other => of_the_way(other),
     }
 }
 
-/// Errors of the way to a cluster.
+/// Describes the errors of connecting to a cluster.
 fn of_the_way(error: &Error) -> String {
     match error {
-        Error::Endpoint { endpoint, reason } => format!("{endpoint} is none: {reason}"),
+        Error::Endpoint { endpoint, reason } => format!("{endpoint} is invalid: {reason}"),
         Error::Credentials(reason) | Error::Local(reason) => reason.clone(),
-        Error::Unreachable { tried } => format!("{} addresses do not answer", tried.len()),
-        Error::Rejected { address, reason } => format!("{address} refuses: {reason}"),
+        Error::Unreachable { tried } => format!("{} addresses are unreachable", tried.len()),
+        Error::Rejected { address, reason } => format!("rejected at {address}: {reason}"),
         Error::OtherVersions { address, theirs } => {
-            format!("{address} speaks up to {}", theirs.max)
+            format!("{address} supports versions up to {}", theirs.max)
         }
         Error::OtherCluster { address, found, known } => format!("{address}: {found}, not {known}"),
         Error::WrongNode { address, asked, found } => format!("{address}: {found}, not {asked}"),
-        Error::NoSuchNode { node_id } => format!("there is no {node_id}"),
-        Error::Protocol { node_id, what } => format!("{node_id} misunderstands: {what}"),
-        _ => "a later version says more".into(),
+        Error::NoSuchNode { node_id } => format!("there is no node {node_id}"),
+        Error::Protocol { node_id, what } => format!("protocol error from {node_id}: {what}"),
+        _ => "an unknown error".into(),
     }
 }
 
-/// Errors of [`quic`], for a service of one's own.
+/// Describes the errors of [`quic`], for a custom service.
 fn of_a_connection(error: &quic::Error) -> String {
     use quic::Error as E;
     match error {
@@ -101,20 +101,20 @@ fn of_a_connection(error: &quic::Error) -> String {
         E::Malformed(malformed) => malformed.to_string(),
         E::StreamEnded { code } => code.to_string(),
         E::Tls(reason) => reason.clone(),
-        E::Truncated => "the other side has ended".into(),
-        _ => "a later version says more".into(),
+        E::Truncated => "the stream was truncated".into(),
+        _ => "an unknown error".into(),
     }
 }
 
 fn of_a_rejection(rejection: &quic::Rejection) -> String {
     use quic::Rejection as R;
     match rejection {
-        R::ForeignAuthority | R::OutOfTime | R::Revoked => "take another certificate".into(),
+        R::ForeignAuthority | R::OutOfTime | R::Revoked => "use another certificate".into(),
         R::Invalid(reason) => reason.clone(),
         R::NotANode { found } | R::OtherCluster { found } => found.clone(),
         R::WrongNode { expected, found } => format!("{found}, not {expected}"),
         R::Problem(problem) => of_a_certificate(problem),
-        _ => "a later version says more".into(),
+        _ => "an unknown error".into(),
     }
 }
 
@@ -123,14 +123,14 @@ fn of_an_end(end: &quic::Disconnect) -> String {
     match end {
         D::Busy | D::Restarted | D::TimedOut | D::ClosedHere => "connect again".into(),
         D::CertificateMissing | D::CertificateExpired | D::CertificateForeign => "renew it".into(),
-        D::CertificateNotAllowed | D::WrongPort => "that port is for others".into(),
-        D::CertificateRevoked => "ask for another one".into(),
+        D::CertificateNotAllowed | D::WrongPort => "use the other port".into(),
+        D::CertificateRevoked => "request a new certificate".into(),
         D::CertificateBad { alert } => alert.to_string(),
         D::RefusedHere { reason, alert } => format!("{reason}, {alert}"),
         D::Closed { code, reason } => format!("{reason}, {code}"),
         D::OtherVersions(theirs) => theirs.to_string(),
         D::Protocol(reason) => reason.clone(),
-        _ => "a later version says more".into(),
+        _ => "an unknown error".into(),
     }
 }
 
@@ -139,14 +139,14 @@ fn of_a_certificate(problem: &pki::Problem) -> String {
     match problem {
         P::Name(text) | P::Role(text) | P::Uri(text) => text.clone(),
         P::Uris(count) => count.to_string(),
-        P::Encoding => "it is damaged".into(),
+        P::Encoding => "it is corrupt".into(),
         P::Usage(usage) => (*usage).to_owned(),
         P::Kind { expected, found } => format!("{found}, not {expected}"),
-        _ => "a later version says more".into(),
+        _ => "an unknown error".into(),
     }
 }
 
-/// Errors of [`pki`], for a program that makes certificates.
+/// Describes the errors of [`pki`], for a program that issues certificates.
 fn of_files(error: &pki::Error) -> String {
     use pki::Error as E;
     match error {
@@ -164,8 +164,8 @@ fn of_files(error: &pki::Error) -> String {
         E::KeyMismatch { certificate, key } => format!("{certificate:?} and {key:?}"),
         E::Foreign { path, authority, left_out } => format!("{path:?}{authority:?}{left_out}"),
         E::Revoked { path } => format!("{path:?} was revoked"),
-        E::Expired { path, not_after } => format!("{path:?} ended {not_after}"),
-        E::NotYetValid { path, not_before } => format!("{path:?} begins {not_before}"),
-        _ => "a later version says more".into(),
+        E::Expired { path, not_after } => format!("{path:?} expired on {not_after}"),
+        E::NotYetValid { path, not_before } => format!("{path:?} is valid from {not_before}"),
+        _ => "an unknown error".into(),
     }
 }

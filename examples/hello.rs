@@ -1,6 +1,6 @@
-//! Connects to the cluster of `quicraft cluster` and does one of everything.
+//! Connects to a local cluster and runs each basic operation once.
 //!
-//! `cargo run --example hello`, beside a running `cargo run --release -- cluster`.
+//! Start `cargo run --release -- cluster`, then run `cargo run --example hello`.
 
 use quicraft::client::{Client, Error, Options, ScanRequest};
 
@@ -24,7 +24,7 @@ async fn main() -> Result<(), Error> {
     }
 
     let deleted = client.delete("greeting").await?;
-    println!("deleted at revision {}, it was there: {}", deleted.revision, deleted.existed);
+    println!("deleted at revision {}, existed: {}", deleted.revision, deleted.existed);
     client.close().await;
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! Three workers count together. Each reads the counter and writes the next number under a lock, so
-//! no number is lost.
+//! Three workers increment a shared counter. Each read-modify-write runs under a distributed lock,
+//! so no update is lost.
 //!
-//! `cargo run --example lock`, beside a running cluster. Start it twice: both count on.
+//! Run `cargo run --example lock` against a running cluster. Two instances can run concurrently.
 
 use quicraft::client::{Client, Error, key};
 
@@ -36,8 +36,8 @@ async fn count(client: &Client) -> Result<(), Error> {
     let text = value.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
     let next = text.and_then(|text| text.parse::<u32>().ok()).unwrap_or(0) + 1;
 
-    // If this process was stopped for long, another one has the lock by now. Nothing is written
-    // then.
+    // If this process was paused for too long, another one holds the lock by now. The condition
+    // then prevents the write.
     let put = key("count").put(next.to_string());
     let done = client.txn().when(lock.is_mine()).then(put).commit().await?;
     println!("{next}: fencing revision {}, {}", lock.fencing_revision(), done.succeeded);

@@ -1,7 +1,7 @@
-//! A service of one's own over the cluster's QUIC transport: it adds numbers.
+//! A custom service that adds numbers, built on the cluster's QUIC transport.
 //!
 //! `cargo run --example provider -- 127.0.0.1:7788 certs n1` serves with the certificate `n1.crt`.
-//! `examples/consumer.rs` calls it. Each call is a stream: text in, text out.
+//! `examples/consumer.rs` calls it. Each call uses one stream, with a text request and response.
 
 use std::error::Error;
 use std::path::Path;
@@ -30,14 +30,14 @@ async fn main() -> ExitCode {
 }
 
 async fn serve(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Error>> {
-    let address = address.parse().map_err(|_| format!("{address} is no IP:PORT"))?;
+    let address = address.parse().map_err(|_| format!("{address} is not a valid IP:PORT"))?;
     let credentials = Credentials::load(Path::new(certs), name)?;
     let endpoint = server_endpoint(PortKind::Client, address, &credentials, None, &Arc::default())?;
     println!("listening on {}", endpoint.local_addr()?);
 
     while let Some(incoming) = endpoint.accept().await {
         tokio::spawn(async move {
-            // The handshake lets in certificates of this cluster only.
+            // The handshake accepts only certificates of this cluster.
             let (connection, caller) = match accept(incoming).await {
                 Ok(accepted) => accepted,
                 Err(error) => return eprintln!("refused: {error}"),
@@ -50,25 +50,25 @@ async fn serve(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Err
                     }
                 });
             }
-            println!("{caller} is gone");
+            println!("{caller} disconnected");
         });
     }
     Ok(())
 }
 
-/// Reads one call to its end and answers it.
+/// Reads one request to the end of its stream, and sends the response.
 async fn reply(mut answer: SendStream, mut call: RecvStream) -> Result<(), Box<dyn Error>> {
     let call = call.read_to_end(CALL_BYTES_MAX).await?;
     let text = match sum(&String::from_utf8_lossy(&call)) {
         Some(sum) => sum.to_string(),
-        None => "error: send whole numbers with spaces between, such as: 1 2".to_owned(),
+        None => "error: send integers separated by spaces, such as: 1 2".to_owned(),
     };
     answer.write_all(text.as_bytes()).await?;
     answer.finish()?;
     Ok(())
 }
 
-/// `None` for a word that is no number, and for a sum that does not fit.
+/// Returns `None` if a word is not an integer, or if the sum overflows.
 fn sum(numbers: &str) -> Option<i64> {
     numbers.split_whitespace().try_fold(0i64, |sum, number| sum.checked_add(number.parse().ok()?))
 }

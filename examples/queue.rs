@@ -1,6 +1,6 @@
-//! A queue of jobs: several workers take them, and each job is done once.
+//! A work queue: several workers claim jobs, and each job is claimed exactly once.
 //!
-//! `cargo run --example queue`, beside a running cluster.
+//! Run `cargo run --example queue` against a running cluster.
 
 use quicraft::client::{Client, Error, ScanRequest, key};
 
@@ -35,7 +35,7 @@ async fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Takes the first job that no other worker takes meanwhile.
+/// Claims the first job with a compare-and-delete, and retries if another worker was faster.
 async fn take(client: &Client) -> Result<Option<String>, Error> {
     loop {
         let first = ScanRequest { limit: 1, ..ScanRequest::prefix("jobs/") };

@@ -1,6 +1,6 @@
-//! Every call of the client library, one after the other. `examples/errors.rs` has its errors.
+//! A tour of every call in the client library. See `examples/errors.rs` for its errors.
 //!
-//! `cargo run --example tour`, beside a running cluster.
+//! Run `cargo run --example tour` against a running cluster.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -94,7 +94,7 @@ async fn many_keys(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Each condition holds for a key that was never written.
+/// One condition of each kind, for a key that was never written.
 fn conditions(new: &Key) -> [Condition; 6] {
     [
         new.is_missing(),
@@ -164,7 +164,7 @@ async fn changes(client: &Client) -> Result<(), Error> {
 }
 
 async fn leases(client: &Client) -> Result<(), Error> {
-    // This one is kept alive as long as the value lives.
+    // This lease is kept alive automatically until it is closed or dropped.
     let lease = client.lease(Duration::from_secs(10)).await?;
     client.write("tour/a").lease(lease.id()).put("1").await?;
     assert!(lease.is_alive() && lease.safe_until() > Instant::now());
@@ -172,7 +172,7 @@ async fn leases(client: &Client) -> Result<(), Error> {
     lease.close().await?;
     assert_eq!(client.get("tour/a").await?, None);
 
-    // Others are looked after by hand.
+    // The low-level API leaves keep-alives and revocation to the caller.
     let leases = client.leases();
     let (id, ttl) = leases.grant(HOUR).await?;
     assert_eq!((leases.keep(id).await?, leases.keys(id).await?.len()), (ttl, 0));
@@ -181,7 +181,7 @@ async fn leases(client: &Client) -> Result<(), Error> {
     assert!(shown.left_ms > 0 && !leases.list().await?.is_empty());
     assert!(leases.revoke_unused(id).await?);
     leases.grant_as(id, HOUR).await?;
-    println!("leases: {id} ended at revision {}", leases.revoke(id).await?);
+    println!("leases: {id} revoked at revision {}", leases.revoke(id).await?);
     Ok(())
 }
 
@@ -199,9 +199,9 @@ async fn locks(client: &Client) -> Result<(), Error> {
     let leadership = client.elect("tour", "ann").await?;
     assert!(client.try_elect("tour", "bob").await?.is_none());
     leadership.proclaim("ann, again").await?;
-    let leader = client.leader_of("tour").await?.expect("ann leads");
+    let leader = client.leader_of("tour").await?.expect("ann is the leader");
     assert_eq!(client.observe("tour").next().await?.value, leader.value);
-    println!("locks: {:?} leads", leader.value);
+    println!("locks: the leader is {:?}", leader.value);
     leadership.resign().await
 }
 
@@ -217,7 +217,7 @@ async fn history(client: &Client) -> Result<(), Error> {
         bytes += chunk.len() as u64;
     }
     assert_eq!(bytes, length);
-    #[expect(deprecated, reason = "its first name")]
+    #[expect(deprecated, reason = "the former name of `snapshot`")]
     client.save_snapshot().await?;
     Ok(())
 }
@@ -234,7 +234,7 @@ async fn nodes(client: &Client, endpoint: &str) -> Result<(), Error> {
     let looks = client.look_at_all().await;
     assert!(looks.len() == all.len() && looks.iter().all(|look| !look.is_closed));
     for node in client.health().await {
-        println!("{} answers: {}", node.address, node.checks.is_ok());
+        println!("{} is reachable: {}", node.address, node.checks.is_ok());
     }
     for level in LogLevel::ALL {
         let is_loud = matches!(level, LogLevel::Debug | LogLevel::Trace);
@@ -247,7 +247,7 @@ async fn nodes(client: &Client, endpoint: &str) -> Result<(), Error> {
     println!("nodes: {} files, {} and {facts} bytes", files.len(), metrics.len());
     match client.browser_pass().await {
         Ok(pass) => println!("{} for {:?}: {}, {}", pass.url, pass.ttl, pass.token, pass.is_remote),
-        Err(error) => println!("no page: {error}"),
+        Err(error) => println!("no status page: {error}"),
     }
     let new = Manage::Add {
         name: "tour".into(),
@@ -269,11 +269,11 @@ async fn nodes(client: &Client, endpoint: &str) -> Result<(), Error> {
 
 fn show(status: &Status) {
     let role = match status.role {
-        RoleName::Leader => "leads",
-        RoleName::Follower => "follows",
-        RoleName::PreCandidate | RoleName::Candidate => "runs for leader",
-        RoleName::Repairing => "is repaired",
-        _ => "does something of later",
+        RoleName::Leader => "leader",
+        RoleName::Follower => "follower",
+        RoleName::PreCandidate | RoleName::Candidate => "candidate",
+        RoleName::Repairing => "repairing",
+        _ => "unknown role",
     };
     let Status { name, cluster, version, applied_index, commit_index, .. } = status;
     println!("{name} of {cluster}, {version}, {role}: {applied_index} of {commit_index}");
@@ -286,12 +286,12 @@ fn show(status: &Status) {
     let Doors { client, reply_bytes, half_frame_bytes, held_reads, .. } = &status.doors;
     println!("now: {reply_bytes} B out, {half_frame_bytes} B in, {held_reads} reads wait");
     println!(
-        "given up: {} {} {}",
+        "aborted: {} {} {}",
         status.doors.not_taken, status.doors.half_frames, status.doors.busy
     );
-    println!("handshakes: {} now, {} tried again", client.half_open, client.retried);
+    println!("handshakes: {} in progress, {} retried", client.half_open, client.retried);
     println!(
-        "no place: {} {}; {} {}",
+        "rejected: {} {}; {} {}",
         client.ignored, client.refused, client.failed, client.timed_out
     );
     for peer in &status.peers {
