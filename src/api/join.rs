@@ -53,9 +53,7 @@ async fn serve(
     let secret = secret_of(stream.get_ref().1)?;
     let answer: Answer = match has_signed(&request.public_key, &secret, &request.proof) {
         true => service.welcome(&request).await,
-        false => {
-            Err("the joining machine failed to prove possession of its private key".to_owned())
-        }
+        false => Err("the joining machine did not prove that it holds its private key".to_owned()),
     };
     match &answer {
         Ok(Welcome { files, .. }) => {

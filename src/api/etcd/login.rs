@@ -46,8 +46,7 @@ async fn find(
     let name = match token {
         Some((token, digest)) => {
             if users.user_of(&digest).is_none() {
-                // Another node may have issued the token, and this node may not have applied it
-                // yet.
+                // This node may not yet have applied a token that another node has issued.
                 users = call.users().await?;
             }
             let name = users.user_of(&digest);

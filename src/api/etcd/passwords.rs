@@ -92,10 +92,7 @@ mod tests {
         assert!(!is_right("Secret", Some(&hash)).await);
         assert!(!is_right("secret", None).await);
         assert!(!is_right("secret", Some(&Secret("no hash".to_owned()))).await);
-        assert!(
-            bcrypt::non_truncating_verify("", HASH_OF_NOBODY).is_ok(),
-            "the dummy hash is valid"
-        );
+        assert!(bcrypt::non_truncating_verify("", HASH_OF_NOBODY).is_ok(), "a valid hash");
         let long = passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await;
         assert_eq!(long.unwrap_err().code(), Code::InvalidArgument);
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX)).await.is_ok());

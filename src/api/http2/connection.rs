@@ -214,8 +214,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         frame::go_away(&mut self.frames.streams.lock().out, self.frames.last, code);
         // Best effort: do not wait for a client that is not reading.
         let _ = self.poll_write(context)?;
-        Poll::Ready(Err(io::Error::other(format!(
-            "HTTP/2 protocol violation by the client: {code:?}"
-        ))))
+        Poll::Ready(Err(io::Error::other(format!("HTTP/2 protocol error: {code:?}"))))
     }
 }

@@ -280,8 +280,7 @@ async fn a_client_that_takes_its_answers_late_is_heard_again() {
             end = whole.first_chunk().copied().unwrap_or_default();
         }
     });
-    let mut to =
-        timeout(PATIENCE, asking).await.expect("the server did not resume reading").unwrap();
+    let mut to = timeout(PATIENCE, asking).await.expect("reading resumes").unwrap();
     // The server has nothing left to send by now, and must still read this PING.
     sleep(Duration::from_millis(300)).await;
     let mut ping = Vec::new();

@@ -309,10 +309,7 @@ async fn a_scan_is_answered_to_its_end_and_leaves_nothing_behind() {
     }
     let mut shared = door.open(true);
     shared.ask([scan()]);
-    assert!(
-        shared.stream.writer.queued_bytes() > 0 && door.answer() == 0,
-        "a shared stream is rejected"
-    );
+    assert!(shared.stream.writer.queued_bytes() > 0 && door.answer() == 0, "shared stream");
 }
 
 #[tokio::test]

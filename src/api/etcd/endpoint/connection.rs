@@ -69,7 +69,7 @@ pub(crate) async fn serve(
             Ok(())
         }
         () = service.membership.fenced(&who) => {
-            tracing::info!("closing an etcd client connection: its node was removed from the cluster");
+            tracing::info!("closing an etcd client connection: its node was removed");
             Ok(())
         }
     }

@@ -76,10 +76,7 @@ mod tests {
         assert!(read_json("/v3/kv/txn", TXN.as_bytes()));
         assert!(read_txn(&frames()[5..]));
         let deep = "{\"success\":[{\"request_txn\":".repeat(5000) + "{}" + &"}]}".repeat(5000);
-        assert!(
-            !read_json("/v3/kv/txn", deep.as_bytes()),
-            "deep nesting must not overflow the stack"
-        );
+        assert!(!read_json("/v3/kv/txn", deep.as_bytes()), "nesting depth is limited");
     }
 
     proptest! {

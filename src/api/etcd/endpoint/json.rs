@@ -208,9 +208,7 @@ impl Lines {
     }
 
     fn write(&self, text: &mut Vec<u8>, message: &[u8]) -> Result<()> {
-        let lost = |error: String| {
-            Status::internal(format!("cannot encode the response as JSON: {error}"))
-        };
+        let lost = |error: String| Status::internal(format!("JSON encoding failed: {error}"));
         let message = DynamicMessage::decode(self.message.clone(), message)
             .map_err(|error| lost(error.to_string()))?;
         if self.is_stream {

@@ -92,7 +92,7 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
                 }
                 None if self.unread.is_empty() => return Ok(None),
                 None => {
-                    return Err(Status::internal("the request ended in the middle of a message"));
+                    return Err(Status::internal("truncated request message"));
                 }
             }
         }

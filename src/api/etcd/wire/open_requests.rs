@@ -258,9 +258,7 @@ impl HttpBody for Half {
         };
         let Some(Ok(frame)) = polled else {
             return Poll::Ready(polled.map(|lost| {
-                lost.map_err(|error| {
-                    Status::cancelled(format!("the request was interrupted: {error}"))
-                })
+                lost.map_err(|error| Status::cancelled(format!("request interrupted: {error}")))
             }));
         };
         if let Some(end) = &self.end {

@@ -93,11 +93,7 @@ fn a_missing_operand_is_zero_and_a_lease_is_a_number_without_sign() {
     assert_eq!(compare(&with).unwrap().operand, Operand::Lease(LeaseId(u64::MAX)));
     let target_union = Some(TargetUnion::Version(5));
     let with = pb::Compare { key: key(), target, target_union, ..Default::default() };
-    assert_eq!(
-        compare(&with).unwrap().operand,
-        Operand::Lease(LeaseId::NONE),
-        "an operand of another type is ignored"
-    );
+    assert_eq!(compare(&with).unwrap().operand, Operand::Lease(LeaseId::NONE), "wrong type");
 }
 
 #[test]
