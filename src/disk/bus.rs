@@ -36,6 +36,6 @@ pub fn survive_file_limits() -> io::Result<()> {
 }
 
 /// The message that a node prints on SIGBUS.
-pub const BUS_ERROR: &str = "a memory-mapped file is no longer accessible (SIGBUS): it was truncated or its disk failed; \
-     the node is exiting. No acknowledged write depends on this process: check the disk and \
-     restart the node";
+pub const BUS_ERROR: &str = "a memory-mapped file is no longer accessible (SIGBUS): it was \
+     truncated or its disk failed; the node is exiting. No acknowledged write depends on this \
+     process: check the disk and restart the node";

@@ -48,7 +48,7 @@ impl OsMap {
         file.metadata().is_ok_and(|meta| meta.len() >= self.memory.len() as u64)
     }
 
-    /// Panics unless the range lies inside the map.
+    /// Panics unless the range is within the map.
     fn check(&self, offset: usize, bytes: usize) {
         let end = offset.checked_add(bytes);
         assert!(

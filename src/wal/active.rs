@@ -60,8 +60,7 @@ impl Active {
         (self.end + self.buffer.len() + bytes) as u64 <= self.bytes
     }
 
-    /// Writes and fsyncs the buffered records. After an error the segment must not be written
-    /// again.
+    /// Writes and fsyncs the buffered records. After an error the segment must not be written.
     pub(super) fn sync(&mut self, io: LogIo) -> disk::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
@@ -94,10 +93,7 @@ impl Active {
         let buffer = std::mem::take(&mut self.buffer);
         let mut rest = &buffer[..];
         while let Some((header, after)) = rest.split_first_chunk() {
-            let head = self
-                .codec
-                .head(offset as u64, header)
-                .expect("the record was encoded for this offset");
+            let head = self.codec.head(offset as u64, header).expect("encoded for this offset");
             let (body, next) = after.split_at(head.record_bytes() - header.len());
             let body = self.codec.plain(body, head.body_bytes as usize);
             let place = Place { segment: self.seq, offset: offset as u32 };

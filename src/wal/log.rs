@@ -183,11 +183,7 @@ impl Log {
             // this batch's first entry.
             self.places.extend(located.1.into_iter().take(found.batch.len()));
             let end = self.terms.base().0.plus(self.places.len() as u64);
-            assert_eq!(
-                end,
-                found.batch.last_index(),
-                "locations must end at the batch's last index"
-            );
+            assert_eq!(end, found.batch.last_index(), "locations must end at the batch's end");
         }
         while self.resident_bytes > MEMORY_BYTES
             && self.resident.front().is_some_and(|front| front.is_persisted)

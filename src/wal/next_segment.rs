@@ -102,8 +102,7 @@ impl NextSegment {
         matches!(self, NextSegment::Failed)
     }
 
-    /// Waits for preallocation and returns the segment, if it succeeded. Resets the state to
-    /// `Idle`.
+    /// Waits for preallocation, and takes the segment if it succeeded. The state becomes `Idle`.
     pub(super) fn take(&mut self) -> Option<Blank> {
         self.wait();
         match std::mem::replace(self, NextSegment::Idle) {

@@ -126,8 +126,7 @@ impl Replay {
                 self.anchor((index, term));
             }
             Kind::Hard => {
-                self.hard =
-                    decode_hard(head, body).ok_or("hard state record has the wrong length")?;
+                self.hard = decode_hard(head, body).ok_or("hard state has the wrong length")?;
             }
             Kind::Truncate => {
                 let before = head.index.0.checked_sub(1).ok_or("truncation at index 0")?;

@@ -276,8 +276,7 @@ impl Scan {
         offset
     }
 
-    /// Replays the tail records at their original locations, for a WAL that will not be appended
-    /// to.
+    /// Replays the tail records at their original locations, for a WAL that is only being read.
     pub(super) fn apply_tail(&mut self) {
         for Tail { head, place, body } in std::mem::take(&mut self.tail) {
             if let Err(reason) = self.replay.apply(&head, &body, place) {

@@ -74,9 +74,7 @@ impl Cell {
         let known = self.known.after_kill;
         if commit < known && !self.is_damaged && !self.known.was_full {
             let n = self.id + 1;
-            return Err(format!(
-                "n{n}: recovered commit index {commit}, expected at least {known}"
-            ));
+            return Err(format!("n{n}: recovered commit index {commit}, below {known}"));
         }
         self.known.begin(commit);
         Ok(())

@@ -142,11 +142,7 @@ impl Cell {
             Ok(Opening::Ready(opened)) => *opened,
             Ok(Opening::Repair(repair)) => {
                 if !self.is_damaged {
-                    return Err(format!(
-                        "n{}: unexpected repair: {:?}",
-                        self.id + 1,
-                        repair.damages()
-                    ));
+                    return Err(format!("n{} is corrupt: {:?}", self.id + 1, repair.damages()));
                 }
                 coverage.count("repair: started");
                 self.repair = Some(repair);

@@ -1,6 +1,5 @@
 //! Simulated clients. Each has one request in flight, to the node that it believes is the leader.
-//! It retries a write with the same sequence number until it gets a response, or sometimes gives
-//! up.
+//! It retries a write with the same sequence number until it gets a response or gives up.
 //!
 //! The `workloads` and `lockers` modules choose the requests.
 

@@ -3,9 +3,8 @@
 //! chosen by a seed.
 //!
 //! `cargo test --release --test sim -- --seeds N --events M [--first S] [--threads T] [--floor
-//! EVENTS-PER-SECOND]` runs many seeds. `--seed
-//! S` runs one and prints all its events, and `--wan` measures multi-region latency. `docs/testing.md`
-//! describes what is and is not simulated.
+//! EVENTS-PER-SECOND]` runs many seeds. `--seed S` runs one and prints all its events, and `--wan`
+//! measures multi-region latency. `docs/testing.md` describes what is and is not simulated.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

@@ -127,8 +127,7 @@ impl World {
             Deed::Transfer => {
                 if let Some(leader) = self.leader() {
                     self.coverage.count("transfer: requested");
-                    let running =
-                        self.cells[leader].running.as_mut().expect("the leader is running");
+                    let running = self.cells[leader].running.as_mut().expect("leader is up");
                     running.input.transfer = true;
                 }
             }

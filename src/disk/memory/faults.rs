@@ -24,9 +24,8 @@ impl MemDisk {
         self.crash_keeping(|_, _| false);
     }
 
-    /// Simulates a power failure in which the modified 512-byte sectors for which
-    /// `keep(path, sector)` is true survive. Unsynced names are lost, and scheduled faults are
-    /// cancelled.
+    /// Simulates a power failure. A modified 512-byte sector survives if `keep(path, sector)` is
+    /// true. Unsynced names are lost, and scheduled faults are cancelled.
     pub fn crash_keeping(&self, mut keep: impl FnMut(&Path, usize) -> bool) {
         self.crash_with(false, |path, sector| match keep(path, sector) {
             true => Fate::Kept,
