@@ -42,7 +42,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// A snapshot transfer skipped a file whose local copy was corrupt. The copy has been removed.
-    #[error("{} was corrupt and will be fetched on the next attempt: check the disk", path.display())]
+    #[error("{} was corrupt and will be fetched again: check the disk", path.display())]
     Lacking { path: PathBuf },
     /// The snapshot has a format version that this build cannot load.
     #[error("{} {}", path.display(), version_text(*version))]

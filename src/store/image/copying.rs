@@ -202,7 +202,7 @@ struct Lane<'a> {
     kept: Vec<Version<'a>>,
 }
 
-/// The record that a lane reads next, which is being prefetched.
+/// The record that a walker reads next, which is being prefetched.
 #[derive(Default)]
 enum Next<'a> {
     /// The newest version of this node's key.

@@ -59,7 +59,7 @@ fn lies_in_order(node: Node<'_>) -> bool {
     nodes.zip(next).all(|(node, next)| next.at.0.wrapping_sub(node.at.0) < NEAR_UNITS)
 }
 
-/// Prefetches `lanes` stretches of nodes starting at `from`. Returns the first node after them.
+/// Prefetches `walkers` stretches of nodes starting at `from`. Returns the first node after them.
 fn look(from: Node<'_>, lanes: usize) -> Offset {
     let arena = from.arena;
     let mut starts = [Offset::NULL; LANES_MAX + 1];
