@@ -1,51 +1,48 @@
-//! `HOST:PORT`: checks whether a node can be dialled there. And the form of names.
+//! Validation of names and of `HOST:PORT` addresses that nodes must be able to dial.
 //!
-//! **Always:** every address of a member is checked here when it is taken: from a configuration, an
-//! operator, a node that joins, or a member that announces its own.
+//! Every member address is checked here when it is first accepted, whether it comes from the
+//! configuration, an operator, a joining node or a member's own announcement.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 use super::limits::CONTACT_BYTES_MAX;
 
-/// Why an address cannot be dialled. Completes "ADDRESS cannot be dialled: ".
+/// Why an address cannot be dialed. The message is printed after the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undialable {
     /// No port, or an invalid one.
     #[error("it needs a port from 1 to 65535, as in 10.0.0.1:7101")]
     Port,
-    /// The host can be neither parsed nor looked up.
+    /// The host is neither an IP address nor a valid host name.
     #[error(
-        "its host is no name, no IPv4 address, and no IPv6 address in brackets, as in \
+        "its host is not a host name, an IPv4 address or a bracketed IPv6 address, as in \
          [2001:db8::1]:7101"
     )]
     Host,
     /// `0.0.0.0` or `::`.
-    #[error(
-        "it means every address of a machine: one can listen there, and must be dialled at one of \
-         them"
-    )]
+    #[error("it is a wildcard address, which is valid only for listening")]
     Unspecified,
     /// A multicast or broadcast address.
-    #[error("it is the address of many machines, not of one")]
+    #[error("it is a multicast or broadcast address")]
     Group,
-    /// An IPv6 address that means another machine on each network.
-    #[error("it lacks the number of its network interface, as in [fe80::1%2]:7101")]
+    /// A link-local IPv6 address without a scope ID.
+    #[error("it is link-local and needs an interface index, as in [fe80::1%2]:7101")]
     Scope,
-    /// Longer than a member's address may be.
-    #[error("it has more than {CONTACT_BYTES_MAX} bytes")]
+    /// The address exceeds the length limit.
+    #[error("it is longer than {CONTACT_BYTES_MAX} bytes")]
     Long,
 }
 
-/// Checks that `address` is `HOST:PORT` and could be dialled.
+/// Checks that `address` has the form `HOST:PORT` and can be dialed.
 ///
 /// # Errors
-/// The problem.
+/// [`Undialable`] describes what is wrong with the address.
 pub fn check_address(address: &str) -> Result<(), Undialable> {
     if address.len() > CONTACT_BYTES_MAX {
         return Err(Undialable::Long);
     }
     let (host, port) = address.rsplit_once(':').ok_or(Undialable::Port)?;
-    // One spelling for each port, because addresses are compared as text.
+    // Accept only the canonical spelling of a port, because addresses are compared as text.
     let is_port = |number: u16| number != 0 && number.to_string() == port;
     if !port.parse().is_ok_and(is_port) {
         return Err(Undialable::Port);
@@ -85,8 +82,8 @@ fn check_ip(ip: IpAddr) -> Result<(), Undialable> {
     }
 }
 
-/// Whether the text can be the name of a cluster, node or client: it is used in certificates, file
-/// names and log lines.
+/// Whether `name` is valid for a cluster, node or client. Such names appear in certificates, file
+/// names and logs.
 pub fn is_name(name: &str) -> bool {
     const NAME_BYTES_MAX: usize = 32;
     (1..=NAME_BYTES_MAX).contains(&name.len())
@@ -95,8 +92,8 @@ pub fn is_name(name: &str) -> bool {
         && !name.ends_with('-')
 }
 
-/// Whether the text is a name that can be looked up (RFC 1123, 2.1; with `_`, which many private
-/// names have).
+/// Whether `host` is a valid host name (RFC 1123, 2.1). Underscores are allowed, because many
+/// private names contain them.
 pub fn is_host_name(host: &str) -> bool {
     const NAME_BYTES_MAX: usize = 253;
     const LABEL_BYTES_MAX: usize = 63;
@@ -107,7 +104,7 @@ pub fn is_host_name(host: &str) -> bool {
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
-    // Resolvers take "0", "127.1" and "0x7f.1" for IPv4 addresses.
+    // Resolvers interpret "0", "127.1" and "0x7f.1" as IPv4 addresses.
     let last = name.rsplit('.').next().unwrap_or_default();
     let is_number = last.bytes().all(|b| b.is_ascii_digit()) || last.starts_with("0x");
     name.len() <= NAME_BYTES_MAX && name.split('.').all(is_label) && !is_number

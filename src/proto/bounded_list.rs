@@ -1,6 +1,6 @@
-//! Lists that are refused while they are decoded, as soon as they are too long.
+//! Deserialization of transaction lists that fails as soon as a list is too long.
 //!
-//! A frame needs few bytes for an element that takes a hundred in memory.
+//! An element can take a few bytes on the wire but about a hundred in memory.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,7 +11,7 @@ use super::limits::TXN_PARTS_MAX;
 
 /// An element of a transaction.
 pub(super) trait Parts {
-    /// The number of steps and comparisons that it has.
+    /// The number of steps and comparisons in this element.
     fn parts(&self) -> usize;
 }
 
@@ -37,7 +37,7 @@ impl<'de, T: Deserialize<'de> + Parts> Visitor<'de> for Few<T> {
     }
 }
 
-/// Decodes a list of at most [`TXN_PARTS_MAX`] parts.
+/// Decodes a list with at most [`TXN_OPERATIONS_TOTAL_MAX`] steps and comparisons.
 pub(super) fn few<'de, T, D>(from: D) -> Result<Vec<T>, D::Error>
 where
     T: Deserialize<'de> + Parts,

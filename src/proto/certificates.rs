@@ -1,4 +1,4 @@
-//! Requests about certificates, for one node.
+//! Certificate renewal, revocation and CA rotation requests, each addressed to one node.
 
 use std::fmt;
 
@@ -6,55 +6,55 @@ use serde::{Deserialize, Serialize};
 
 use super::users::CertificateOwner;
 
-/// A request about certificates.
+/// A certificate management request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificateRequest {
-    /// Another certificate for the client that asks, with the same name and role. Answered as a
-    /// report of two files: the trusted authorities, and the certificate.
+    /// Issues a new certificate with the caller's name and role. The reply is a report of two
+    /// files: the trusted CAs and the certificate.
     Renew {
         /// The client's public key.
         public_key: Vec<u8>,
     },
-    /// The certificates of this owner that were made until now count no more; for administrators.
-    /// Answered by [`Managed`](super::client::Reply::Managed) with the node's id.
+    /// Revokes all certificates issued to `owner` so far (admin only). The reply is
+    /// [`Managed`](super::client::Reply::Managed) with the node's ID.
     Revoke {
-        /// A client, or a node that is no member.
+        /// A client, or a node that is not a member.
         owner: CertificateOwner,
     },
-    /// A step on the way from one authority to another; for administrators. Answered as a report of
-    /// one file, which has the node's [`Authorities`] after it as JSON.
+    /// Performs a CA rotation step (admin only). The reply is a report of one file, which contains
+    /// the node's resulting [`Authorities`] as JSON.
     Authority(AuthorityStep),
 }
 
-/// A step on the way from one authority to another, at one node.
+/// One step of a CA rotation on one node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthorityStep {
-    /// None: only tells the present state.
+    /// Changes nothing, and only reports the current state.
     Look,
-    /// Trusts the authority with this certificate, too.
+    /// Adds a trusted CA.
     Trust {
-        /// In PEM form.
+        /// The CA certificate in PEM format.
         certificate: String,
     },
-    /// Makes certificates by this signer from now on, also the node's own.
+    /// Issues all future certificates, including the node's own, with this intermediate CA.
     Sign {
-        /// The certificate of the signer, in PEM form.
+        /// The intermediate CA's certificate in PEM format.
         certificate: String,
-        /// Its key.
+        /// The intermediate CA's private key.
         key: String,
     },
-    /// Trusts an authority no more.
+    /// Removes a trusted CA.
     Drop {
-        /// See [`TrustedAuthority::id`].
+        /// The CA's [`TrustedAuthority::id`].
         id: String,
     },
 }
 
-/// Without the key.
+/// Omits the fields, so that the private key is never logged.
 impl fmt::Debug for AuthorityStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            AuthorityStep::Look => "Look",
+            AuthorityStep::Look => "Status",
             AuthorityStep::Trust { .. } => "Trust",
             AuthorityStep::Sign { .. } => "Sign",
             AuthorityStep::Drop { .. } => "Drop",
@@ -62,37 +62,37 @@ impl fmt::Debug for AuthorityStep {
     }
 }
 
-/// What a node knows of the authorities of its cluster.
+/// A node's view of the cluster's CAs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Authorities {
-    /// Those that it trusts.
+    /// The CAs that the node trusts.
     pub trusted: Vec<TrustedAuthority>,
-    /// The id of the one that vouches for the node's own certificate.
+    /// The ID of the CA to which the node's own certificate chains.
     pub own: String,
-    /// Since when its signer makes certificates, in seconds since 1970; `None` if it has none.
+    /// When the node's intermediate CA came into use (Unix seconds); `None` if it has none.
     pub signs_since_s: Option<u64>,
-    /// How long the certificates are valid that it makes, in seconds.
+    /// The lifetime of the certificates that the node issues, in seconds.
     pub life_s: u64,
     /// The certificates that the cluster has revoked.
     pub revoked: Vec<Revoked>,
 }
 
-/// An authority.
+/// A trusted CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustedAuthority {
-    /// The first 16 hex digits of the SHA-256 digest of its certificate.
+    /// The first 16 hex digits of the SHA-256 digest of the CA certificate.
     pub id: String,
-    /// When it was made, in seconds since 1970.
+    /// When the CA was created, in Unix seconds.
     pub made_s: u64,
-    /// When it ends.
+    /// When the CA certificate expires, in Unix seconds.
     pub not_after_s: u64,
 }
 
-/// Revoked certificates.
+/// The revocation of one owner's certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
-    /// Their owner.
+    /// The client or node whose certificates are revoked.
     pub owner: CertificateOwner,
-    /// They were made before this moment, in milliseconds since 1970.
+    /// Certificates issued before this time (Unix milliseconds) are revoked.
     pub before_ms: u64,
 }

@@ -1,9 +1,9 @@
 //! Requests and replies between clients and nodes.
 //!
-//! The first frame on a connection's first stream is a greeting (`proto::greeting`), answered by
-//! [`Reply::Hello`]. The same stream carries any number of requests at once. Replies come in any
-//! order and name their request. Scans, snapshots and requests above
-//! [`super::limits::LARGE_BYTES`] use one stream each.
+//! The first frame on a connection's first stream is a hello (see [`super::handshake`]), to which
+//! the node responds with [`Reply::Hello`]. That stream then multiplexes requests: replies arrive
+//! in any order and carry their request ID. Scans, snapshots and requests larger than
+//! [`super::limits::LARGE_BYTES`] each use a separate stream.
 
 use std::collections::BTreeMap;
 
@@ -20,73 +20,73 @@ pub use super::select::ScanMode;
 pub use super::status::{CertificateStatus, Door, Doors, PeerStatus, RoleName, Status};
 use super::txn::Txn;
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Consistency {
-    /// Includes every write that was acknowledged before the read began, on any node.
+    /// Reflects every write that any node acknowledged before the read started.
     #[default]
     Linearizable,
-    /// The state that the asked node has applied. It may be old, and needs no majority.
+    /// Reads the contacted node's applied state, which may be stale. Needs no quorum.
     Local,
 }
 
 /// Reads one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Get<'a> {
-    /// 1 to `KEY_BYTES_MAX` bytes.
+    /// The key, 1 to `KEY_BYTES_MAX` bytes long.
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
-    /// At this revision; `None` for the newest.
+    /// The revision to read at; `None` for the latest.
     pub revision: Option<u64>,
 }
 
-/// Reads a range in key order, all of it at one revision.
+/// Reads a key range in order, at a single revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scan<'a> {
-    /// First key of the range; empty means from the start.
+    /// The inclusive start of the range; empty for the first key.
     #[serde(borrow, with = "serde_bytes")]
     pub from: &'a [u8],
-    /// First key after the range; `None` means to the end.
+    /// The exclusive end of the range; `None` for no upper bound.
     #[serde(borrow)]
     pub to: Option<&'a serde_bytes::Bytes>,
-    /// The greatest number of rows; `u64::MAX` for all.
+    /// The maximum number of rows; `u64::MAX` for no limit.
     pub limit: u64,
-    /// From the last key of the range to the first.
+    /// Whether to return the keys in descending order.
     pub reverse: bool,
-    /// The parts to return.
+    /// Whether to return rows, only keys, or only a count.
     pub mode: ScanMode,
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
-    /// At this revision; `None` for the newest.
+    /// The revision to read at; `None` for the latest.
     pub revision: Option<u64>,
-    /// Only rows whose revisions fit.
+    /// Bounds on the revisions of the returned rows.
     pub filter: Filter,
 }
 
-/// Reads by a transaction that writes nothing. It leaves the log alone.
+/// A read-only transaction, which does not go through the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query<'a> {
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
-    /// The transaction.
+    /// The transaction to evaluate.
     #[serde(borrow)]
     pub txn: Txn<'a>,
 }
 
-/// Reports the changes of a range of keys, for as long as its stream is open.
+/// Streams the changes to a key range for as long as the stream is open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch<'a> {
-    /// The keys.
+    /// The keys to watch.
     #[serde(borrow)]
     pub keys: KeyRange<'a>,
-    /// The first revision to report; `None` for the next one. It may be yet to come.
+    /// The first revision to report, which may be in the future; `None` for the next revision.
     pub from: Option<u64>,
-    /// Whether a change comes with the value before it.
+    /// Whether each change includes the previous value.
     pub previous: bool,
-    /// The kinds of changes.
+    /// The kinds of changes to report.
     pub kinds: ChangeKinds,
 }
 
@@ -94,19 +94,19 @@ pub struct Watch<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ChangeKinds {
-    /// Values that were written, and keys that were removed.
+    /// Both puts and deletes.
     #[default]
     All,
-    /// Only values that were written.
+    /// Only puts.
     Puts,
-    /// Only keys that were removed.
+    /// Only deletes.
     Deletes,
-    /// None: the watch tells only how far it is.
+    /// No changes: the watch reports only its progress.
     None,
 }
 
 impl ChangeKinds {
-    /// Whether a watch for these kinds reports a change that wrote a value, or one that did not.
+    /// Whether these kinds include a put (if `is_put`) or a delete.
     pub(crate) fn has(self, is_put: bool) -> bool {
         match self {
             ChangeKinds::All => true,
@@ -123,21 +123,21 @@ pub struct Row<'a> {
     /// The key.
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
-    /// The value; empty in a scan of keys.
+    /// The value; empty in a keys-only scan.
     #[serde(borrow, with = "serde_bytes")]
     pub value: &'a [u8],
-    /// Its history.
+    /// The key's revisions, version and lease.
     pub meta: Meta,
 }
 
-/// The history of a value.
+/// The metadata of a key-value pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// The revision that wrote it.
+    /// The revision that last modified the key.
     pub revision: u64,
     /// The revision that created the key, after its last deletion if there was one.
     pub create_revision: u64,
-    /// The number of writes since then; 1 for a new key.
+    /// The number of writes since the key was created; 1 for a new key.
     pub version: u64,
     /// The key's lease.
     pub lease: LeaseId,
@@ -146,149 +146,149 @@ pub struct Meta {
 /// A change of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change<'a> {
-    /// The key.
+    /// The key that changed.
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
     /// The revision of the change.
     pub revision: u64,
-    /// The new value; `None` if the key was removed.
+    /// The new value; `None` if the key was deleted.
     #[serde(borrow)]
     pub now: Option<Row<'a>>,
-    /// The old value, if the watch asked for it, the key existed, and that revision is not
-    /// compacted.
+    /// The previous value, if the watch requested it, the key existed, and that revision has not
+    /// been compacted.
     #[serde(borrow)]
     pub before: Option<Row<'a>>,
 }
 
-/// The result of a step of a transaction. Steps that were left out have none.
+/// The result of one executed transaction step. Skipped steps have no result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StepResult<'a> {
-    /// To [`Step::If`](super::txn::Step::If): whether all comparisons held. The results of the
-    /// chosen run follow.
+    /// The result of [`Step::If`](super::txn::Step::If): whether all comparisons succeeded. The
+    /// results of the chosen branch follow.
     If(bool),
-    /// To [`Step::Put`](super::txn::Step::Put).
+    /// The result of [`Step::Put`](super::txn::Step::Put).
     Put {
-        /// The old value, if it was asked for and the key existed.
+        /// The previous value, if it was requested and the key existed.
         #[serde(borrow)]
         previous: Option<Row<'a>>,
     },
-    /// To [`Step::Delete`](super::txn::Step::Delete).
+    /// The result of [`Step::Delete`](super::txn::Step::Delete).
     Deleted {
-        /// The number of keys that were removed.
+        /// The number of deleted keys.
         count: u64,
-        /// Their old values, if they were asked for, in the order of the keys.
+        /// The deleted rows in key order, if they were requested.
         #[serde(borrow)]
         previous: Vec<Row<'a>>,
     },
-    /// To [`Step::Select`](super::txn::Step::Select).
+    /// The result of [`Step::Select`](super::txn::Step::Select).
     Rows {
-        /// The rows.
+        /// The selected rows.
         #[serde(borrow)]
         rows: Vec<Row<'a>>,
-        /// The number of keys in the range, whatever the limit and the filter.
+        /// The number of keys in the range, ignoring the limit and the filter.
         count: u64,
-        /// Whether the limit left rows out.
+        /// Whether the limit truncated the result.
         more: bool,
     },
 }
 
-/// A member, for clients.
+/// A cluster member, as reported to clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemberInfo {
-    /// The node's id.
+    /// The member ID.
     pub id: u64,
-    /// The node's name, which its certificate must show.
+    /// The node's name, which must match its certificate.
     pub name: String,
     /// `host:port` for clients.
     pub client_address: String,
     /// `host:port` for other nodes.
     pub peer_address: String,
-    /// Its part in the cluster.
+    /// Whether the member is a voter or a learner.
     pub kind: MemberKind,
 }
 
-/// A member's part in the cluster.
+/// A member's voting status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MemberKind {
-    /// Counts in majorities.
+    /// Votes and counts toward the quorum.
     #[default]
     Voter,
-    /// Gets the log and has no vote.
+    /// Receives the Raft log but does not vote.
     Learner,
-    /// Counts until the change that removes it is done.
+    /// A voter that counts toward the quorum until its removal completes.
     Leaving,
 }
 
-/// A change of the cluster itself; for administrators.
+/// A membership change or leadership transfer (admin only).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Manage {
-    /// A learner joins.
+    /// Adds a learner.
     Add {
-        /// Its name, as in its certificate.
+        /// The node's name, as in its certificate.
         name: String,
         /// `host:port` for other nodes.
         peer_address: String,
         /// `host:port` for clients.
         client_address: String,
-        /// The number of the joining node's data directory; 0 to announce a node that will join.
+        /// The ID of the joining node's data directory; 0 to add a node that will join later.
         data: u64,
-        /// It is only promoted on request.
+        /// Whether the learner is promoted only on request.
         stays: bool,
-        /// It takes the place of the member of this name, which has lost its data.
+        /// Whether the learner replaces the member of the same name, which has lost its data.
         rejoins: bool,
     },
-    /// A learner becomes a voter.
+    /// Promotes a learner to voter.
     Promote {
         /// The learner's id.
         id: u64,
     },
-    /// A member leaves, for ever.
+    /// Permanently removes a member.
     Remove {
         /// The member's id.
         id: u64,
     },
-    /// Another voter shall lead.
+    /// Transfers leadership to another voter.
     Transfer {
         /// The voter's id.
         to: u64,
     },
 }
 
-/// The answer to [`Hello`](super::greeting::Hello). Its form never changes either.
+/// The reply to [`Hello`](super::handshake::Hello). Its format is the same in all versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HelloReply {
-    /// The version of this connection from here on: the highest that both sides speak.
+    /// The negotiated protocol version: the highest that both sides support.
     pub version: u16,
-    /// The answering node.
+    /// The ID of the responding node.
     pub node_id: u64,
-    /// The leader, as far as this node knows.
+    /// The ID of the leader, if the node knows it.
     pub leader: Option<u64>,
-    /// All members.
+    /// All members of the cluster.
     pub members: Vec<MemberInfo>,
-    /// Longest value that is accepted, in bytes.
+    /// The maximum value size in bytes.
     pub value_bytes_max: u64,
-    /// The last log index in the store of the answering node, for writes without a session.
+    /// The node's applied index, which clients need for sessionless writes.
     pub applied_index: u64,
-    /// The cluster of the answering node, and what later versions add.
+    /// The identity of the node's cluster, followed by fields that later versions add.
     pub tail: TailWith<ClusterMark>,
 }
 
-/// What tells one cluster from another with the same authority. A node without a place in a founded
-/// cluster has an empty one.
+/// Distinguishes clusters that share a CA. Empty if the node is not a member of a bootstrapped
+/// cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMark {
-    /// A digest of the list with which the cluster was founded. Zero if that is unknown.
+    /// A digest of the cluster's bootstrap configuration; zero if unknown.
     pub founding: u64,
-    /// The committed members, each with a digest of its data directory.
+    /// The committed members by ID, each with a digest of its data directory ID.
     pub seats: BTreeMap<u64, u64>,
 }
 
 impl ClusterMark {
-    /// Whether the two are certainly of different clusters. A cluster never gives an id to a second
-    /// data directory, so an old mark contradicts no newer one.
+    /// Whether the two fingerprints certainly belong to different clusters. A member ID is never
+    /// bound to a second data directory, so fingerprints of one cluster never conflict.
     pub fn contradicts(&self, other: &ClusterMark) -> bool {
         let is_known = self.founding != 0 && other.founding != 0;
         let differs = |(id, data)| other.seats.get(id).is_some_and(|known| known != data);
@@ -296,98 +296,98 @@ impl ClusterMark {
     }
 }
 
-/// The answer to any request.
+/// A node's reply to a client request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply<'a> {
-    /// To [`Hello`](super::greeting::Hello).
+    /// The reply to [`Hello`](super::handshake::Hello).
     Hello(HelloReply),
-    /// To a write: its replicated outcome.
+    /// The replicated outcome of a write.
     Outcome(Outcome),
-    /// To [`Get`]: the key is there.
+    /// The reply to a [`Get`] of an existing key.
     Value {
-        /// The history of the value.
+        /// The key's revisions, version and lease.
         meta: Meta,
         /// The value.
         #[serde(borrow, with = "serde_bytes")]
         value: &'a [u8],
     },
-    /// To [`Get`]: the key is not there.
+    /// The reply to a [`Get`] of a missing key.
     NotFound,
-    /// To [`Scan`]: the next rows; more frames follow.
+    /// The next page of a [`Scan`]. More frames follow.
     #[serde(borrow)]
     Rows(Vec<Row<'a>>),
-    /// To [`Scan`]: the end.
+    /// The last frame of a [`Scan`].
     ScanEnd {
-        /// Rows in all.
+        /// The total number of rows.
         rows: u64,
         /// The revision at which all rows were read.
         revision: u64,
         /// Whether the limit ended the scan before the end of the range.
         more: bool,
     },
-    /// To a status request.
+    /// The reply to a status request.
     Status(Box<Status>),
-    /// To any request.
+    /// The request was rejected.
     Refused(Refusal),
-    /// To [`Get`] on the shared stream: the value is long. Ask on a stream of its own.
+    /// The value for a [`Get`] is too large for the shared stream. Retry on a separate stream.
     Large,
-    /// To [`Manage`] and to a change of a node's log level: done; to a transfer: begun.
+    /// A [`Manage`] request or log level change has completed, or a leadership transfer started.
     Managed {
-        /// The changed member.
+        /// The ID of the affected member.
         id: u64,
     },
-    /// To [`super::frame::FrameKind::AskSnapshot`]: the snapshot is being made; more frames follow.
+    /// The snapshot for a [`super::frame::FrameKind::GetSnapshot`] is still being taken.
     SnapshotPending,
-    /// To the same: the snapshot is there, and its bytes follow.
+    /// The requested snapshot is ready, and its bytes follow.
     SnapshotBegins {
-        /// The last log entry that it holds.
+        /// The last log index that the snapshot covers.
         index: u64,
-        /// The length of the file.
+        /// The size of the snapshot file.
         bytes: u64,
     },
-    /// To the same: the next bytes.
+    /// The next bytes of the requested snapshot.
     #[serde(borrow)]
     SnapshotChunk(&'a serde_bytes::Bytes),
-    /// To [`Scan`], before the first rows. With this revision the scan can continue on another node
-    /// if the stream breaks.
+    /// The first frame of a [`Scan`]. If the stream breaks, the client can resume at this revision
+    /// on another node.
     ScanBegins {
         /// The revision at which all rows are read.
         revision: u64,
     },
-    /// To a transaction that was applied, or to a [`Query`].
+    /// The reply to an applied transaction or a [`Query`].
     Transacted {
-        /// The new revision, or the newest one if nothing was changed.
+        /// The new revision, or the current one if nothing changed.
         revision: u64,
-        /// Whether the comparisons of the first step held.
+        /// Whether the comparisons of the first step succeeded.
         succeeded: bool,
-        /// The results of all steps that were done, in order. `None` if they can no longer be read:
-        /// the transaction was sent again after its revision had been compacted, or the results are
-        /// longer than a frame.
+        /// The results of the executed steps, in order. `None` if they are unavailable, because the
+        /// transaction was retried after its revision had been compacted or the results exceed the
+        /// frame size.
         #[serde(borrow)]
         results: Option<Vec<StepResult<'a>>>,
     },
-    /// To a [`LeaseRequest`](super::lease::LeaseRequest).
+    /// The reply to a [`LeaseRequest`](super::lease::LeaseRequest).
     Lease(LeaseReply),
-    /// To [`Watch`], first.
+    /// The first frame of a [`Watch`].
     WatchBegins {
         /// The first revision that is reported.
         from: u64,
     },
-    /// To [`Watch`]: the next changes in the order in which they were made, or none.
+    /// The next changes for a [`Watch`], in order. Empty for a progress notification.
     Changes {
-        /// Everything up to this revision was reported, except for what follows if `goes_on`.
+        /// All changes up to this revision are reported, apart from the rest of a `fragment`.
         until: u64,
-        /// The next message has more changes of the revision of the last one here.
+        /// Whether the next message has more changes from the same revision as the last one here.
         goes_on: bool,
-        /// The changes.
+        /// The changed keys and their values.
         #[serde(borrow)]
         changes: Vec<Change<'a>>,
     },
-    /// To [`Inspect::Health`](super::inspect::Inspect::Health).
+    /// The reply to [`Inspect::Health`](super::inspect::Inspect::Health).
     Health(Vec<Finding>),
-    /// To [`Inspect::Pass`](super::inspect::Inspect::Pass).
+    /// The reply to [`Inspect::Pass`](super::inspect::Inspect::Pass).
     Pass(Pass),
-    /// To [`Inspect::Report`](super::inspect::Inspect::Report) and
+    /// The reply to [`Inspect::Report`](super::inspect::Inspect::Report) and
     /// [`Inspect::Metrics`](super::inspect::Inspect::Metrics).
     Report(Vec<ReportFile<'a>>),
 }

@@ -1,37 +1,36 @@
-//! The codes with which one side closes a connection. All of them are here, so the compiler finds
-//! two reasons with one code.
+//! QUIC connection close codes. They are all in one enum, so the compiler detects duplicates.
 
 /// Why a connection was closed. The numbers never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Closing {
-    /// The connection is not needed any more.
+    /// The connection is no longer needed.
     Done = 0,
     /// The closing node does not know this member.
     Unknown = 1,
-    /// The bytes were no frame, or no message.
+    /// The peer sent a malformed frame or message.
     Malformed = 2,
     /// The node was removed from the cluster.
     Removed = 3,
     /// The connection was meant for another node.
     Misdirected = 4,
-    /// Another data directory acts for the node.
+    /// The node's member ID is bound to a different data directory.
     OtherData = 5,
-    /// The nodes were founded differently.
+    /// The two nodes were bootstrapped with different configurations.
     FoundedDifferently = 6,
     /// A newer connection replaced this one.
     Replaced = 7,
-    /// The closing node was told to stop.
+    /// The closing node is shutting down.
     Stopping = 8,
-    /// The two sides have no version of the protocol in common, see [`super::greeting`].
+    /// The two sides have no protocol version in common; see [`super::handshake`].
     OtherVersions = 9,
-    /// The principal, or all principals together, have too many connections.
+    /// The per-principal or per-node connection limit is reached.
     TooManyConnections = 10,
     /// A certificate of the connection has expired or was replaced.
     Outlived = 11,
     /// The node does not support the feature level of the cluster.
     TooOld = 12,
-    /// The node wants to join a cluster and serves nobody yet. The reason is the number that it
-    /// shows to whoever dials it.
+    /// The node is waiting to join a cluster and serves no requests yet. The close reason is the
+    /// nonce that identifies it in a dial-back check.
     Joining = 13,
 }

@@ -1,12 +1,12 @@
-//! Replicated commands: the body of a log entry of kind `Command` is an owner and a [`Command`].
+//! Replicated commands. The body of a `Command` log entry is an owner followed by a [`Command`].
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 8 | owner ([`Principal`]), little-endian |
 //! | 8 | | command, in postcard: exactly the bytes of the client's `Write` frame |
 //!
-//! **Always:** the leader writes the owner. It takes the owner from the certificate of the client's
-//! connection, or from the client's identity in a forwarded write, never from the command.
+//! The leader sets the owner from the client's certificate, or from the client identity in a
+//! forwarded write. It is never taken from the command.
 
 use std::fmt;
 
@@ -17,46 +17,46 @@ use super::txn::Txn;
 use super::users::{UsersOp, UsersRefusal};
 use super::{Malformed, decode};
 
-/// The owner of an entry's command: a client or node by its name, whatever its role, or the cluster
-/// itself.
+/// The owner of a command: a client or node, identified by name regardless of its role, or the
+/// cluster itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Principal(pub u64);
 
 impl Principal {
-    /// The cluster itself. Only a leader writes in its name.
+    /// The cluster itself, which owns the internal commands that a leader proposes.
     pub const CLUSTER: Principal = Principal(0);
-    /// Bytes before the command in the body of an entry.
+    /// The size of an encoded principal.
     pub const BYTES: usize = 8;
 
-    /// The bytes before the command in the body of an entry.
+    /// Encodes the principal as the prefix of an entry's body.
     pub fn to_bytes(self) -> [u8; Principal::BYTES] {
         self.0.to_le_bytes()
     }
 }
 
-/// Decodes owner and command of an entry's body. Every reader of the log uses this function.
+/// Decodes the owner and command of an entry's body. Every reader of the log uses this function.
 ///
 /// # Errors
-/// [`Malformed`] if the bytes are no owner with a command, or if a command of the cluster has
-/// another owner.
+/// [`Malformed`] if the body cannot be decoded, or if an internal command is not owned by the
+/// cluster.
 pub fn decode_entry(body: &[u8]) -> Result<(Principal, Command<'_>), Malformed> {
     let (owner, command) =
         body.split_first_chunk::<{ Principal::BYTES }>().ok_or(Malformed("owner"))?;
     let owner = Principal(u64::from_le_bytes(*owner));
     let command: Command<'_> = decode(command, "command")?;
     if command.is_of_cluster() && owner != Principal::CLUSTER {
-        return Err(Malformed("owner of a command"));
+        return Err(Malformed("command owner"));
     }
     Ok((owner, command))
 }
 
-/// A feature level of a cluster. It says which commands its log may hold, and which sections its
-/// snapshots. It only rises, once all members support the next one (see [`super::level`]).
+/// A cluster's feature level, which determines the commands allowed in its log and the sections in
+/// its snapshots. It only increases, once all members support the new level ([`super::level`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Level(pub u32);
 
 impl Level {
-    /// The level of a cluster that never rose.
+    /// The initial feature level.
     pub const FIRST: Level = Level(1);
 }
 
@@ -72,12 +72,12 @@ impl fmt::Display for Level {
     }
 }
 
-/// A client's session: the log index of the entry that opened it, so never used twice.
+/// A client session ID: the log index of the entry that opened it, so it is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u64);
 
-/// A state of the keys, counted from 1. Each command that changes a key makes the next one; no
-/// other command does. The position of that command in the log is another number (`Index`).
+/// A version of the key space, starting at 1. It increases with each command that changes a key,
+/// and with no other command, so it differs from the log index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 
@@ -95,11 +95,11 @@ impl Revision {
     /// # Panics
     /// On overflow, see [`Revision::next`].
     pub fn plus(self, count: u64) -> Revision {
-        Revision(self.0.checked_add(count).expect("revisions are counted up from 1"))
+        Revision(self.0.checked_add(count).expect("revisions start at 1 and cannot overflow"))
     }
 }
 
-/// The revision of a store in which nothing was written.
+/// The revision of an empty store.
 impl Default for Revision {
     fn default() -> Revision {
         Revision(1)
@@ -115,73 +115,71 @@ impl fmt::Display for Revision {
 /// One replicated command. Time enters the store only through [`Command::Clock`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command<'a> {
-    /// The log's time, in milliseconds since 1970. The store's time never goes back. Only the
-    /// cluster itself may own it.
+    /// Advances log time, the replicated clock. The store's time never goes backward. Internal to
+    /// the cluster.
     Clock {
-        /// Milliseconds since 1970.
+        /// The new log time in Unix milliseconds.
         now_ms: u64,
     },
-    /// Opens a session of the entry's owner; answered by [`Outcome::SessionOpened`].
+    /// Opens a session for the entry's owner. The outcome is [`Outcome::SessionOpened`].
     OpenSession,
-    /// Ends a session.
+    /// Closes a session.
     CloseSession(SessionId),
-    /// One write of a session, applied exactly once however often it is sent.
+    /// A write within a session, applied exactly once even if it is retried.
     Write {
         /// The session of the write.
         session: SessionId,
-        /// The number of this write in the session, from 1. Each number is used for one write only.
+        /// The write's unique sequence number within the session, starting at 1.
         seq: u64,
-        /// All numbers below this one were answered to the client and may be forgotten.
+        /// The client has received all outcomes below this sequence number, so they may be dropped.
         answered_below: u64,
-        /// The operation.
+        /// The operation to apply.
         #[serde(borrow)]
         op: Op<'a>,
     },
-    /// One write without a session, applied once however often it is sent.
+    /// A sessionless write, applied at most once even if it is retried.
     WriteOnce {
-        /// Identifies the write among all such writes of its owner; drawn at random.
+        /// A random ID that is unique among the owner's sessionless writes.
         id: u64,
-        /// A log index that some node had applied before the write was sent for the first time. It
-        /// tells the store whether it may have forgotten the outcome of this write.
+        /// A log index that some node had applied before the write was first sent. The store uses
+        /// it to detect that it may already have discarded the write's outcome.
         born: u64,
-        /// The operation.
+        /// The operation to apply.
         #[serde(borrow)]
         op: Op<'a>,
     },
-    /// Revisions below `below` can no longer be read. The leader decides this by the log's time and
-    /// the configured retention. Only the cluster itself may own it.
+    /// Compacts the history below a revision, which the leader chooses from log time and the
+    /// configured retention. Internal to the cluster.
     Compact {
-        /// The oldest revision that stays readable; the newest one if that is lower.
+        /// The oldest revision that stays readable, capped at the current revision.
         below: u64,
     },
-    /// The cluster has this feature level from here on, if its level was lower. Only the cluster's
-    /// own.
+    /// Raises the cluster's feature level, unless it is already that high. Internal to the cluster.
     RaiseLevel {
-        /// The new level.
+        /// The new feature level.
         to: Level,
     },
-    /// The time of these leases is up. Each with keys makes a revision of its own. Only the
-    /// cluster's own.
+    /// Expires leases. Each lease that has keys creates its own revision. Internal to the cluster.
     ExpireLeases {
-        /// The leases.
+        /// The expired leases.
         ids: Vec<LeaseId>,
     },
-    /// The time that is left for leases that were not kept alive for a while, so that the next
-    /// leader knows it. Only the cluster's own.
+    /// Checkpoints the remaining TTL of leases without a recent keep-alive, so that the next leader
+    /// knows it. Internal to the cluster.
     AgeLeases {
-        /// Each lease with its time in milliseconds.
+        /// Each lease with its remaining TTL in milliseconds.
         left_ms: Vec<(LeaseId, u64)>,
     },
-    /// The lease begins its time anew: takes back what [`Command::AgeLeases`] said. Only the
-    /// cluster's own.
+    /// Resets a lease to its full TTL, undoing [`Command::CheckpointLeases`]. Internal to the
+    /// cluster.
     RenewLease {
-        /// The lease.
+        /// The lease to renew.
         id: LeaseId,
     },
 }
 
 impl Command<'_> {
-    /// Whether only a leader may write it, in the name of the cluster.
+    /// Whether the command is internal: only a leader may propose it, on behalf of the cluster.
     pub fn is_of_cluster(&self) -> bool {
         match self {
             Command::Clock { .. }
@@ -198,64 +196,63 @@ impl Command<'_> {
     }
 }
 
-/// A write. The first three are transactions of a single step, in a shorter form.
+/// A write operation. The first three variants are shorthands for single-step transactions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op<'a> {
     /// Sets the key to a value.
     Put {
-        /// 1 to `KEY_BYTES_MAX` bytes.
+        /// The key, 1 to `KEY_BYTES_MAX` bytes long.
         #[serde(borrow, with = "serde_bytes")]
         key: &'a [u8],
-        /// Any bytes up to the configured limit.
+        /// The value: arbitrary bytes up to the configured limit.
         #[serde(borrow, with = "serde_bytes")]
         value: &'a [u8],
     },
-    /// Removes the key. A missing key is no error.
+    /// Deletes the key. A missing key is not an error.
     Delete {
-        /// 1 to `KEY_BYTES_MAX` bytes.
+        /// The key, 1 to `KEY_BYTES_MAX` bytes long.
         #[serde(borrow, with = "serde_bytes")]
         key: &'a [u8],
     },
     /// Appends to the key's value. A missing key counts as an empty value. The key keeps its lease.
     Append {
-        /// 1 to `KEY_BYTES_MAX` bytes.
+        /// The key, 1 to `KEY_BYTES_MAX` bytes long.
         #[serde(borrow, with = "serde_bytes")]
         key: &'a [u8],
         /// The bytes to append.
         #[serde(borrow, with = "serde_bytes")]
         value: &'a [u8],
     },
-    /// Several steps at once.
+    /// Applies a transaction atomically.
     Transact(#[serde(borrow)] Txn<'a>),
-    /// Makes a lease.
+    /// Creates a lease.
     GrantLease {
-        /// Its id, which no lease has.
+        /// An unused lease ID.
         id: LeaseId,
-        /// The time that each sign of life gives it, in seconds. The store brings it within the
-        /// limits.
+        /// The requested TTL in seconds, which the store clamps to the allowed range.
         ttl_s: u64,
     },
-    /// Ends a lease and removes its keys, all in one revision.
+    /// Revokes a lease and deletes its keys, all in one revision.
     RevokeLease {
-        /// The lease.
+        /// The lease to revoke.
         id: LeaseId,
     },
-    /// Revisions below this one can no longer be read.
+    /// Compacts the history below a revision.
     Compact {
         /// The oldest revision that stays readable.
         revision: u64,
     },
     /// Changes users and roles.
     Users(UsersOp),
-    /// Ends a lease if it has no keys. One with keys stays.
+    /// Revokes a lease only if no keys are attached to it.
     RevokeUnused {
-        /// The lease.
+        /// The lease to revoke.
         id: LeaseId,
     },
 }
 
 impl<'a> Op<'a> {
-    /// The changed key, if the operation is one of a single key.
+    /// The key that a single-key operation changes.
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
             Op::Put { key, .. } | Op::Delete { key } | Op::Append { key, .. } => Some(key),
@@ -272,9 +269,9 @@ impl<'a> Op<'a> {
 /// The replicated result of a command: the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The write was applied, now or by an earlier sending of the same write.
+    /// The write was applied, now or by an earlier attempt.
     Written {
-        /// The new revision, or the newest one if nothing was changed.
+        /// The new revision, or the current one if nothing changed.
         revision: u64,
         /// Whether the key existed before.
         existed: bool,
@@ -283,13 +280,12 @@ pub enum Outcome {
     SessionOpened(SessionId),
     /// The result of clock entries and closed sessions.
     Done,
-    /// The client has no such session: it ended after idle time or for want of room, or it belongs
-    /// to another client. Or the write without a session is older than the remembered outcomes.
-    /// Nothing was applied now.
+    /// The session expired, was evicted, or belongs to another client; or a sessionless write is
+    /// older than the retained outcomes. This attempt applied nothing.
     SessionUnknown,
-    /// The number was answered before and is forgotten. Nothing was applied now.
+    /// The outcome for this sequence number was already discarded. This attempt applied nothing.
     SequenceStale,
-    /// The session or its owner has too many writes that must be remembered; nothing was applied.
+    /// The session or its owner has too many unacknowledged outcomes; nothing was applied.
     SessionFull,
     /// The value would grow beyond the limit; nothing was applied.
     TooLarge {
@@ -298,22 +294,22 @@ pub enum Outcome {
     },
     /// The key's length is not allowed; nothing was applied.
     KeyInvalid,
-    /// The transaction was applied, now or by an earlier sending.
+    /// The transaction was applied, now or by an earlier attempt.
     Transacted {
-        /// The new revision, or the newest one if nothing was changed.
+        /// The new revision, or the current one if nothing changed.
         revision: u64,
-        /// Whether the comparisons of the first step held; true if that compares nothing.
+        /// Whether the comparisons of the first step succeeded; true if it has none.
         succeeded: bool,
-        /// Whether it made the revision.
+        /// Whether the transaction created `revision`.
         has_changed: bool,
     },
-    /// The transaction makes no sense; nothing was applied.
+    /// The transaction is invalid; nothing was applied.
     TxnInvalid,
     /// A key whose old value or lease was to be kept does not exist; nothing was applied.
     KeyMissing,
-    /// The lease was made, or begins its time anew.
+    /// The lease was created or renewed.
     LeaseGranted {
-        /// The time that each sign of life gives it, in seconds.
+        /// The granted TTL in seconds.
         ttl_s: u64,
     },
     /// There is no such lease; nothing was applied.
@@ -322,21 +318,21 @@ pub enum Outcome {
     LeaseExists,
     /// There are too many leases; nothing was applied.
     LeasesFull,
-    /// A revision that was named is compacted; nothing was applied.
+    /// A requested revision has been compacted; nothing was applied.
     Compacted {
         /// The oldest readable revision.
         oldest: u64,
     },
-    /// A change of users and roles was not made.
+    /// A change to users or roles was rejected.
     UsersRefused(UsersRefusal),
-    /// A revision that was named is yet to come; nothing was applied.
+    /// A requested revision is in the future; nothing was applied.
     FutureRevision {
-        /// The newest revision.
+        /// The current revision.
         newest: u64,
     },
 }
 
-const _: () = assert!(size_of::<Outcome>() == 16, "each remembered write has one");
+const _: () = assert!(size_of::<Outcome>() == 16, "one outcome is retained per write");
 
 #[cfg(test)]
 mod tests {

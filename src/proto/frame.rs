@@ -1,11 +1,11 @@
-//! The frame: the unit in which everything travels on a QUIC stream.
+//! Framing of all messages on a QUIC stream.
 //!
 //! | offset | size | meaning |
 //! |---|---|---|
 //! | 0 | 4 | `len`: bytes that follow this field (header rest + body), little-endian |
 //! | 4 | 1 | `kind`: [`FrameKind`] |
-//! | 5 | 1 | `flags`: 0 in version 1, anything else is refused |
-//! | 6 | 8 | `request_id`: chosen by the asker, echoed in the answer, 0 where nothing is answered |
+//! | 5 | 1 | `flags`: 0 in version 1, anything else is rejected |
+//! | 6 | 8 | `request_id`: chosen by the requester, echoed in the reply; 0 if there is no reply |
 //! | 14 | len - 10 | body |
 //!
 //! There is no checksum: the stream is authenticated by TLS.
@@ -15,46 +15,46 @@ use serde::Deserialize;
 
 use super::{Malformed, variant};
 
-/// Bytes before the body.
+/// The size of a frame header.
 pub const HEADER_BYTES: usize = 14;
 const AFTER_LEN_BYTES: usize = HEADER_BYTES - 4;
-/// An idle stream may keep this much memory.
+/// The buffer size that an idle stream may retain.
 const COMPACT_BYTES: usize = 16 << 10;
 
-/// The kind of a frame's body. They stand in the order of their numbers.
+/// The kind of a frame's body. Variants must be declared in numeric order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[repr(u8)]
 pub enum FrameKind {
-    /// [`super::greeting::Hello`], the first frame of a client connection's first stream.
+    /// [`super::handshake::Hello`], the first frame of a client connection's first stream.
     Hello = 1,
     /// [`super::command::Command`], to be replicated.
     Write = 2,
     /// [`super::client::Get`].
     Get = 3,
-    /// [`super::client::Scan`], alone on its stream; answered by many [`FrameKind::Reply`] frames.
+    /// [`super::client::Scan`], on its own stream. Many [`FrameKind::Reply`] frames follow.
     Scan = 4,
-    /// Empty body: asks for the node's status.
+    /// Requests the node's status. The body is empty.
     Status = 5,
     /// [`super::client::Reply`].
     Reply = 6,
-    /// As [`FrameKind::Write`], from a client that cannot reach the leader. A node that does not
-    /// lead forwards it.
+    /// Like [`FrameKind::Write`], for a client that cannot reach the leader: a follower forwards
+    /// the write.
     WriteAnywhere = 7,
     /// [`super::client::Manage`].
     Manage = 8,
-    /// Empty body, alone on its stream: a snapshot of now; answered by many [`FrameKind::Reply`]
-    /// frames.
+    /// Requests a current snapshot, with an empty body on its own stream. Many [`FrameKind::Reply`]
+    /// frames follow.
     AskSnapshot = 9,
-    /// [`super::command::Command`] with a transaction; answered by
+    /// A [`super::command::Command`] with a transaction. The reply is
     /// [`Transacted`](super::client::Reply::Transacted) with the results.
     Transact = 10,
-    /// As [`FrameKind::Transact`], as [`FrameKind::WriteAnywhere`] is to [`FrameKind::Write`].
+    /// Like [`FrameKind::Transact`], but a follower forwards it to the leader.
     TransactAnywhere = 11,
     /// [`super::client::Query`].
     Query = 12,
-    /// [`super::lease::LeaseRequest`]; a node that does not lead forwards it.
+    /// [`super::lease::LeaseRequest`]. A follower forwards it to the leader.
     Lease = 13,
-    /// [`super::client::Watch`], alone on its stream; answered by many [`FrameKind::Reply`] frames.
+    /// [`super::client::Watch`], on its own stream. Many [`FrameKind::Reply`] frames follow.
     Watch = 14,
     /// [`super::inspect::Inspect`].
     Inspect = 15,
@@ -62,16 +62,16 @@ pub enum FrameKind {
     Raft = 16,
     /// [`super::peer::SnapshotHeader`]: a snapshot follows.
     Snapshot = 17,
-    /// A piece of a snapshot file: its offset (8 bytes, little-endian) and its bytes.
+    /// A chunk of a snapshot file: its offset (8 bytes, little-endian) and its bytes.
     SnapshotChunk = 18,
     /// [`super::peer::SnapshotDone`].
     SnapshotDone = 19,
-    /// A client's write for the leader, see [`super::peer::forward_parts`]; answered by a
-    /// [`FrameKind::Reply`].
+    /// A client's write, forwarded to the leader; see [`super::peer::split_forward`]. The response
+    /// is a [`FrameKind::Reply`].
     Forward = 20,
     /// [`super::peer::PeerHello`], the first frame of a peer connection's first stream.
     PeerHello = 21,
-    /// [`super::peer::Want`], alone on its stream; answered by a [`FrameKind::Fetched`].
+    /// [`super::peer::FetchEntries`], on its own stream. A [`FrameKind::Fetched`] follows.
     Fetch = 22,
     /// [`super::peer::Fetched`].
     Fetched = 23,
@@ -79,24 +79,24 @@ pub enum FrameKind {
     SnapshotWanted = 24,
     /// [`super::peer::StateHash`].
     StateHash = 25,
-    /// Empty body, alone on its stream: asks for the members. Answered by a [`FrameKind::Members`].
+    /// Requests the membership, with an empty body on its own stream. See [`FrameKind::Members`].
     AskMembers = 26,
     /// [`crate::raft::MembershipAt`].
     Members = 27,
-    /// A client's question about leases for the leader: as [`FrameKind::Forward`], with a
-    /// [`super::lease::LeaseRequest`] in the place of the command.
+    /// A client's lease request, forwarded to the leader. Like [`FrameKind::Forward`], with a
+    /// [`super::lease::LeaseRequest`] instead of the command.
     ForwardLease = 28,
-    /// A client's [`super::client::Manage`] for the leader.
+    /// A client's [`super::client::Manage`], forwarded to the leader.
     ForwardManage = 29,
-    /// [`super::report::Question`], alone on its stream; answered by a [`FrameKind::Report`].
+    /// [`super::report::Question`], on its own stream. A [`FrameKind::Report`] follows.
     AskReport = 30,
     /// [`super::report::Report`].
     Report = 31,
     /// [`super::peer::SyncTime`].
     SyncTime = 32,
-    /// [`super::peer::SnapshotNeedless`].
+    /// [`super::peer::SnapshotSkip`].
     SnapshotNeedless = 33,
-    /// [`super::peer::WantKeys`], alone on its stream; answered by many [`FrameKind::FetchedKeys`].
+    /// [`super::peer::FetchKeys`], on its own stream. Many [`FrameKind::FetchedKeys`] follow.
     FetchKeys = 34,
     /// [`super::peer::FetchedKeys`].
     FetchedKeys = 35,
@@ -113,7 +113,7 @@ impl FrameKind {
 pub struct Frame {
     /// The kind of the body.
     pub kind: FrameKind,
-    /// Connects an answer with its request.
+    /// Matches a reply to its request.
     pub request_id: u64,
     /// The payload.
     pub body: Bytes,
@@ -152,31 +152,31 @@ pub fn encode_header(kind: FrameKind, request_id: u64, body_bytes: usize) -> [u8
     header
 }
 
-/// Turns a stream of chunks, cut anywhere, into frames.
+/// Reassembles frames from a byte stream that is split at arbitrary points.
 ///
-/// Holds at most one incomplete frame plus one chunk. A length above the limit is refused before
+/// Buffers at most one incomplete frame plus one chunk. A length above the limit is rejected before
 /// memory is allocated for it.
 #[derive(Debug)]
 pub struct FrameDecoder {
     frame_bytes_max: usize,
     buffer: BytesMut,
-    /// The most bytes that the memory behind the buffer has held.
+    /// The buffer's high-water mark, which estimates the size of its allocation.
     pinned_bytes: usize,
 }
 
 impl FrameDecoder {
-    /// A decoder that refuses frames longer than `frame_bytes_max` (header included).
+    /// Creates a decoder that rejects frames longer than `frame_bytes_max` (header included).
     pub fn new(frame_bytes_max: usize) -> FrameDecoder {
         FrameDecoder { frame_bytes_max, buffer: BytesMut::new(), pinned_bytes: 0 }
     }
 
-    /// From now on frames up to this length are accepted, header included.
+    /// Changes the maximum frame length (header included).
     pub fn set_frame_bytes_max(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Copies the next bytes of the stream. Keeping the received chunk would keep its whole receive
-    /// buffer.
+    /// Appends a copy of the next bytes of the stream. Retaining the chunk itself would pin its
+    /// whole receive buffer.
     pub fn push(&mut self, chunk: &[u8]) {
         self.buffer.extend_from_slice(chunk);
         self.pinned_bytes = self.pinned_bytes.max(self.buffer.len());
@@ -185,7 +185,7 @@ impl FrameDecoder {
     /// The next complete frame, or `None` until more bytes arrive.
     ///
     /// # Errors
-    /// [`Malformed`] for an invalid length, kind or flag. The stream is then of no further use.
+    /// [`Malformed`] for an invalid length, kind or flag. The stream is then unusable.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, Malformed> {
         let Some(len) = self.buffer.first_chunk::<4>() else { return Ok(None) };
         let len = u32::from_le_bytes(*len) as usize;
@@ -193,7 +193,7 @@ impl FrameDecoder {
             return Err(Malformed("frame length"));
         }
         if self.buffer.len() < len + 4 {
-            // The buffer doubles as bytes arrive, so that a length alone costs no memory.
+            // Do not reserve `len` bytes: a length prefix alone must not cause an allocation.
             return Ok(None);
         }
         let mut frame = self.buffer.split_to(len + 4).freeze();
@@ -211,12 +211,12 @@ impl FrameDecoder {
         self.buffer.is_empty()
     }
 
-    /// Bytes of the incomplete frame.
+    /// The number of buffered bytes of the incomplete frame.
     pub fn half_bytes(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Frees the memory of earlier frames, if it is much more than the rest needs.
+    /// Shrinks the buffer if earlier frames left it much larger than its contents.
     pub fn compact(&mut self) {
         if self.pinned_bytes >= COMPACT_BYTES && self.buffer.len() < self.pinned_bytes / 2 {
             self.buffer = BytesMut::from(&self.buffer[..]);

@@ -1,15 +1,14 @@
-//! How two programs find out which version of the protocol both speak.
+//! Protocol version negotiation.
 //!
-//! A connection begins with a greeting: [`Hello`] or [`super::peer::PeerHello`]. Two
-//! programs without a common version must still understand that much of each other.
+//! A connection starts with a hello message: [`Hello`] or [`super::peer::PeerHello`]. Even peers
+//! without a common version must be able to parse it, so these parts never change:
 //!
-//! **Always:** these forms are the same in each version of the protocol:
-//! - The header of a greeting's frame, and the numbers of both kinds.
-//! - The body of a greeting begins with [`Versions`] and ends with a [`TailWith`]. Nothing between
-//!   them changes: a new field goes into the tail.
-//! - Whoever is greeted in other versions closes the connection with
-//!   [`super::closing::Closing::OtherVersions`]. The reason holds the [`Versions`] of the side that
-//!   closes; whatever follows them is skipped.
+//! - The header of a hello frame, and the numbers of both frame kinds.
+//! - The body starts with [`Versions`] and ends with a [`TailWith`]. The fields between them are
+//!   fixed, and new fields go into the tail.
+//! - A receiver without a common version closes the connection with
+//!   [`super::closing::Closing::VersionMismatch`]. The close reason starts with the receiver's
+//!   [`Versions`], and any bytes after them are ignored.
 
 use std::fmt;
 
@@ -18,10 +17,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Malformed, encode};
 
-/// The versions of the protocol that this build speaks.
+/// The protocol versions that this build supports.
 ///
-/// `QUICRAFT_PROTOCOL=1-2 cargo build` makes a build that says it speaks others, for tests of
-/// clusters in which the versions differ.
+/// `QUICRAFT_PROTOCOL=1-2 cargo build` produces a build that advertises other versions, for
+/// mixed-version cluster tests.
 pub const VERSIONS: Versions = match option_env!("QUICRAFT_PROTOCOL") {
     None => Versions { min: 1, max: 1 },
     Some(range) => match range.as_bytes() {
@@ -32,40 +31,40 @@ pub const VERSIONS: Versions = match option_env!("QUICRAFT_PROTOCOL") {
     },
 };
 
-/// A range of versions of the protocol.
+/// An inclusive range of protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
-    /// The lowest.
+    /// The lowest supported version.
     pub min: u16,
-    /// The highest.
+    /// The highest supported version.
     pub max: u16,
 }
 
 impl Versions {
-    /// The versions at the beginning of a greeting, or of the reason with which a connection ends
-    /// whose sides have none in common.
+    /// Decodes the versions at the start of a hello message, or of the close reason after a version
+    /// mismatch.
     ///
     /// # Errors
-    /// [`Malformed`] if the bytes begin with something else.
+    /// [`Malformed`] if the bytes do not start with a version range.
     pub fn at_start_of(bytes: &[u8]) -> Result<Versions, Malformed> {
         let (versions, _) = postcard::take_from_bytes(bytes).map_err(|_| Malformed("greeting"))?;
         Ok(versions)
     }
 
-    /// The highest version that both speak.
+    /// The highest version that both ranges contain.
     pub fn common(self, other: Versions) -> Option<u16> {
         let (min, max) = (self.min.max(other.min), self.max.min(other.max));
         (min <= max).then_some(max)
     }
 
-    /// The bytes of a reason, see the module.
+    /// Encodes the versions as the close reason for a version mismatch.
     pub fn to_bytes(self) -> Vec<u8> {
         let mut bytes = Vec::new();
         encode(&self, &mut bytes);
         bytes
     }
 
-    /// Why `they`, who speak these versions, and `we` cannot talk, and who is to be upgraded.
+    /// Describes a mismatch between `they` (these versions) and `we`, and which side to upgrade.
     pub fn disagreement(self, they: &str, we: &str) -> String {
         let older = if self.max < VERSIONS.max { they } else { we };
         format!("{they} speaks protocol versions {self}, {we} speaks {VERSIONS}: upgrade {older}")
@@ -78,23 +77,23 @@ impl fmt::Display for Versions {
     }
 }
 
-/// The greeting of a client. Its form never changes, see the module.
+/// A client's hello message. Its format never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// What the client speaks.
+    /// The protocol versions that the client supports.
     pub versions: Versions,
-    /// What later versions add.
+    /// Fields that later versions add.
     pub tail: TailWith<()>,
 }
 
 impl Hello {
-    /// What this build says.
+    /// The hello message of this build.
     pub const OWN: Hello = Hello { versions: VERSIONS, tail: TailWith(()) };
 }
 
-/// The end of a greeting: a length and as many bytes, in which later versions say more. Whoever
-/// says nothing has the default content, and sends no bytes. What later versions add stands behind
-/// the content, and is skipped.
+/// The extensible end of a hello message: a length-prefixed byte string. The default content is
+/// encoded as zero bytes. Later versions append fields after the content, and older versions skip
+/// them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct TailWith<T>(pub T);
 

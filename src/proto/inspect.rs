@@ -1,4 +1,4 @@
-//! Questions to one node about itself.
+//! Health, diagnostics and administration requests that are addressed to one specific node.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,58 +7,58 @@ use serde::{Deserialize, Serialize};
 
 use super::certificates::CertificateRequest;
 
-/// A question to one node about itself.
+/// A request that one specific node handles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Inspect {
-    /// May clients come to it?
+    /// Checks whether the node is ready to serve clients.
     Health,
-    /// A token with which a browser may read from it for a while.
+    /// Requests a temporary UI token, which lets a browser read from the node.
     Pass,
-    /// Log other messages for a while; for administrators. Answered by
+    /// Temporarily changes the log level (admin only). The reply is
     /// [`Managed`](super::client::Reply::Managed) with the node's id.
     LogLevel {
-        /// Only messages of targets that begin like this; `None` for all.
+        /// The prefix of the affected log targets; `None` for all targets.
         target: Option<String>,
-        /// The least important level that is logged.
+        /// The least severe level that is logged.
         level: LogLevel,
-        /// Milliseconds until the configured level holds again.
+        /// Milliseconds until the configured level is restored.
         for_ms: u64,
     },
-    /// What helps to find a fault; for administrators.
+    /// Requests a diagnostics bundle (admin only).
     Report,
-    /// Its present metrics, as a report of one file.
+    /// Requests the node's current metrics, as a report of one file.
     Metrics,
-    /// Can it reach a node that wants to join, and waits at its own addresses? Answered as
-    /// [`Inspect::Health`], with a finding for each address.
+    /// Checks whether the node can reach a joining node at its advertised addresses. The reply is
+    /// as for [`Inspect::Health`], with one finding per address.
     DialBack {
-        /// The name of that node.
+        /// The name of the joining node.
         name: String,
         /// `host:port` for other nodes.
         peer_address: String,
         /// `host:port` for clients.
         client_address: String,
-        /// The number that the node shows to whoever dials it.
+        /// The nonce that the joining node presents when it is dialed.
         number: u64,
     },
-    /// What it knows of itself and of the other members, as a report of one file. That has a
-    /// [`Report`](super::report::Report) as JSON.
+    /// Requests the node's view of itself and the other members, as a report of one file that
+    /// contains a [`Report`](super::report::Report) as JSON.
     Facts,
-    /// A token with which another machine can join; for administrators. Answered as
-    /// [`Inspect::Pass`], with the address at which the token counts.
+    /// Creates a join token (admin only). The reply is as for [`Inspect::Pass`], with the address
+    /// at which the token can be redeemed.
     Invite {
-        /// The name that the machine gets. A node may get any free one.
+        /// The name to issue the certificate for. `None` lets a node use any free name.
         name: Option<String>,
         /// The role of a client; `None` for a node.
         role: Option<String>,
     },
-    /// A request about certificates.
+    /// A certificate management request.
     Certificates(CertificateRequest),
 }
 
-/// The findings about the addresses of a node that wants to join.
+/// The name of the dial-back finding for a joining node's peer address.
 pub const PEER_ADDRESS: &str = "peer_address";
-/// See [`PEER_ADDRESS`].
+/// The name of the dial-back finding for a joining node's client address.
 pub const CLIENT_ADDRESS: &str = "client_address";
 
 /// The result of a check.
@@ -67,24 +67,24 @@ pub const CLIENT_ADDRESS: &str = "client_address";
 pub struct Finding {
     /// The name of the check.
     pub check: String,
-    /// Why it does not hold; `None` if it does.
+    /// Why the check failed; `None` if it passed.
     pub problem: Option<String>,
 }
 
-/// The right to read from a node over HTTP for a while.
+/// A temporary token that grants read access to a node over HTTP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pass {
-    /// Whether the port speaks TLS.
+    /// Whether the port uses TLS.
     pub is_tls: bool,
     /// The address at which the node listens.
     pub address: String,
-    /// For the header `Authorization: Bearer`.
+    /// The token for the `Authorization: Bearer` header.
     pub token: String,
-    /// Seconds until it ends.
+    /// Seconds until the token expires.
     pub ttl_s: u32,
 }
 
-/// The importance of log messages.
+/// The severity of log messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LogLevel {
     /// No messages.
@@ -93,9 +93,9 @@ pub enum LogLevel {
     Error,
     /// Something needs attention.
     Warn,
-    /// Events of an ordinary life.
+    /// Normal operational events.
     Info,
-    /// Details for the search of a fault.
+    /// Details for troubleshooting.
     Debug,
     /// Everything.
     Trace,
@@ -119,9 +119,9 @@ impl fmt::Display for LogLevel {
     }
 }
 
-/// A text that names no level.
+/// The error for a string that is not a log level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("give one of error, warn, info, debug, trace and off")]
+#[error("expected one of error, warn, info, debug, trace or off")]
 pub struct NoLevel;
 
 impl FromStr for LogLevel {
@@ -132,12 +132,12 @@ impl FromStr for LogLevel {
     }
 }
 
-/// A file of a report.
+/// One file in a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportFile<'a> {
-    /// Its name, such as `log.txt`.
+    /// The file name, such as `log.txt`.
     pub name: &'a str,
-    /// Its content.
+    /// The file's contents.
     #[serde(borrow, with = "serde_bytes")]
     pub content: &'a [u8],
 }

@@ -1,7 +1,7 @@
-//! Leases: keys that end together, unless a client keeps them alive.
+//! Leases: groups of keys that expire together unless a client keeps them alive.
 //!
-//! Granting and revoking a lease are commands. The leader alone counts the time, so the requests
-//! here go to the leader, and most of them leave the log alone.
+//! Granting and revoking a lease are replicated commands. Only the leader tracks expiry, so the
+//! requests here go to the leader, and most of them bypass the Raft log.
 
 use std::fmt;
 
@@ -17,109 +17,109 @@ impl LeaseId {
     /// No lease.
     pub const NONE: LeaseId = LeaseId(0);
 
-    /// Whether it names a lease.
+    /// Whether this is an actual lease ID rather than [`LeaseId::NONE`].
     pub fn is_some(self) -> bool {
         self != LeaseId::NONE
     }
 }
 
-/// As etcd's tools write it: hexadecimal, without leading zeros.
+/// Formats the ID like etcd's tools: hexadecimal, without leading zeros.
 impl fmt::Display for LeaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.0)
     }
 }
 
-/// A question about leases or about time, or a sign of life. Only the leader answers.
+/// A keep-alive, or a query about leases or log time. Only the leader handles these.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseRequest {
-    /// The lease begins its time anew. Answered by an
+    /// Resets the lease to its full TTL. The reply is an
     /// [`Outcome`](super::command::Outcome): `LeaseGranted` or `LeaseUnknown`.
     KeepAlive {
-        /// The lease.
+        /// The lease to renew.
         id: LeaseId,
     },
-    /// Asks for the remaining time.
+    /// Requests a lease's remaining TTL.
     Show {
-        /// The lease.
+        /// The lease to look up.
         id: LeaseId,
     },
-    /// Asks for the keys of a lease, in order.
+    /// Lists the keys attached to a lease, in order.
     Keys {
-        /// The lease.
+        /// The lease to look up.
         id: LeaseId,
-        /// Only keys after this one; empty for all.
+        /// Pagination cursor: only keys after this one are listed. Empty for the first page.
         #[serde(with = "serde_bytes")]
         after: Vec<u8>,
     },
-    /// Asks for all leases, in the order of their ids.
+    /// Lists all leases in ID order.
     List {
-        /// Only leases after this one.
+        /// Pagination cursor: only leases after this one are listed.
         after: LeaseId,
     },
-    /// Asks for the newest revision of a time. A time before the readable history counts as its
-    /// beginning.
+    /// Requests the revision that was current at a given time. A time before the retained history
+    /// yields the oldest readable revision.
     RevisionAt {
-        /// Milliseconds since 1970.
+        /// The time in Unix milliseconds.
         time_ms: u64,
     },
-    /// Asks for the newest revision of a moment, if the readable history has that moment. It is
-    /// counted back from now, so that neither side depends on the other one's clock.
+    /// Requests the revision that was current some time ago, if it has not been compacted. The time
+    /// is relative, so that client and server clocks need not agree.
     Ago {
         /// Milliseconds before now.
         ms: u64,
     },
 }
 
-/// The answer to a question about leases.
+/// The reply to a [`LeaseRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseReply {
-    /// There is no such lease, or its time is up.
+    /// The lease does not exist or has expired.
     Unknown,
-    /// To [`LeaseRequest::Show`].
+    /// The reply to [`LeaseRequest::Show`].
     Lease(LeaseInfo),
-    /// To [`LeaseRequest::Keys`].
+    /// The reply to [`LeaseRequest::Keys`].
     Keys {
-        /// At most [`LEASE_PAGE_MAX`](super::limits::LEASE_PAGE_MAX) of them.
+        /// One page of at most [`LEASE_PAGE_MAX`](super::limits::LEASE_PAGE_MAX) keys.
         keys: Vec<serde_bytes::ByteBuf>,
-        /// Whether there are more.
+        /// Whether more keys follow.
         more: bool,
     },
-    /// To [`LeaseRequest::List`].
+    /// The reply to [`LeaseRequest::List`].
     Leases {
-        /// At most [`LEASE_PAGE_MAX`](super::limits::LEASE_PAGE_MAX) of them.
+        /// One page of at most [`LEASE_PAGE_MAX`](super::limits::LEASE_PAGE_MAX) leases.
         leases: Vec<LeaseInfo>,
-        /// Whether there are more.
+        /// Whether more leases follow.
         more: bool,
     },
-    /// To [`LeaseRequest::RevisionAt`]: the newest revision that is known to be from that time or
-    /// before; the oldest readable one if there is none.
+    /// The reply to [`LeaseRequest::RevisionAt`]: the newest revision known to date from that time
+    /// or earlier, or else the oldest readable revision.
     Revision(u64),
-    /// To [`LeaseRequest::Ago`].
+    /// The reply to [`LeaseRequest::Ago`].
     Then {
-        /// The newest revision that is known to be from that moment or before. `None` if the
-        /// readable history begins later.
+        /// The newest revision known to date from the requested time or earlier. `None` if the
+        /// retained history starts later.
         revision: Option<u64>,
         /// The oldest readable revision.
         oldest: u64,
-        /// Milliseconds from the first moment that the readable history has until now.
+        /// How far back the retained history reaches, in milliseconds.
         oldest_ago_ms: u64,
-        /// The log's time now, in milliseconds since 1970. It lags behind if no node ran for a
-        /// while.
+        /// The current log time in Unix milliseconds. It lags behind the wall clock after the whole
+        /// cluster has been down.
         now_ms: u64,
     },
 }
 
-/// A lease as the leader sees it.
+/// The state of a lease on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LeaseInfo {
-    /// The lease.
+    /// The lease ID.
     pub id: LeaseId,
-    /// The time that each sign of life gives it, in seconds.
+    /// The TTL in seconds, to which each keep-alive resets the lease.
     pub ttl_s: u64,
-    /// The time that is left, in milliseconds.
+    /// The remaining TTL in milliseconds.
     pub left_ms: u64,
-    /// The number of its keys.
+    /// The number of keys attached to the lease.
     pub keys: u64,
 }

@@ -1,40 +1,37 @@
-//! Feature levels: how nodes of two versions share one log.
+//! Feature levels, which let nodes of different versions share one Raft log.
 //!
-//! **In and out:** each kind of command needs a [`Level`] ([`needed`]), and each version of the
-//! program supports the levels up to one ([`Levels::OWN`]). A node announces the highest to the
-//! others. Once all members support a higher level than the cluster has, the leader raises the
-//! cluster to it by an entry of the log.
+//! Each command requires a [`Level`] ([`needed`]), and each binary supports the levels up to some
+//! maximum ([`Levels::OWN`]), which a node advertises to its peers. Once all members support a
+//! higher level, the leader raises the cluster's level with a log entry (see `node::level`).
 //!
-//! **Always:** a leader proposes no command above the level of its cluster. So the entry that
-//! raises the level comes before every command that an older version does not know. An older node
-//! can read that entry, and stops there.
-//!
-//! **Left out:** who has announced what, and when the leader acts; `node` has that.
+//! A leader never proposes a command above the cluster's level, so the entry that raises the level
+//! precedes every command that an older binary does not know. An older node can decode that entry,
+//! and stops there.
 
 use super::command::{Command, Level, Op};
 use super::users::UsersOp;
 
-/// From this level on the store keeps long values in extents, and a snapshot has sections for them.
+/// The level since which the store and its snapshots keep large values in extents.
 pub const EXTENTS: Level = Level(4);
-/// From this level on snapshots share the files of long values.
+/// The level since which snapshots share the files of large values.
 pub const VALUE_FILES: Level = Level(5);
-/// From this level on the keys may be divided into parts, and a snapshot has a section for them.
+/// The level since which the keys may be sharded, and snapshots have a section for the shards.
 pub const PARTS: Level = Level(6);
-/// From this level on snapshots share the files of keys, too. Nodes leave files out of a transfer,
-/// and ask each other for damaged parts.
+/// The level since which snapshots also share key files. Transfers skip files that the receiver
+/// has, and nodes fetch corrupt shards from each other.
 pub const PIECES: Level = Level(7);
 
-/// The feature levels as one version of the program knows them.
+/// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Levels {
-    /// The highest level that it supports.
+    /// The highest supported level.
     pub highest: Level,
-    /// The level that a cluster must have before its log may hold a command.
+    /// Returns the minimum cluster level at which a command may be proposed.
     pub needed: fn(&Command<'_>) -> Level,
 }
 
 impl Levels {
-    /// Those of this version. A release that adds a command, or a section that a snapshot needs,
+    /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
     pub const OWN: Levels = Levels { highest: PIECES, needed };
 
@@ -44,7 +41,7 @@ impl Levels {
     }
 }
 
-/// The level that each kind of command needs.
+/// The minimum feature level for a command.
 pub fn needed(command: &Command<'_>) -> Level {
     match command {
         Command::Clock { .. }

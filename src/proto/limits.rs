@@ -1,95 +1,95 @@
 //! Every limit of the protocol, with its reason.
 
-/// Longest key. Keys are compared often and stored inline; longer ones belong in the value.
+/// Maximum key size. Keys are compared often and stored inline, so large data belongs in values.
 pub const KEY_BYTES_MAX: usize = 4096;
-/// Longest value by default.
+/// Default maximum value size.
 pub const VALUE_BYTES_MAX_DEFAULT: usize = 4 << 20;
-/// Longest value that can be configured. The store accepts appends up to this length on every node,
+/// Upper bound on the configurable value size. Every node's store accepts appends up to this size,
 /// since a replicated result must not depend on one node's configuration.
 pub const VALUE_BYTES_CEILING: usize = 64 << 20;
-/// Room for everything in a frame besides one value.
+/// Space in a frame for everything other than one value.
 pub const FRAME_OVERHEAD_BYTES_MAX: usize = 64 << 10;
-/// Longest frame that any end accepts.
+/// Maximum frame size that a node or client accepts.
 pub const FRAME_BYTES_MAX: usize = VALUE_BYTES_CEILING + FRAME_OVERHEAD_BYTES_MAX;
-/// Longer requests and replies have a stream of their own, so that short ones never wait behind
-/// them.
+/// Requests and replies above this size use a separate stream, so that they do not block small
+/// ones.
 pub const LARGE_BYTES: usize = 64 << 10;
-/// Rows in one page of a scan.
+/// Maximum number of rows in one page of a scan.
 pub const SCAN_PAGE_ROWS_MAX: usize = 1000;
-/// A page of a scan is sent once it is this long. One longer value makes one longer page.
+/// A scan page is sent once it reaches this size. A single large value may exceed it.
 pub const SCAN_PAGE_BYTES: usize = 32 << 10;
-/// Writes of one session that may wait for their answer. The client holds further ones back.
+/// Maximum number of outstanding writes per session. The client queues further writes.
 pub const SESSION_IN_FLIGHT_MAX: usize = 4096;
-/// Open sessions of all principals. One more ends a session of the principal that has most. They
-/// take 40 MiB at most.
+/// Maximum number of open sessions (at most 40 MiB). Opening another evicts a session of the
+/// principal that has the most.
 pub const SESSIONS_MAX: usize = 65_536;
-/// Open sessions of one principal. One more ends its own session with the longest idle time. A
-/// quarter of all, so that one principal leaves room for others. It is four times the connections
-/// that a node accepts from clients.
+/// Maximum number of open sessions per principal. Opening another evicts its longest-idle session.
+/// At 25% of the total this leaves capacity for other principals, and it is 4 × the number of
+/// client connections that a node accepts.
 pub const SESSIONS_PER_PRINCIPAL_MAX: usize = SESSIONS_MAX / 4;
-/// Unanswered outcomes of all principals. Above it, a principal with its full share of them gets
-/// [`Outcome::SessionFull`], and all others go on. The share is this number divided by the number
-/// of principals with sessions. They take 25 to 100 MiB.
+/// Maximum number of unacknowledged outcomes (25 to 100 MiB). Above it, only principals that have
+/// used their share get [`Outcome::SessionFull`]. The share is this limit divided by the number of
+/// principals with sessions.
 ///
 /// [`Outcome::SessionFull`]: super::command::Outcome::SessionFull
 pub const OUTCOMES_MAX: usize = 1 << 20;
-/// Unanswered outcomes of one principal. Above it, its writes get `SessionFull`. A quarter of all,
-/// enough for 1,024 of its clients with 256 writes under way each.
+/// Maximum number of unacknowledged outcomes per principal, above which its writes get
+/// `SessionFull`. Enough for 1,024 clients with 256 writes in flight each.
 pub const OUTCOMES_PER_PRINCIPAL_MAX: usize = OUTCOMES_MAX / 4;
-/// Writes without a session whose outcomes are remembered, of all principals. Above it, a principal
-/// with its full share of them gets [`Outcome::SessionFull`]. They take 12 MiB.
+/// Maximum number of retained outcomes of sessionless writes (12 MiB). Above it, principals that
+/// have used their share get [`Outcome::SessionFull`].
 ///
 /// [`Outcome::SessionFull`]: super::command::Outcome::SessionFull
 pub const ONCE_MAX: usize = 65_536;
-/// The share of one principal: 270 a second for as long as they are remembered. A client that
-/// writes more often opens a session.
+/// The per-principal share of [`ONCE_MAX`], which allows a sustained 270 sessionless writes per
+/// second. A client that writes more often opens a session.
 pub const ONCE_PER_PRINCIPAL_MAX: usize = ONCE_MAX / 4;
-/// How long the outcome of a write without a session is remembered (log time): ten times the usual
-/// time limit of clients.
+/// How long the outcome of a sessionless write is retained, in log time: 10 × the default client
+/// timeout.
 pub const ONCE_KEPT_MS: u64 = 60_000;
-/// A session that was not used for this long (log time) ends.
+/// A session expires after being idle for this long, in log time.
 pub const SESSION_IDLE_MS_MAX: u64 = 3_600_000;
-/// Operations of a transaction by default: steps of a run, and comparisons of a step.
+/// Default maximum number of steps per transaction branch, and of comparisons per step.
 pub const TXN_OPERATIONS_MAX_DEFAULT: usize = 128;
-/// The greatest number that can be configured. The store accepts as many on every node.
+/// Upper bound on the configurable number of operations. Every node's store accepts this many.
 pub const TXN_OPERATIONS_CEILING: usize = 4096;
-/// All steps and comparisons of a transaction, those of inner ones included, in units of the limit
-/// for one run. The leader compares all keys that they write.
+/// Maximum total steps and comparisons of a transaction, including nested ones, as a multiple of
+/// the per-branch limit. Bounds the leader's check for duplicate keys.
 pub const TXN_RUNS: usize = 16;
-/// The most parts that any configuration allows. They take 2 MiB when they are decoded.
+/// Maximum total steps and comparisons under any configuration (2 MiB when decoded).
 pub const TXN_PARTS_MAX: usize = 4 * TXN_OPERATIONS_CEILING;
-/// How deep transactions lie within each other.
+/// Maximum nesting depth of transactions.
 pub const TXN_DEPTH_MAX: usize = 32;
-/// Leases of a cluster; one more is refused. They take 210 MiB without their keys.
+/// Maximum number of leases in a cluster (210 MiB without their keys).
 pub const LEASES_MAX: usize = 1 << 20;
-/// Leases, or keys of a lease, in one answer.
+/// Maximum number of leases, or of a lease's keys, in one reply.
 pub const LEASE_PAGE_MAX: usize = 1000;
-/// The shortest time of a lease in seconds. A shorter one counts as this: it would not survive the
-/// election of a leader.
+/// Minimum lease TTL in seconds. Shorter TTLs are rounded up, because they would not survive a
+/// leader election.
 pub const LEASE_TTL_S_MIN: u64 = 2;
-/// The longest time of a lease in seconds, some 285 years.
+/// Maximum lease TTL in seconds, about 285 years.
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
-/// Users that the doors of other protocols know.
+/// Maximum number of etcd users.
 pub const USERS_MAX: usize = 65_536;
-/// Roles of these users.
+/// Maximum number of etcd roles.
 pub const ROLES_MAX: usize = 16_384;
-/// Rights of one role.
+/// Maximum number of permissions per role.
 pub const PERMISSIONS_MAX: usize = 4096;
-/// Alarms that clients have raised.
+/// Maximum number of alarms raised by clients.
 pub const ALARMS_MAX: usize = 1024;
-/// URLs of nodes for clients of etcd. Those of former members are removed soon.
+/// Maximum number of advertised etcd client URLs. URLs of former members are removed promptly.
 pub const URLS_MAX: usize = 1024;
-/// Longest URL of a member: its address behind `https://`.
+/// Maximum length of a member's URL: `https://` followed by its address.
 pub const URL_BYTES_MAX: usize = CONTACT_BYTES_MAX + 8;
-/// Tokens of users who have logged in. Further ones end old ones.
+/// Maximum number of etcd auth tokens. New tokens evict old ones.
 pub const TOKENS_MAX: usize = 65_536;
-/// Owners of revoked certificates. They take 2 MiB.
+/// Maximum number of owners with revoked certificates (2 MiB).
 pub const REVOCATIONS_MAX: usize = 16_384;
-/// Tokens for machines and programs.
+/// Maximum number of join tokens.
 pub const INVITATIONS_MAX: usize = 1024;
-/// How long such a token counts.
+/// The lifetime of a join token.
 pub const INVITATION_MS: u64 = 3_600_000;
-/// Longest name or address of a member.
+/// Maximum length of a member's name or address.
 pub const CONTACT_BYTES_MAX: usize = 255;
 pub use crate::raft::MEMBERS_MAX;
 
@@ -97,11 +97,11 @@ const _: () = assert!(VALUE_BYTES_MAX_DEFAULT <= VALUE_BYTES_CEILING);
 const _: () = assert!(SESSION_IN_FLIGHT_MAX <= OUTCOMES_PER_PRINCIPAL_MAX);
 const _: () = assert!(KEY_BYTES_MAX < FRAME_OVERHEAD_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_MAX < u32::MAX as usize);
-/// How long anybody waits for anything. A month fits into 32 bits of milliseconds, and can be added
-/// to any moment.
+/// Upper bound on all timeouts. A month fits into 32 bits of milliseconds, and can be added to any
+/// instant without overflow.
 pub const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(30 * 86_400);
 
-/// Whether `key` has a length that keys may have.
+/// Whether the length of `key` is within the allowed range.
 pub fn key_is_valid(key: &[u8]) -> bool {
     (1..=KEY_BYTES_MAX).contains(&key.len())
 }

@@ -1,25 +1,24 @@
-//! Messages between processes: frames, their content, and their limits.
+//! The wire protocol: frames, messages and their limits.
 //!
-//! **In and out:**
-//! - [`frame`]: `u32 len | u8 kind | u8 flags | u64 request_id | body`, little-endian; the same on
-//!   every stream.
-//! - [`command`]: replicated commands. A log entry is an owner and exactly the bytes of a client's
-//!   `Write` frame.
-//! - [`txn`]: transactions; [`lease`]: leases; [`range`]: ranges of keys; [`select`]: reads;
-//!   [`users`]: users and roles; [`queue`]: the keys of locks and elections.
-//! - [`client`]: requests and replies between clients and nodes; [`status`]: one of the replies.
-//!   [`inspect`]: questions to one node about itself.
-//! - [`peer`]: messages between nodes; [`report`]: figures for their status pages.
-//! - [`level`]: the commands that all members must understand before a leader proposes them.
-//! - [`address`]: the check of a `HOST:PORT`.
-//! - [`closing`]: the codes with which connections end.
+//! - [`frame`]: `u32 len | u8 kind | u8 flags | u64 request_id | body`, little-endian, on every
+//!   stream.
+//! - [`command`]: replicated commands. A log entry is an owner followed by the exact bytes of a
+//!   client's `Write` frame.
+//! - [`txn`]: transactions; [`lease`]: leases; [`range`]: key ranges; [`select`]: range reads;
+//!   [`users`]: users and roles; [`queue`]: the key layout of locks and elections.
+//! - [`client`]: requests and replies between clients and nodes; [`status`]: the status reply;
+//!   [`inspect`]: requests to one specific node.
+//! - [`peer`]: messages between nodes; [`report`]: data for their status pages.
+//! - [`level`]: feature levels, which gate new commands until all members support them.
+//! - [`address`]: `HOST:PORT` validation.
+//! - [`closing`]: connection close codes.
 //! - [`limits`]: every limit of the protocol.
-//! - [`greeting`]: the versions of the protocol that a program speaks.
+//! - [`handshake`]: protocol version negotiation.
 //!
-//! **Always:** decoders are total: any bytes give a value or a [`Malformed`], trailing bytes are an
-//! error, and no unchecked length causes an allocation. Postcard is not self-describing, so a
-//! released struct never gets another field. `docs/protocol.md` says how the protocol grows
-//! instead. `tests/golden` has the released bytes of every message.
+//! Decoders never panic: any input yields a value or [`Malformed`], trailing bytes are an error,
+//! and no unchecked length causes an allocation. Postcard is not self-describing, so a released
+//! struct never gains a field; `docs/protocol.md` explains how to extend the protocol instead.
+//! `tests/golden` contains the released encoding of every message.
 
 #![warn(missing_docs)]
 
@@ -51,17 +50,17 @@ use serde::de::value::{Error, U32Deserializer};
 use serde::de::{DeserializeOwned, IntoDeserializer};
 use serde::{Deserialize, Serialize};
 
-/// ALPN of the port between nodes. It names the form of greetings, which never changes.
+/// ALPN ID of the peer port. It identifies the format of the hello message, which never changes.
 pub const PEER_ALPN: &[u8] = b"quicraft-peer/1";
-/// ALPN of the port for clients; the same holds.
+/// ALPN ID of the native client port. Like [`PEER_ALPN`], it never changes.
 pub const CLIENT_ALPN: &[u8] = b"quicraft-client/1";
 
-/// A node ends a stream with this code if its client has read no answers for long.
+/// Stream error code: the client has not read its replies for too long.
 pub const STREAM_NOT_TAKEN: u32 = 5;
-/// A node ends a stream with this code if a frame on it was not complete in time.
+/// Stream error code: a partially received frame was not completed in time.
 pub const STREAM_HALF_FRAME: u32 = 6;
 
-/// Bytes from outside that are no valid message. The text names the expected one.
+/// Input that is not a valid message. The string says what was expected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
@@ -69,14 +68,14 @@ pub struct Malformed(pub &'static str);
 /// Appends the postcard encoding of `value` to `buffer`.
 pub fn encode<T: Serialize>(value: &T, buffer: &mut Vec<u8>) {
     let taken = std::mem::take(buffer);
-    *buffer = postcard::to_extend(value, taken)
-        .expect("a Vec takes any length and our types have no failing Serialize");
+    *buffer =
+        postcard::to_extend(value, taken).expect("serializing these types into a Vec cannot fail");
 }
 
-/// Decodes one value that fills `bytes` to the last byte.
+/// Decodes one value that occupies all of `bytes`.
 ///
 /// # Errors
-/// [`Malformed`] if the bytes are no such value, or have more bytes after it.
+/// [`Malformed`] if the bytes are not a valid `T`, or if there are trailing bytes.
 pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &'static str) -> Result<T, Malformed> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
@@ -84,7 +83,7 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &'static str) -> Re
     }
 }
 
-/// The variant at this place of an enum without fields, counted from 0.
+/// The variant with this zero-based index in a fieldless enum.
 #[inline]
 pub fn variant<T: DeserializeOwned>(place: u32) -> Option<T> {
     let place: U32Deserializer<Error> = place.into_deserializer();

@@ -1,46 +1,45 @@
-//! The queue of a lock or an election: which keys stand in it.
+//! The key layout of the wait queue behind a lock or an election.
 //!
-//! **Always:**
-//! - Each client that waits has a place: the key `NAME/LEASE`, with its own lease in hexadecimal.
-//!   The key that was created first has its turn. All libraries for etcd do the same, so all
-//!   clients wait in one queue.
-//! - Other keys below `NAME/` are no places, and nobody waits for them here. Libraries for etcd do.
-//!   So two clients never have their turn together: each waits for all earlier places at least.
+//! Each waiter creates the key `NAME/LEASE`, with its lease ID in hexadecimal, and the oldest such
+//! key holds the lock. etcd's client libraries use the same layout, so all clients share one queue.
+//!
+//! Other keys under `NAME/` are ignored here, whereas etcd's libraries wait for them too. Mutual
+//! exclusion still holds, because every client waits at least for all earlier waiter keys.
 
 use super::lease::LeaseId;
 use super::range::KeyRange;
 
-/// The queue of a name.
+/// The key range of one named lock or election.
 #[derive(Clone, Debug)]
 pub struct Queue {
-    /// What each key of the queue begins with: `NAME/`.
+    /// The prefix of all keys in the queue: `NAME/`.
     pub from: Vec<u8>,
-    /// The first key after all that begin so.
+    /// The exclusive end of the prefix range.
     pub to: Vec<u8>,
 }
 
 impl Queue {
-    /// The queue of a lock or an election.
+    /// The queue of the lock or election with this name.
     pub fn of(name: &[u8]) -> Queue {
         // The byte after `/` ends the range.
         Queue { from: [name, b"/"].concat(), to: [name, b"0"].concat() }
     }
 
-    /// The keys among which the places are.
+    /// The range that contains all waiter keys.
     pub fn keys(&self) -> KeyRange<'_> {
         KeyRange::between(&self.from, Some(&self.to))
     }
 
-    /// The place of a client with this lease.
+    /// The waiter key of the client with this lease.
     pub fn place(&self, lease: LeaseId) -> Vec<u8> {
         [&self.from[..], hexadecimal(lease).as_bytes()].concat()
     }
 
-    /// Whether a key of the range is a place. `lease` and `version` belong to the key.
+    /// Whether a key with this lease and version is a waiter key of this queue.
     pub fn has(&self, key: &[u8], lease: LeaseId, version: u64) -> bool {
         let Some(name) = key.strip_prefix(&self.from[..]) else { return false };
-        // A leader that was started anew may have given its key another lease (`ResumeElection` in
-        // Go). Such a key was written again. Programs draw longer numbers than people choose.
+        // A restarted leader may have rewritten its key with another lease (`ResumeElection` in
+        // etcd's Go client). Generated IDs are longer than the names that people choose.
         let is_resumed = || {
             let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
             version > 1
@@ -51,14 +50,14 @@ impl Queue {
     }
 }
 
-/// A lease as Go writes it, as a number with a sign.
+/// Formats a lease ID like etcd's Go client: as a signed hexadecimal number.
 fn hexadecimal(lease: LeaseId) -> String {
     let number = lease.0 as i64;
     let sign = if number < 0 { "-" } else { "" };
     format!("{sign}{:x}", number.unsigned_abs())
 }
 
-/// Leases are random numbers of 63 bits, and hardly any has fewer digits.
+/// Generated lease IDs are random 63-bit numbers, which almost never have fewer hex digits.
 const DRAWN_DIGITS_MIN: usize = 9;
 
 #[cfg(test)]

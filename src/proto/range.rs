@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Keys from one key on and below another.
+/// A single key or a half-open range of keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange<'a> {
-    /// The first key; empty for the start.
+    /// The inclusive start of the range; empty for the first key.
     #[serde(borrow, with = "serde_bytes")]
     pub from: &'a [u8],
     /// The end of the range.
@@ -16,11 +16,11 @@ pub struct KeyRange<'a> {
 /// The end of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End<'a> {
-    /// The range has only its first key.
+    /// The range contains only its start key.
     One,
-    /// Before this key.
+    /// The range ends just before this key.
     Before(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// After the last key.
+    /// The range has no upper bound.
     Open,
 }
 
@@ -33,7 +33,7 @@ impl<'a> KeyRange<'a> {
         KeyRange { from: key, to: End::One }
     }
 
-    /// The keys from `from` on and before `to`, or to the end.
+    /// The keys from `from` up to but excluding `to`, or without an upper bound.
     pub fn between(from: &'a [u8], to: Option<&'a [u8]>) -> KeyRange<'a> {
         KeyRange { from, to: to.map_or(End::Open, End::Before) }
     }
@@ -48,13 +48,13 @@ impl<'a> KeyRange<'a> {
         }
     }
 
-    /// Whether no key can be in the range, because its end is not above its beginning.
+    /// Whether the range cannot contain any key, because its end is not after its start.
     pub fn is_empty(&self) -> bool {
         matches!(self.to, End::Before(end) if end <= self.from)
     }
 }
 
-/// The first key after all keys that begin with `prefix`; `None` if there is none.
+/// The smallest key after all keys that start with `prefix`; `None` if there is no such key.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|&byte| byte != 0xFF)?;
     let mut end = prefix[..=last].to_vec();

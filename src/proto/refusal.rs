@@ -1,20 +1,20 @@
-//! Why a node refuses the request of a client.
+//! The reasons for which a node rejects a client request.
 
 use serde::{Deserialize, Serialize};
 
 use super::command::Level;
 
-/// Why a request was refused. Each variant tells the client what to do.
+/// Why a request was rejected. The variant determines how the client should react.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Ask the leader; nothing was done.
+    /// Retry at the leader; nothing was done.
     NotLeader {
-        /// The leader, as far as the node knows.
+        /// The ID of the leader, if the node knows it.
         leader: Option<u64>,
     },
     /// Too many requests are waiting. Try again later; nothing was done.
     Busy {
-        /// When to try again.
+        /// The suggested delay before retrying.
         retry_after_ms: u32,
     },
     /// A part of the request is longer than allowed; nothing was done.
@@ -22,24 +22,24 @@ pub enum Refusal {
         /// The limit in bytes.
         limit: u64,
     },
-    /// No room on disk or in memory for more data; nothing was done.
+    /// There is no disk space or memory for more data; nothing was done.
     NoSpace,
-    /// Leadership was lost after the write was logged, so it may or may not be applied. Sending the
-    /// same sequence number again is safe.
+    /// Leadership was lost after the write was appended, so it may or may not be applied. Retrying
+    /// with the same sequence number is safe.
     Unknown,
-    /// The revision is compacted.
+    /// The requested revision has been compacted.
     Compacted {
         /// The oldest readable revision.
         oldest: u64,
     },
-    /// The certificate's role does not allow it; nothing was done.
+    /// The certificate's role does not permit the request; nothing was done.
     Denied {
         /// The role of the certificate.
         role: String,
     },
     /// The request is invalid; nothing was done.
     Invalid {
-        /// The problem.
+        /// Why the request is invalid.
         reason: String,
     },
     /// The cluster's feature level is too low for the command, because some member runs an older
@@ -53,6 +53,6 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Too many requests are waiting for a moment.
+    /// The rejection for a brief overload.
     pub const BUSY: Refusal = Refusal::Busy { retry_after_ms: 20 };
 }

@@ -1,155 +1,155 @@
-//! The report of a node, for the status pages of the others.
+//! The status report that a node sends to its peers for their status pages.
 //!
-//! **In and out:** one `AskReport` frame with a [`Question`] is answered by one `Report` frame with
-//! a [`Report`], on a stream of its own. Both bodies are JSON. Readers skip fields that they do not
-//! know, so each version may show other figures.
+//! A `GetReport` frame with a [`Question`] gets one `Report` frame with a [`Report`] in response,
+//! on a dedicated stream. Both bodies are JSON. Readers ignore unknown fields, so the contents may
+//! differ between versions.
 
 use serde::{Deserialize, Serialize};
 
 use super::status::Status;
 
-/// The wish of the node that asks.
+/// A request for a node's report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Question {
-    /// Samples and events of the last so many milliseconds.
+    /// How far back the samples and events should reach, in milliseconds.
     pub last_ms: u64,
 }
 
-/// The state of a node, and what it has seen lately. All times are by its own wall clock, in
-/// milliseconds since 1970.
+/// The state and recent history of a node. Timestamps are Unix milliseconds by the node's wall
+/// clock.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// The time of the answer.
+    /// When the report was generated.
     pub now_ms: u64,
-    /// The present status.
+    /// The node's current status.
     pub status: Status,
-    /// Size of the store above which growth is refused.
+    /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
-    /// Free bytes of the disk with the data directory.
+    /// Free space on the disk that holds the data directory.
     pub disk_free_bytes: Option<u64>,
-    /// All bytes of that disk.
+    /// Total size of the disk that holds the data directory.
     pub disk_bytes: Option<u64>,
-    /// Figures of the last seconds, oldest first.
+    /// Recent per-second samples, oldest first.
     pub samples: Vec<Sample>,
-    /// Changes of state, and warnings of the log.
+    /// Recent state changes and logged warnings.
     pub events: Vec<Event>,
-    /// Clients that are connected, those with the most connections first.
+    /// Connected clients, those with the most connections first.
     pub clients: Vec<Client>,
-    /// How the process was started. None: an older version.
+    /// How the process was started; `None` from older versions.
     pub start: Option<Start>,
-    /// The time since the last turn of the node's thread.
+    /// The time since the node's last event-loop iteration.
     pub silent_ms: Option<u64>,
-    /// How long it has known no leader; 0 if it knows one.
+    /// How long the node has been without a leader; 0 if it has one.
     pub leaderless_ms: Option<u64>,
-    /// How long the oldest entry of this leader's log has waited for a majority; 0 if none waits.
+    /// How long the leader's oldest uncommitted entry has waited for a quorum; 0 if there is none.
     pub uncommitted_ms: Option<u64>,
-    /// The store is full: a write that adds data would be refused.
+    /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: Option<bool>,
-    /// The disk has no room for the log at all: nothing is written.
+    /// Whether the disk is too full even for the WAL, so that nothing is written.
     pub waits_for_room: Option<bool>,
-    /// Its data differs from another node's, or somebody has raised the alarm `CORRUPT`.
+    /// Whether the node's state differs from another node's, or a `CORRUPT` alarm is raised.
     pub is_corrupt: bool,
-    /// Its snapshots fail.
+    /// Set while the node's snapshots are failing.
     pub snapshot_failure: Option<Failure>,
-    /// The other members, as this node hears them. None: an older version.
+    /// The node's view of the other members; `None` from older versions.
     pub peers: Option<Vec<Peer>>,
-    /// The health of the cluster as this node judges it, the most urgent first.
+    /// The node's evaluation of cluster health, most urgent first.
     pub findings: Vec<Finding>,
 }
 
-/// How a node was started. That decides how to start it again.
+/// How a node was started, which determines the command to restart it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Start {
     /// `cluster` for `quicraft cluster`, `systemd`, or `shell` for all others.
     pub by: String,
-    /// The service of systemd, or the flags that a start needs.
+    /// The systemd unit, or the flags needed to start the node.
     pub words: Vec<String>,
-    /// The directory in which it was started.
+    /// The working directory at startup.
     pub dir: String,
 }
 
-/// Something that fails again and again.
+/// A recurring failure.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {
-    /// The time since its last success, or since its first failure.
+    /// The time since the last success, or since the first failure.
     pub for_ms: u64,
-    /// The last reason.
+    /// The most recent error.
     pub why: String,
 }
 
-/// Another member, as a node hears it.
+/// One node's view of another member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Peer {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Whether it can be reached.
+    /// Whether the member is reachable.
     pub is_reached: bool,
-    /// No process has its port, as its machine says.
+    /// Whether the member's host reports that nothing is listening on its port.
     pub is_closed: bool,
-    /// Why it cannot be reached.
+    /// Why the member is unreachable.
     pub why: Option<String>,
-    /// How it was started, as it told last.
+    /// How the member was started, as it last reported.
     pub start: Option<Start>,
-    /// How far it is behind this leader; none for one that keeps up, and on other nodes.
+    /// The member's replication lag. Set only by the leader, and only for a lagging member.
     pub behind: Option<Behind>,
 }
 
-/// A follower that lacks entries for longer than they take to reach it.
+/// The lag of a follower that is further behind than normal replication delay explains.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Behind {
-    /// The entries that it lacks, if that is known.
+    /// The number of entries that the follower lacks, if known.
     pub entries: Option<u64>,
-    /// How long that has lasted.
+    /// How long the follower has been lagging.
     pub for_ms: u64,
-    /// When it has all of them, if it gets closer.
+    /// The estimated time until the follower catches up, if it is making progress.
     pub left_ms: Option<u64>,
-    /// It gets a snapshot now.
+    /// Whether the follower is receiving a snapshot.
     pub gets_snapshot: bool,
-    /// Why it does not get closer, if that is known.
+    /// Why the follower is not catching up, if known.
     pub why: Option<String>,
 }
 
-/// A sentence about the health of the cluster. The room `health` makes them.
+/// One statement about cluster health, produced by the `health` module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {
-    /// Its name, which stays the same.
+    /// The stable name of the finding.
     pub name: String,
-    /// How urgent it is.
+    /// How urgent the finding is.
     pub severity: Severity,
-    /// The members that it is about; none for the cluster as a whole.
+    /// The affected members; empty if the finding concerns the whole cluster.
     pub members: Vec<String>,
-    /// What is so, and what follows.
+    /// The condition and its consequences.
     pub text: String,
-    /// The reasons, one for a member.
+    /// The causes, one per member.
     pub reasons: Vec<String>,
     /// The next command to run.
     pub command: Option<String>,
-    /// Where to run it.
+    /// Where to run the command.
     pub place: Option<String>,
-    /// The page of the book that says more, below `docs`.
+    /// The manual page with more details, relative to `docs`.
     pub page: String,
 }
 
-/// How urgent a finding is. There will be no other ones.
+/// How urgent a finding is. No variants will be added.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// A write that adds data fails now.
+    /// Writes that add data are failing.
     Bad,
-    /// Something is broken, and writes go on.
+    /// Something is broken, but writes still succeed.
     Warning,
-    /// Something will break, or needs a look some day.
+    /// Something will break, or needs attention eventually.
     Notice,
-    /// All is well.
+    /// The cluster is healthy.
     #[default]
     Good,
 }
@@ -158,63 +158,63 @@ pub enum Severity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Client {
-    /// Its name, as in its certificate.
+    /// The client's name, as in its certificate.
     pub name: String,
-    /// Its role.
+    /// The client's role.
     pub role: String,
-    /// Its connections, over all protocols that keep them.
+    /// The number of open connections, across all protocols with persistent connections.
     pub connections: u64,
 }
 
-/// The figures of one second.
+/// The statistics for one second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sample {
-    /// Its end.
+    /// When the sampled second ended.
     pub at_ms: u64,
-    /// Whether the node led.
+    /// Whether the node was the leader.
     pub leads: bool,
-    /// The leader that it knew, for the time when the leader cannot tell any more.
+    /// The leader at that time, for use when that leader can no longer report.
     pub led_by: Option<u64>,
-    /// The entries that it saw committed.
+    /// The number of entries that the node saw committed.
     pub entries: u64,
-    /// The reads that were answered, and their times.
+    /// The count and latency of completed reads.
     pub reads: Times,
-    /// The writes that were answered, and their times.
+    /// The count and latency of completed writes.
     pub writes: Times,
-    /// The syncs of the log, and their times.
+    /// The count and latency of WAL fsyncs.
     pub syncs: Times,
-    /// The work of processors: 100 is one whole processor.
+    /// CPU usage, where 100 is one full core.
     pub cpu_percent: u64,
-    /// Bytes of the process that are in memory.
+    /// The resident memory of the process.
     pub memory_bytes: u64,
-    /// Entries that each other member has not confirmed, by its id; only a leader knows.
+    /// The number of unacknowledged entries of each other member, by ID. Leader only.
     pub lags: Vec<(u64, u64)>,
 }
 
-/// How many requests of a kind ended in a second, and how long they took.
+/// The count and latency of one kind of operation during one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Times {
-    /// Their number.
+    /// The number of completed operations.
     pub count: u64,
-    /// Half of them took at most so many microseconds; 0 without any.
+    /// The median latency in microseconds; 0 if there were no operations.
     pub p50_us: u64,
-    /// 99 of 100 of them did.
+    /// The 99th percentile latency in microseconds.
     pub p99_us: u64,
 }
 
-/// A change of state that an operator should know.
+/// A state change that is relevant to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Event {
-    /// Its time.
+    /// When the event occurred.
     pub at_ms: u64,
-    /// Whether it is a warning.
+    /// Whether the event is a warning.
     pub is_warning: bool,
-    /// What happened.
+    /// A description of the event.
     pub text: String,
 }
 
-/// Bytes of a `Report` frame, three times as many as the longest that a node sends.
+/// Maximum size of a `Report` frame: 3 × the largest report that a node sends.
 pub const REPORT_BYTES_MAX: usize = 1 << 20;

@@ -1,39 +1,39 @@
-//! Which rows a read returns, in which order, and which parts of them.
+//! Options of range reads: which rows to return, in which order, and with which fields.
 
 use serde::{Deserialize, Serialize};
 
 use super::range::KeyRange;
 
-/// The parts of each row that a scan returns.
+/// What a scan returns for each row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ScanMode {
     /// Keys and values.
     #[default]
     Rows,
-    /// Keys; values come back empty.
+    /// Only keys; the values are empty.
     Keys,
     /// Only the number of rows.
     Count,
 }
 
-/// Chooses rows.
+/// A range read within a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Select<'a> {
-    /// The keys.
+    /// The keys to read.
     #[serde(borrow)]
     pub keys: KeyRange<'a>,
-    /// At this revision; `None` for the present one.
+    /// The revision to read at; `None` for the current one.
     pub revision: Option<u64>,
-    /// The greatest number of rows; `u64::MAX` for all.
+    /// The maximum number of rows; `u64::MAX` for no limit.
     pub limit: u64,
     /// The order of the rows.
     pub sort: Sort,
-    /// From the last row to the first.
+    /// Whether to reverse the sort order.
     pub reverse: bool,
-    /// The parts to return.
+    /// Whether to return rows, only keys, or only a count.
     pub mode: ScanMode,
-    /// Only rows whose revisions fit.
+    /// Bounds on the revisions of the returned rows.
     pub filter: Filter,
 }
 
@@ -41,33 +41,33 @@ pub struct Select<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Sort {
-    /// The key.
+    /// Sort by key.
     #[default]
     Key,
-    /// The number of writes since the key was created.
+    /// Sort by the number of writes since the key was created.
     Version,
-    /// The revision that created the key.
+    /// Sort by the revision that created the key.
     CreateRevision,
-    /// The revision that wrote the value.
+    /// Sort by the revision that last modified the key.
     Revision,
-    /// The value.
+    /// Sort by value.
     Value,
 }
 
 /// Bounds for the revisions of a row, all inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// The least and the greatest revision that wrote the value.
+    /// The minimum and maximum revision that last modified the key.
     pub revision: (u64, u64),
-    /// The least and the greatest revision that created the key.
+    /// The minimum and maximum revision that created the key.
     pub create_revision: (u64, u64),
 }
 
 impl Filter {
-    /// Every row.
+    /// The filter that matches every row.
     pub const ANY: Filter = Filter { revision: (0, u64::MAX), create_revision: (0, u64::MAX) };
 
-    /// Whether a row with these revisions passes.
+    /// Whether a row with these revisions matches the filter.
     #[inline]
     pub fn fits(&self, revision: u64, create_revision: u64) -> bool {
         let within = |(least, greatest): (u64, u64), it| least <= it && it <= greatest;
@@ -82,7 +82,7 @@ impl Default for Filter {
 }
 
 impl<'a> Select<'a> {
-    /// All rows of a range, as they are now.
+    /// Selects all rows of a range at the current revision.
     pub fn all(keys: KeyRange<'a>) -> Select<'a> {
         Select {
             keys,

@@ -1,27 +1,27 @@
-//! The status of a node, as it reports it to clients.
+//! The status of a node, as reported to clients.
 //!
-//! **Always:** clients get it in postcard, which stores places of fields. So no field may come or
-//! go within a version of the protocol. What a node knows besides goes into a
-//! [`Report`](super::report::Report), which is JSON.
+//! It is encoded with postcard, which identifies fields by position, so no field may be added or
+//! removed within a protocol version. Further data belongs in the JSON
+//! [`Report`](super::report::Report).
 
 use serde::{Deserialize, Serialize};
 
 use super::command::Level;
 
-/// A node's role.
+/// A node's Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RoleName {
     /// Follows a leader or waits for one.
     Follower,
-    /// Asks whether it could win an election.
+    /// Campaigns in a pre-vote.
     PreCandidate,
-    /// Runs for leader.
+    /// Campaigns in an election.
     Candidate,
-    /// Leads.
+    /// Is the leader.
     Leader,
-    /// Its log is damaged. It fetches missing entries from the others, and does not vote until the
-    /// log is complete.
+    /// Has a corrupt WAL. The node fetches the missing entries from its peers, and does not vote
+    /// until its log is complete.
     #[default]
     Repairing,
 }
@@ -30,53 +30,53 @@ pub enum RoleName {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PeerStatus {
-    /// The member.
+    /// The member ID.
     pub id: u64,
-    /// Highest index known to be durable there.
+    /// The highest log index known to be durable on the member.
     pub match_index: u64,
-    /// Whether it was heard within the last election timeout.
+    /// Whether the member was heard from within the last election timeout.
     pub alive: bool,
 }
 
-/// Counters of a port since the node's start. `connections` and `half_open` are present numbers.
+/// Statistics of one port. `connections` and `half_open` are gauges; the rest count since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Door {
-    /// Connections whose other side has shown a certificate.
+    /// Open connections that have presented a certificate.
     pub connections: u64,
-    /// Handshakes that have begun.
+    /// Handshakes in progress.
     pub half_open: u64,
-    /// Handshakes that had to prove their address first.
+    /// Handshakes that were sent a QUIC Retry to validate their address.
     pub retried: u64,
-    /// Handshakes that were ignored, because there was no free place.
+    /// Handshakes that were ignored because too many were in progress.
     pub ignored: u64,
-    /// Connections that were closed, because their principal or the node has too many.
+    /// Connections that were closed because of the per-principal or per-node limit.
     pub refused: u64,
     /// Handshakes that failed.
     pub failed: u64,
-    /// Handshakes that took too long.
+    /// Handshakes that timed out.
     pub timed_out: u64,
 }
 
-/// Counters of a node's ports, and of the requests behind them.
+/// Statistics of a node's ports and of the requests on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Doors {
-    /// The port for clients.
+    /// The native client port.
     pub client: Door,
-    /// The port for nodes.
+    /// The peer port.
     pub peer: Door,
-    /// Bytes of answers that wait for their clients now.
+    /// Bytes of replies that clients have not read yet.
     pub reply_bytes: u64,
-    /// Bytes of incomplete requests now.
+    /// Bytes of partially received requests.
     pub half_frame_bytes: u64,
-    /// Reads that wait now for room for their answers.
+    /// Reads that are waiting for buffer space for their replies.
     pub held_reads: u64,
-    /// Streams that ended because their client read no answers.
+    /// Streams that were closed because the client did not read its replies.
     pub not_taken: u64,
-    /// Streams that ended because a request was not complete in time.
+    /// Streams that were closed because a request was not completed in time.
     pub half_frames: u64,
-    /// Requests that were refused because too many were waiting.
+    /// Requests that were rejected because too many were waiting.
     pub busy: u64,
 }
 
@@ -90,52 +90,52 @@ pub struct Status {
     pub name: String,
     /// The cluster's name, as in the certificates.
     pub cluster: String,
-    /// The version of the program, and in brackets the commit that it was built from.
+    /// The version of the binary, followed by the commit that it was built from.
     pub version: String,
-    /// Its role now.
+    /// The node's current Raft role.
     pub role: RoleName,
-    /// Its term.
+    /// The node's current term.
     pub term: u64,
-    /// The leader, as far as it knows.
+    /// The ID of the leader, if the node knows it.
     pub leader: Option<u64>,
-    /// Highest committed index that it knows.
+    /// The highest log index that the node knows to be committed.
     pub commit_index: u64,
-    /// Highest index in its store.
+    /// The highest log index applied to the node's store.
     pub applied_index: u64,
-    /// Last index of its log.
+    /// The last index in the node's Raft log.
     pub last_log_index: u64,
-    /// Highest index that is durable in its own log.
+    /// The highest log index that is durable on the node.
     pub durable_index: u64,
-    /// Index of its newest snapshot, 0 without one.
+    /// The index of the node's newest snapshot; 0 if it has none.
     pub snapshot_index: u64,
-    /// Bytes of its log files.
+    /// The size of the node's Raft log in bytes.
     pub log_bytes: u64,
-    /// Keys in its store.
+    /// The number of keys in the store.
     pub keys: u64,
-    /// Bytes of its store.
+    /// The size of the store in bytes.
     pub store_bytes: u64,
-    /// The newest revision in its store.
+    /// The current revision of the store.
     pub revision: u64,
-    /// Leases in its store.
+    /// The number of leases in the store.
     pub leases: u64,
-    /// Watches that it serves.
+    /// The number of watches that the node serves.
     pub watches: u64,
     /// The oldest revision that can be read.
     pub oldest_revision: u64,
     /// A hash over everything applied up to `applied_index`: equal at equal index on all nodes.
     pub state_hash: u64,
-    /// A leader's view of the other members; empty on the others.
+    /// The leader's view of the other members; empty unless the node is the leader.
     pub peers: Vec<PeerStatus>,
-    /// Counters of its ports.
+    /// Statistics of the node's ports.
     pub doors: Doors,
-    /// The certificates of the node and of the authorities that it trusts.
+    /// The node's own certificate and those of the CAs that it trusts.
     pub certificates: Vec<CertificateStatus>,
-    /// The feature level of the cluster, as its store has it.
+    /// The cluster's feature level, as applied on this node.
     pub level: Level,
-    /// The highest feature level that it supports.
+    /// The highest feature level that the node supports.
     pub level_supported: Level,
-    /// Its disk has no room for the next part of the log. If it leads, writes that add data are
-    /// refused.
+    /// Whether the disk has no space for the next WAL segment. A leader then rejects writes that
+    /// add data.
     pub is_disk_full: bool,
 }
 
@@ -143,10 +143,10 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CertificateStatus {
-    /// The name of its file without `.crt`: the node's, or `ca`.
+    /// The certificate's file name without `.crt`: the node's name, or `ca`.
     pub name: String,
-    /// Its last second, counted from 1970.
+    /// The expiry time in Unix seconds.
     pub not_after_s: u64,
-    /// Whole days until then by the node's clock; negative after it has expired.
+    /// Whole days until expiry by the node's clock; negative once the certificate has expired.
     pub days_left: i64,
 }

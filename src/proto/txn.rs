@@ -1,17 +1,15 @@
-//! Transactions: comparisons and steps that happen together, or not at all.
+//! Transactions: comparisons and steps that are applied atomically. `store` executes them.
 //!
-//! **In and out:** a [`Txn`] is a list of steps. [`Step::If`] compares, and chooses one of two runs
-//! of the steps after it. Such steps may lie within each other. [`Txn::check`] finds every mistake
-//! that can be seen without the store.
+//! A [`Txn`] is a list of steps. [`Step::If`] evaluates comparisons and chooses one of two branches
+//! among the steps that follow it. Branches may nest, but the list is flat and stores their
+//! lengths, so that decoding needs no recursion. [`Txn::check`] detects every error that does not
+//! depend on the store.
 //!
-//! **Always:**
-//! - All comparisons see the state before the transaction, also those of inner steps.
-//! - The steps of the chosen runs happen in order. [`Step::Select`] sees what earlier steps did.
-//! - No key is written twice, so all changes have one revision.
+//! # Invariants
 //!
-//! **Left out:** effect and results, which `store` has.
-//!
-//! The list is flat, with the lengths of runs, so that decoding it takes no stack.
+//! - All comparisons, including nested ones, see the state before the transaction.
+//! - The steps of the chosen branches run in order. [`Step::Select`] sees earlier steps' writes.
+//! - No key is written twice, so all changes share one revision.
 
 use std::ops::Range;
 
@@ -23,10 +21,10 @@ use super::limits::{TXN_DEPTH_MAX, TXN_RUNS, key_is_valid};
 use super::range::{End, KeyRange};
 pub use super::select::{Filter, Select, Sort};
 
-/// A transaction; see the module.
+/// A transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn<'a> {
-    /// The steps.
+    /// The steps, with nested branches flattened.
     #[serde(borrow, deserialize_with = "few")]
     pub steps: Vec<Step<'a>>,
 }
@@ -34,89 +32,89 @@ pub struct Txn<'a> {
 /// One step of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step<'a> {
-    /// If all comparisons hold, the next `then` steps are done and the `otherwise` steps after them
-    /// are left out. If not, it is the other way round.
+    /// If all comparisons succeed, runs the next `then` steps and skips the `otherwise` steps after
+    /// them. If not, does the opposite.
     If {
-        /// The comparisons; none always hold.
+        /// The comparisons. An empty list always succeeds.
         #[serde(borrow, deserialize_with = "few")]
         compares: Vec<Compare<'a>>,
-        /// Steps of the first run, inner ones included.
+        /// The number of steps in the success branch, including nested ones.
         then: u32,
-        /// Steps of the second run, inner ones included.
+        /// The number of steps in the failure branch, including nested ones.
         otherwise: u32,
     },
     /// Writes a key.
     Put {
-        /// The key.
+        /// The key to write.
         #[serde(borrow, with = "serde_bytes")]
         key: &'a [u8],
         /// The new value.
         #[serde(borrow)]
         value: NewValue<'a>,
-        /// The lease that the key has from now on.
+        /// The lease to attach to the key.
         lease: NewLease,
-        /// Whether the result has the key's old value.
+        /// Whether the result includes the key's previous value.
         previous: bool,
     },
-    /// Removes all keys of a range.
+    /// Deletes all keys in a range.
     Delete {
-        /// The range.
+        /// The keys to delete.
         #[serde(borrow)]
         keys: KeyRange<'a>,
-        /// Whether the result has the old values.
+        /// Whether the result includes the deleted values.
         previous: bool,
     },
-    /// Reads.
+    /// Reads a range of keys.
     Select(#[serde(borrow)] Select<'a>),
 }
 
-/// The value that a put gives to its key.
+/// The value that a put writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewValue<'a> {
-    /// This one.
+    /// Replaces the value.
     Set(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// The old one with these bytes after it. A missing key counts as an empty value.
+    /// Appends to the current value. A missing key counts as an empty value.
     Append(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
-    /// The old one. The key must exist before the transaction.
+    /// Keeps the current value. The key must exist before the transaction.
     Keep,
 }
 
-/// The lease that a put gives to its key.
+/// The lease that a put attaches to its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewLease {
-    /// None.
+    /// No lease.
     #[default]
     None,
-    /// This one, which must exist.
+    /// An existing lease.
     Attach(LeaseId),
-    /// The old one, if there was one. With [`NewValue::Set`] the key must exist before the
+    /// The key's current lease, if any. With [`NewValue::Set`] the key must exist before the
     /// transaction.
     Keep,
-    /// A new one, which ends with its last key. Several puts of a transaction may name the same.
+    /// A new lease that is revoked with its last key. Several puts in a transaction may share it.
     Own {
-        /// Its id, which no lease has.
+        /// An unused lease ID.
         id: LeaseId,
-        /// The time that each sign of life gives it, in seconds.
+        /// The TTL in seconds.
         ttl_s: u64,
     },
 }
 
-/// A comparison. On a range it holds if it holds for each key there. A missing key has no value,
-/// which equals nothing and differs from nothing; all its numbers are 0. An empty range counts as a
-/// missing key.
+/// A comparison, which succeeds on a range if it succeeds for every key in it. For a missing key,
+/// every value comparison fails and all numeric properties are 0. A range without keys is treated
+/// as a missing key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare<'a> {
-    /// The keys.
+    /// The keys to compare.
     #[serde(borrow)]
     pub keys: KeyRange<'a>,
-    /// How the key's property relates to the operand: `property is_greater_than operand`.
+    /// The operator, applied as `property relation operand`.
     pub relation: Relation,
-    /// The property, and the operand.
+    /// The property to compare, and the value to compare it with.
     #[serde(borrow)]
     pub operand: Operand<'a>,
 }
 
-/// A relation of two values or numbers. Values are ordered by their bytes.
+/// A comparison operator. Values are ordered bytewise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
     /// `=`
@@ -129,44 +127,44 @@ pub enum Relation {
     Less,
 }
 
-/// A property of a key, and what it is compared with.
+/// A property of a key, with the value to compare it with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operand<'a> {
-    /// The value.
+    /// The key's value.
     Value(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// The number of writes since the key was created.
     Version(u64),
     /// The revision that created the key.
     CreateRevision(u64),
-    /// The revision that wrote the value.
+    /// The revision that last modified the key.
     Revision(u64),
-    /// The lease.
+    /// The key's lease.
     Lease(LeaseId),
 }
 
-/// Why a transaction makes no sense.
+/// Why a transaction is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
-    /// A run has too many steps, or a step too many comparisons.
-    #[error("a part of a transaction has at most {max} steps or conditions")]
+    /// A branch has too many steps, or a step has too many comparisons.
+    #[error("a transaction branch is limited to {max} steps or conditions")]
     TooMany {
-        /// The limit.
+        /// The limit per branch.
         max: usize,
     },
-    /// All runs together have too many steps and comparisons.
-    #[error("a transaction has at most {max} operations with those of its inner ones")]
+    /// The total number of steps and comparisons is too large.
+    #[error("a transaction is limited to {max} operations, including nested ones")]
     TooManyInAll {
-        /// The limit.
+        /// The limit per transaction.
         max: usize,
     },
-    /// Steps lie within each other too often.
-    #[error("transactions lie at most {TXN_DEPTH_MAX} deep within each other")]
+    /// Branches are nested too deeply.
+    #[error("transactions can be nested at most {TXN_DEPTH_MAX} levels deep")]
     TooDeep,
-    /// The lengths of the runs do not fit the list.
-    #[error("the runs of a step are longer than the list")]
+    /// A branch extends beyond the end of its enclosing list.
+    #[error("a branch extends beyond the end of the step list")]
     Runs,
     /// A key is empty or too long.
-    #[error("a key has 1 to 4096 bytes")]
+    #[error("a key must be 1 to 4096 bytes long")]
     Key,
     /// The same key is written twice.
     #[error("a key is written twice in one transaction")]
@@ -174,11 +172,11 @@ pub enum TxnError {
 }
 
 impl<'a> Txn<'a> {
-    /// Checks everything that can be checked without the store. `max` limits the steps of each run,
-    /// and the comparisons of each step. In all there may be [`TXN_RUNS`] times as many.
+    /// Checks everything that does not depend on the store. `max` limits the steps per branch and
+    /// the comparisons per step. The total may be [`TXN_TOTAL_FACTOR`] times as large.
     ///
     /// # Errors
-    /// The first mistake.
+    /// The first error found.
     pub fn check(&self, max: usize) -> Result<(), TxnError> {
         let max_in_all = max.saturating_mul(TXN_RUNS);
         if self.steps.iter().map(Step::parts).sum::<usize>() > max_in_all {
@@ -188,12 +186,12 @@ impl<'a> Txn<'a> {
         self.writes_of(0..self.steps.len()).map(drop)
     }
 
-    /// Whether it changes nothing, whatever it finds.
+    /// Whether no branch contains a write.
     pub fn is_read_only(&self) -> bool {
         self.steps.iter().all(|step| matches!(step, Step::If { .. } | Step::Select(_)))
     }
 
-    /// The leases that its puts may make for their keys.
+    /// The IDs of the leases that the transaction's puts may create.
     pub fn own_leases(&self) -> impl Iterator<Item = LeaseId> {
         self.steps.iter().filter_map(|step| match step {
             Step::Put { lease: NewLease::Own { id, .. }, .. } => Some(*id),
@@ -201,12 +199,12 @@ impl<'a> Txn<'a> {
         })
     }
 
-    /// Whether there are any.
+    /// Whether the transaction may create a lease.
     pub fn makes_leases(&self) -> bool {
         self.own_leases().next().is_some()
     }
 
-    /// The steps of both runs of the [`Step::If`] at `at`, which the list must have room for.
+    /// The step ranges of both branches of the [`Step::If`] at `at`. They are not bounds-checked.
     pub fn runs(at: usize, then: u32, otherwise: u32) -> [Range<usize>; 2] {
         let middle = at + 1 + then as usize;
         [at + 1..middle, middle..middle + otherwise as usize]
@@ -250,7 +248,7 @@ impl<'a> Txn<'a> {
         if count > max { Err(TxnError::TooMany { max }) } else { Ok(()) }
     }
 
-    /// Everything that a run may write: keys that are put, and ranges that are deleted.
+    /// The keys that a branch may put, and the ranges that it may delete.
     fn writes_of(&self, run: Range<usize>) -> Result<Writes<'a>, TxnError> {
         let mut all = Writes::default();
         let mut at = run.start;
@@ -260,7 +258,7 @@ impl<'a> Txn<'a> {
                 Step::If { then, otherwise, .. } => {
                     let runs = Txn::runs(at, *then, *otherwise);
                     next = runs[1].end;
-                    // Only one of the two happens, so they may write the same keys.
+                    // Only one branch runs, so both may write the same keys.
                     let [first, second] = runs;
                     let mut either = self.writes_of(first)?;
                     either.join(self.writes_of(second)?);
@@ -292,17 +290,17 @@ impl Parts for Compare<'_> {
     }
 }
 
-/// What some steps may write.
+/// The write set of a sequence of steps.
 #[derive(Default)]
 struct Writes<'a> {
-    /// In order.
+    /// The keys that are put, sorted.
     puts: Vec<&'a [u8]>,
     deletes: Vec<KeyRange<'a>>,
 }
 
 impl<'a> Writes<'a> {
-    /// Adds those of another step. A key that is put may be neither put nor deleted by another
-    /// step. Deletes may overlap.
+    /// Adds the write set of another step. A key that is put must not be put or deleted by any
+    /// other step. Deletes may overlap.
     fn add(&mut self, other: Writes<'a>) -> Result<(), TxnError> {
         let is_put_twice = other.puts.iter().any(|key| self.puts.binary_search(key).is_ok());
         let is_deleted = |puts: &[&[u8]], deletes: &[KeyRange<'_>]| {
@@ -321,7 +319,7 @@ impl<'a> Writes<'a> {
         Ok(())
     }
 
-    /// The shorter list goes into the longer one, so that a key that lies deep moves few times.
+    /// Merges the shorter list into the longer one, so that deeply nested keys move few times.
     fn join(&mut self, mut other: Writes<'a>) {
         if self.puts.len() < other.puts.len() {
             std::mem::swap(&mut self.puts, &mut other.puts);
@@ -335,7 +333,7 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// One key must be valid. A range may begin with any key, and have no keys.
+/// Whether a range is valid. A single key must have a valid length; any other range is allowed.
 pub fn range_is_valid(keys: &KeyRange<'_>) -> bool {
     keys.to != End::One || key_is_valid(keys.from)
 }

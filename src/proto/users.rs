@@ -1,6 +1,7 @@
-//! Users, roles and their rights to keys, as etcd has them; and its alarms and URLs.
+//! Replicated access control state: etcd users, roles, permissions, alarms and client URLs, as well
+//! as join tokens and certificate revocations.
 //!
-//! **Always:** no password and no token goes into the log. A node hashes them first.
+//! Passwords and tokens never enter the Raft log: a node hashes them first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,149 +11,149 @@ use serde_bytes::ByteBuf;
 
 use super::range::{End, KeyRange};
 
-/// The name of the user and of the role that may do everything.
+/// The name of the superuser and of its role.
 pub const ROOT: &str = "root";
 
-/// A change of the users and roles.
+/// A change to the access control state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UsersOp {
-    /// From now on requests need a user.
+    /// Enables etcd authentication.
     Enable,
-    /// Requests need no user.
+    /// Disables etcd authentication.
     Disable,
     /// Adds a user.
     AddUser {
-        /// A name that no user has.
+        /// An unused user name.
         name: String,
-        /// The hash of the password; `None` for a user who shows a certificate.
+        /// The password hash; `None` for a user who authenticates with a certificate.
         password: Option<Secret>,
     },
     /// Removes a user and its tokens.
     DeleteUser {
-        /// The user.
+        /// The user to remove.
         name: String,
     },
-    /// Sets another password, and ends the user's tokens. A user without a password gets none.
+    /// Changes a password and revokes the user's tokens. A passwordless user stays passwordless.
     ChangePassword {
-        /// The user.
+        /// The user name.
         name: String,
-        /// The hash of the password.
+        /// The hash of the new password.
         password: Secret,
     },
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     GrantRole {
-        /// The user.
+        /// The user name.
         user: String,
-        /// The role.
+        /// The role to grant.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     RevokeRole {
-        /// The user.
+        /// The user name.
         user: String,
-        /// The role.
+        /// The role to revoke.
         role: String,
     },
-    /// Adds a role without rights.
+    /// Adds a role without permissions.
     AddRole {
-        /// A name that no role has.
+        /// An unused role name.
         name: String,
     },
-    /// Removes a role, from all users too.
+    /// Deletes a role and revokes it from all users.
     DeleteRole {
-        /// The role.
+        /// The role to delete.
         name: String,
     },
-    /// Gives a role a right. One to the same keys is replaced.
+    /// Grants a permission to a role, replacing any permission on the same key range.
     GrantPermission {
-        /// The role.
+        /// The role name.
         role: String,
-        /// The right.
+        /// The permission to grant.
         permission: Permission,
     },
-    /// Takes a right from a role.
+    /// Revokes a permission from a role.
     RevokePermission {
-        /// The role.
+        /// The role name.
         role: String,
-        /// Exactly the keys of the right.
+        /// The exact key range of the permission.
         keys: Keys,
     },
-    /// Raises an alarm, or ends it.
+    /// Raises or clears an alarm.
     SetAlarm {
-        /// The alarm.
+        /// The alarm to change.
         alarm: Alarm,
-        /// Whether it is raised.
+        /// Whether to raise the alarm.
         is_on: bool,
     },
-    /// A user has proved its identity, and got a token.
+    /// Records the auth token of a user who has authenticated.
     AddToken {
-        /// The user.
+        /// The user name.
         user: String,
         /// The SHA-256 digest of the token.
         digest: [u8; 32],
     },
-    /// A member tells where it serves clients of etcd.
+    /// Advertises the URL at which a member serves etcd clients.
     SetUrl {
-        /// Its number, which no member of another cluster has.
+        /// The member's etcd ID, which is unique across clusters.
         member: u64,
-        /// Its URL; `None` if it serves none.
+        /// The URL; `None` if the member does not serve the etcd API.
         url: Option<String>,
     },
-    /// Certificates count no more.
+    /// Revokes certificates.
     RevokeCertificates {
-        /// Their owner.
+        /// The client or node whose certificates are revoked.
         owner: CertificateOwner,
-        /// Which of them.
+        /// Which of the owner's certificates are revoked.
         revocation: Revocation,
     },
-    /// A token lets a machine or a program in.
+    /// Records a join token for a node or client.
     Invite {
-        /// The SHA-256 digest of its secret.
+        /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
-        /// Whom it lets in. Boxed like the newcomer, because each write has room for the largest
-        /// command.
+        /// What the token grants. Boxed, like `joiner` below, to keep every [`UsersOp`] and
+        /// therefore every command small.
         invitation: Box<Invitation>,
     },
-    /// Somebody has shown a token.
+    /// Redeems a join token.
     Admit {
-        /// The digest of its secret.
+        /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
-        /// Who it was.
+        /// The node or client that presented the token.
         newcomer: Box<Newcomer>,
-        /// The time, in milliseconds since 1970.
+        /// The current time in Unix milliseconds.
         now_ms: u64,
     },
 }
 
-/// Whom a token lets in.
+/// The replicated state of a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
-    /// The name that the newcomer gets. A node may get any free one.
+    /// The name to issue the certificate for. `None` lets a node use any free name.
     pub name: Option<String>,
     /// The role of a client; `None` for a node.
     pub role: Option<String>,
-    /// The digest of the signer's certificate. It ends with the signer.
+    /// The digest of the intermediate CA's certificate. The token is valid only with that CA.
     pub signer: [u8; 32],
-    /// The end of the token, in milliseconds since 1970.
+    /// When the token expires, in Unix milliseconds.
     pub until_ms: u64,
-    /// Who has used it.
+    /// The node or client that redeemed the token.
     pub newcomer: Option<Newcomer>,
 }
 
-/// A machine or a program that has used a token.
+/// A node or client that has redeemed a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Newcomer {
-    /// The SHA-256 digest of its public key.
+    /// The SHA-256 digest of the joiner's public key.
     pub key: [u8; 32],
-    /// The name in its certificate.
+    /// The name in the joiner's certificate.
     pub name: String,
 }
 
-/// All tokens, by the digests of their secrets.
+/// All join tokens, by the digests of their secrets.
 pub type Invitations = BTreeMap<[u8; 32], Invitation>;
 
 impl UsersOp {
-    /// Whether it may change what a user may do.
+    /// Whether the operation may change a user's permissions.
     pub fn changes_rights(&self) -> bool {
         !matches!(
             self,
@@ -166,46 +167,46 @@ impl UsersOp {
     }
 }
 
-/// The client or the node that certificates name.
+/// The client or node to which a certificate was issued.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CertificateOwner {
-    /// A client may have the name of a node.
+    /// Whether the owner is a node. A client may have the same name as a node.
     pub is_node: bool,
-    /// The name.
+    /// The name in the certificate.
     pub name: String,
 }
 
-/// Which certificates of an owner count no more. Times are milliseconds since 1970.
+/// Which of an owner's certificates are revoked. Times are Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revocation {
-    /// Those that were made before this moment.
+    /// Certificates issued before this time are revoked.
     pub before_ms: u64,
-    /// From then on they have expired, and the revocation is forgotten.
+    /// When all revoked certificates have expired, so that the revocation can be dropped.
     pub until_ms: u64,
 }
 
 /// All revocations of a cluster.
 pub type Revocations = BTreeMap<CertificateOwner, Revocation>;
 
-/// An alarm that a client has raised for all writes of the etcd API.
+/// An alarm raised by a client, which restricts all writes through the etcd API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Alarm {
-    /// The member that it concerns, by its id in that API; 0 for none.
+    /// The etcd ID of the affected member; 0 for none.
     pub member: u64,
-    /// The effect.
+    /// The type of the alarm.
     pub kind: AlarmKind,
 }
 
-/// What an alarm says.
+/// The type of an etcd alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
-    /// There is no space left: writes that add data are refused.
+    /// Out of space: writes that add data are rejected.
     NoSpace,
-    /// Data is damaged: all writes are refused.
+    /// Data corruption: all writes are rejected.
     Corrupt,
 }
 
-/// The hash of a password. Its debug form does not show it.
+/// A password hash, which is omitted from debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub String);
 
@@ -215,73 +216,73 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Why a change of the users and roles was not made.
+/// Why a [`UsersOp`] was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum UsersRefusal {
     /// There is no user `root`.
     RootUserMissing,
-    /// The user `root` has not the role `root`.
+    /// The user `root` does not have the role `root`.
     RootRoleMissing,
-    /// A user has this name.
+    /// A user with this name already exists.
     UserExists,
     /// There is no such user.
     UserUnknown,
-    /// A role has this name.
+    /// A role with this name already exists.
     RoleExists,
     /// There is no such role.
     RoleUnknown,
-    /// The user has not this role.
+    /// The user does not have this role.
     RoleNotGranted,
-    /// The role has no right to exactly these keys.
+    /// The role has no permission on exactly this key range.
     PermissionNotGranted,
-    /// It would lock everybody out, or the keys are none.
+    /// The change would lock out all users, or the key range is empty.
     Invalid,
-    /// Requests need no user, so nobody logs in.
+    /// Authentication is disabled, so users cannot log in.
     Disabled,
-    /// There are too many users, roles or rights.
+    /// There are too many users, roles or permissions.
     Full,
-    /// There is no such token, or it has ended.
+    /// The join token does not exist or has expired.
     InvitationUnknown,
-    /// Another newcomer has used the token.
+    /// Another joiner has already redeemed the token.
     InvitationTaken,
-    /// Another newcomer has this name.
+    /// Another joiner already uses this name.
     NameTaken,
 }
 
-/// A right to keys.
+/// A permission on a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
-    /// Whether it allows reading.
+    /// Whether reads are allowed.
     pub reads: bool,
-    /// Whether it allows writing.
+    /// Whether writes are allowed.
     pub writes: bool,
-    /// The keys.
+    /// The keys that the permission covers.
     pub keys: Keys,
 }
 
-/// A range of keys that owns its ends.
+/// An owned [`KeyRange`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Keys {
-    /// The first key; empty for the start.
+    /// The inclusive start of the range; empty for the first key.
     pub from: ByteBuf,
-    /// The end.
+    /// The end of the range.
     pub to: KeysEnd,
 }
 
 /// The end of [`Keys`]; see [`End`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KeysEnd {
-    /// Only the first key.
+    /// The range contains only its start key.
     One,
-    /// Before this key.
+    /// The range ends just before this key.
     Before(ByteBuf),
-    /// After the last key.
+    /// The range has no upper bound.
     Open,
 }
 
 impl Keys {
-    /// The same range, borrowed.
+    /// Borrows the range as a [`KeyRange`].
     pub fn range(&self) -> KeyRange<'_> {
         let to = match &self.to {
             KeysEnd::One => End::One,

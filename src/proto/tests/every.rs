@@ -1,8 +1,8 @@
-//! Values of a type that have each variant of each enum at least once, also of those inside. A
-//! variant that is added to a message is found here without being listed anywhere.
+//! Generates sample values of a type that together cover every variant of every nested enum, so
+//! that a new variant is tested without being listed anywhere.
 //!
-//! Numbers count up from 1 and texts are letters, so that each field has bytes of its own. An
-//! `Option` is there, a list has one element.
+//! Numbers count up from 1 and strings are single letters, so that each field has distinct bytes.
+//! Every `Option` is `Some`, and every list has one element.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,20 +13,20 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-/// See the module.
+/// Returns values of `T` that cover every enum variant.
 pub(super) fn every<T: Deserialize<'static>>() -> Vec<T> {
     let (mut values, mut choices, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     loop {
         let mut maker = Maker { choices, made: 0, last: 0, variants: Vec::new() };
-        let value = T::deserialize(&mut maker).expect("our types take any value");
+        let value = T::deserialize(&mut maker).expect("the types accept any value");
         let count = seen.len();
         seen.extend(maker.variants);
-        // All combinations of all variants would be thousands of values.
+        // Keep only values with a new variant: all combinations would be thousands.
         if seen.len() > count || values.is_empty() {
             values.push(value);
         }
         choices = maker.choices;
-        // The last enum that has a variant left takes it, and all after it begin anew.
+        // Advance the last enum that has variants left, and reset all enums after it.
         while choices.pop_if(|(variant, count)| *variant + 1 == *count).is_some() {}
         match choices.last_mut() {
             Some((variant, _)) => *variant += 1,
@@ -35,15 +35,15 @@ pub(super) fn every<T: Deserialize<'static>>() -> Vec<T> {
     }
 }
 
-/// Makes up a value.
+/// A deserializer that generates a value.
 struct Maker {
-    /// The variant of each enum that is met, in order, and how many it has.
+    /// The chosen variant and the variant count of each enum, in the order encountered.
     choices: Vec<(u32, u32)>,
-    /// Enums that were met.
+    /// The number of enums encountered so far.
     made: usize,
-    /// The last number that was given.
+    /// The last number generated.
     last: u8,
-    /// The enums that were met, each with its variant.
+    /// The enums encountered, each with its chosen variant.
     variants: Vec<(&'static str, u32)>,
 }
 
@@ -162,7 +162,7 @@ impl Deserializer<'static> for &mut Maker {
     }
 }
 
-/// What is in a list, a map or a struct.
+/// The elements of a list, map or struct.
 struct Elements<'a> {
     maker: &'a mut Maker,
     left: usize,
@@ -243,7 +243,7 @@ impl VariantAccess<'static> for &mut Maker {
     }
 }
 
-/// A type that no message had before: [`Maker`] has to learn it.
+/// The error for a type that [`Generator`] does not support yet.
 #[derive(Debug)]
 pub(super) struct Unknown;
 
@@ -251,7 +251,7 @@ impl std::error::Error for Unknown {}
 
 impl fmt::Display for Unknown {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a type that is not made up yet")
+        f.write_str("a type that cannot be generated yet")
     }
 }
 

@@ -1,4 +1,4 @@
-//! The bytes of messages: as the documents show them, and as a released version has sent them.
+//! Checks message encodings against the documentation and against the released golden file.
 
 mod every;
 mod txn;
@@ -22,7 +22,7 @@ use super::peer::{
 use super::{Malformed, decode, encode};
 use crate::raft::{MembershipAt, Message};
 
-/// A frame as `docs/protocol.md` writes it.
+/// Formats a frame as in `docs/protocol.md`.
 fn line(kind: FrameKind, request_id: u64, body: impl FnOnce(&mut Vec<u8>)) -> String {
     let mut frame = Vec::new();
     encode_frame(&mut frame, kind, request_id, body);
@@ -50,7 +50,7 @@ fn the_documents_show_the_bytes_of_a_put_and_a_get() {
     }
 }
 
-/// Each value that the body of a frame can be, and the frame.
+/// Formats sample values of `T`, each with its encoded frame.
 fn frames<T: Serialize + Deserialize<'static> + Debug>(kind: FrameKind) -> String {
     let mut text = String::new();
     for value in every::<T>() {
@@ -65,7 +65,7 @@ fn frames<T: Serialize + Deserialize<'static> + Debug>(kind: FrameKind) -> Strin
     text
 }
 
-/// All frames of a kind. A new kind needs its line here.
+/// The golden text for one frame kind. Every new kind must be added here.
 fn golden(kind: FrameKind) -> String {
     match kind {
         FrameKind::Hello => frames::<Hello>(kind),
@@ -104,7 +104,7 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::FetchKeys => frames::<WantKeys>(kind),
         FrameKind::FetchedKeys => frames::<FetchedKeys<'_>>(kind),
         FrameKind::Members => frames::<MembershipAt>(kind),
-        // JSON, whose readers skip fields that they do not know.
+        // JSON bodies, whose readers ignore unknown fields.
         FrameKind::AskReport | FrameKind::Report => {
             format!("{kind:?}: an empty object\n    {}\n", line(kind, 1, |body| body.extend(b"{}")))
         }
@@ -117,19 +117,19 @@ fn every_message_and_command_has_the_bytes_that_it_had() {
     let kinds = (0..=u8::MAX).filter_map(FrameKind::from_u8);
     let now: String = kinds.map(golden).collect();
     let mut golden = std::fs::read_to_string(&path).unwrap();
-    // What a message or command says, and its bytes.
+    // Each message takes two lines: its debug form and its bytes.
     let pairs = |text: &str| -> Vec<String> {
         let lines: Vec<&str> = text.lines().collect();
         lines.chunks(2).map(|pair| pair.join("\n")).collect()
     };
     let all = pairs(&now);
     let lost = pairs(&golden).into_iter().find(|pair| !all.contains(pair));
-    assert_eq!(lost, None, "it is in {}, and has other bytes now", path.display());
+    assert_eq!(lost, None, "a message in {} is now encoded differently", path.display());
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, &now).unwrap();
         golden.clone_from(&now);
     }
-    assert!(now == golden, "{} lacks a message or command of now", path.display());
+    assert!(now == golden, "{} lacks a new message or command", path.display());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The lists of a transaction have an end.
+//! Tests that the lists in a transaction are bounded during decoding.
 
 use super::{decode, encode};
 use crate::proto::limits::TXN_PARTS_MAX;

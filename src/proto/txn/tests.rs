@@ -1,4 +1,4 @@
-//! Which transactions make sense.
+//! Tests of transaction validation.
 
 use super::*;
 
@@ -29,7 +29,7 @@ fn no_key_is_written_twice_on_any_way_through() {
     assert_eq!(check([put("b"), delete("a", "c")]), twice, "deleted after");
     assert_eq!(check([delete("a", "c"), put("c")]), Ok(()));
     assert_eq!(check([delete("a", "c"), delete("b", "d")]), Ok(()), "deletes may overlap");
-    assert_eq!(check([branch(1, 1), put("a"), put("a")]), Ok(()), "one of the two happens");
+    assert_eq!(check([branch(1, 1), put("a"), put("a")]), Ok(()), "only one branch runs");
     assert_eq!(check([branch(1, 1), put("a"), put("a"), put("a")]), twice, "and one more");
     assert_eq!(check([branch(1, 1), put("a"), delete("b", "c"), put("b")]), twice);
     assert_eq!(check([branch(1, 0), put("a"), branch(0, 1), put("a")]), twice);
@@ -40,7 +40,7 @@ fn runs_fit_into_each_other_and_have_limits() {
     assert_eq!(check([branch(1, 1), put("a")]), Err(TxnError::Runs));
     assert_eq!(check([branch(u32::MAX, 1), put("a")]), Err(TxnError::Runs));
     let inner = [branch(1, 0), branch(1, 0), put("a"), put("b")];
-    assert_eq!(check(inner), Err(TxnError::Runs), "the inner run ends after the outer one");
+    assert_eq!(check(inner), Err(TxnError::Runs), "the inner branch overruns the outer one");
     assert_eq!(check([put("a"), put("b"), put("c")]), Ok(()));
     let four = [put("a"), put("b"), put("c"), put("d")];
     assert_eq!(check(four), Err(TxnError::TooMany { max: 3 }));
