@@ -1,7 +1,7 @@
-//! Which connections may speak as which node.
+//! Authorization of peer connections: which connection may act as which member.
 //!
-//! **In and out:** the node makes an [`Admission`] whenever the members change. The server judges
-//! every connection by it, also those that are open already.
+//! The node builds an [`Admission`] whenever the membership changes. The server checks every
+//! connection against it, including those that are already open.
 
 use crate::node::Node;
 use crate::proto::command::Level;
@@ -10,7 +10,7 @@ use crate::raft::{
     DataId, Founding, Index, Membership, MembershipAt, NodeId, PeerMessage, Roster, Standing,
 };
 
-/// What a node judges connections by; see the module.
+/// A copy of the membership state needed to authorize peer connections.
 #[derive(Clone, Debug)]
 pub struct Admission {
     own: NodeId,
@@ -22,43 +22,43 @@ pub struct Admission {
     level: Level,
 }
 
-/// Why a connection is refused.
+/// Why a peer connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stranger {
-    /// No known membership has given this id to a node of this name.
-    #[error("it is no member of this cluster, as far as this node knows")]
+    /// No known membership assigns this ID to a node with this name.
+    #[error("it is not a known member of this cluster")]
     Unknown,
-    /// It will never take part again.
+    /// The member ID was permanently removed.
     #[error("it was removed from the cluster")]
     Removed,
-    /// Its name was removed, and as far as this node knows no new member has it. A newer entry may
-    /// have added one, so this is no reason to stop.
-    #[error("a node of this name was removed from the cluster, and none was added since")]
+    /// The name belongs to a removed member. An entry that this node has not seen yet may have
+    /// added it again, so the peer need not shut down.
+    #[error("a node with this name was removed from the cluster and has not been added again")]
     Fenced,
-    /// The connection is meant for another node, or for this one with its former data directory.
-    #[error("it looks for another node")]
+    /// The connection is meant for another node, or for a former data directory of this node.
+    #[error("the connection is meant for another node")]
     Misdirected,
     /// The member has lost its data, or another process uses its certificate.
     #[error(
-        "another data directory acts for it in this cluster: if the node has lost its data, start \
-         it with --rejoin; a directory that was copied or made anew must not take its place"
+        "this member is registered with a different data directory: if the node has lost its \
+         data, start it with --rejoin; a copied or recreated directory must not replace it"
     )]
     OtherData,
-    /// The nodes are of different clusters.
-    #[error("it was founded with {theirs}; this node was founded with {own}")]
+    /// The nodes belong to different clusters.
+    #[error("it was bootstrapped with {theirs}; this node was bootstrapped with {own}")]
     FoundedDifferently {
-        /// The other node's founding.
+        /// The peer's bootstrap configuration.
         theirs: String,
-        /// This node's founding, as its log has it.
+        /// This node's bootstrap configuration.
         own: String,
     },
-    /// It runs a version that the cluster has left behind.
+    /// The peer's binary is too old for the cluster's feature level.
     #[error(
         "it supports feature levels up to {supported}, and the cluster has level {level}: start it \
          with a newer quicraft"
     )]
     TooOld {
-        /// The highest level that it announces.
+        /// The highest level that the peer advertises.
         supported: Level,
         /// The level of the cluster.
         level: Level,
@@ -88,7 +88,7 @@ impl Admission {
         }
     }
 
-    /// The admission of a running node.
+    /// Captures the membership state of a running node.
     pub fn of(node: &Node) -> Admission {
         let core = node.core();
         let roster = core.roster();
@@ -106,43 +106,43 @@ impl Admission {
         self.own
     }
 
-    /// Its data directory.
+    /// The ID of this node's data directory.
     pub fn data(&self) -> DataId {
         self.data
     }
 
-    /// The committed members, for nodes that ask.
+    /// The committed membership, which is sent to peers that request it.
     pub fn committed(&self) -> &MembershipAt {
         &self.committed
     }
 
-    /// This node's founding, if its log has it.
+    /// The cluster's bootstrap configuration, if this node's log has it.
     pub fn founding(&self) -> Option<&Founding> {
         Some(&self.latest.founding).filter(|founding| !founding.members.is_empty())
     }
 
-    /// Whether this node waits for the other founders of a new cluster.
+    /// Whether this node is waiting for the other initial members of a new cluster.
     pub fn is_founding(&self) -> bool {
         self.latest.is_founding()
     }
 
-    /// Whether a removed member had the name. The commit index of a starting node may lie before
-    /// the entry that let the name in again. So all known memberships must agree.
+    /// Whether the name belongs to a removed member. All known memberships must agree, because a
+    /// starting node's commit index may precede the entry that added the name again.
     pub fn is_fenced(&self, name: &str) -> bool {
         let all = [Some(&self.committed.membership), Some(&self.latest), self.vouched.as_ref()];
         all.into_iter().flatten().all(|known| known.fenced.contains(name))
     }
 
-    /// Whether this node's own place is bound to its data directory, for certain.
+    /// Whether the committed membership binds this node's member ID to its data directory.
     pub fn is_seated(&self) -> bool {
         self.committed.membership.data.get(&self.own) == Some(&self.data)
     }
 
-    /// The rights of a node of this name that introduces itself with `hello`. A node that looks for
-    /// any node, and not for a certain one, may only ask for the members.
+    /// Authorizes the peer that has this certificate name and sent `hello`. A peer that does not
+    /// address a specific node may only query the membership.
     ///
     /// # Errors
-    /// The reason why it has no rights.
+    /// Why the peer is rejected.
     pub fn judge(&self, hello: &PeerHello, name: &str) -> Result<Standing, Stranger> {
         let standing = self.roster().standing(hello.from, hello.data);
         if self.is_fenced(name) {
@@ -180,7 +180,7 @@ impl Admission {
         }
     }
 
-    /// Whether a message outside of the core counts; `leads`: the sender leads in this node's term.
+    /// Checks a message that bypasses the Raft core. `is_leader`: the sender is the current leader.
     pub fn is_allowed(&self, kind: PeerMessage, hello: &PeerHello, leads: bool) -> bool {
         kind.is_allowed(self.roster().standing(hello.from, hello.data), leads)
     }
@@ -257,7 +257,7 @@ mod tests {
         assert_eq!(
             admission.judge(&hello(99, 0), "n9"),
             Ok(Standing::Unknown),
-            "it asks for the members"
+            "a membership query"
         );
         assert_eq!(admission.judge(&hello(99, 0), "n3"), Err(Stranger::Fenced));
     }
@@ -276,7 +276,7 @@ mod tests {
             Ok(Standing::Voter),
             "not yet committed here"
         );
-        assert_eq!(admission.judge(&hello(3, 1), "n3"), Err(Stranger::Removed), "its earlier life");
+        assert_eq!(admission.judge(&hello(3, 1), "n3"), Err(Stranger::Removed), "its former ID");
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
         let error = admission.judge(&said(2), "n2").unwrap_err().to_string();
         assert!(error.contains("up to 2") && error.contains("level 3"), "{error}");
         let asks = PeerHello { to: NodeId(0), ..said(2) };
-        assert_eq!(admission.judge(&asks, "n2"), Ok(Standing::Unknown), "it may ask who leads");
+        assert_eq!(admission.judge(&asks, "n2"), Ok(Standing::Unknown), "it may query members");
     }
 
     #[test]
@@ -308,15 +308,15 @@ mod tests {
         let said = |names: &[&str]| PeerHello { founding: Some(founding(names)), ..hello(2, 1) };
         assert_eq!(admission.judge(&said(&["n1", "n2", "n3"]), "n2"), Ok(Standing::Voter));
         let error = admission.judge(&said(&["n2"]), "n2").unwrap_err().to_string();
-        assert!(error.contains("founded with n2 (id 1)") || error.contains("n2"), "{error}");
+        assert!(error.contains("bootstrapped with n2 (id 1)") || error.contains("n2"), "{error}");
         assert!(
-            error.contains("this node was founded with n1 (id 1), n2 (id 2), n3 (id 3)"),
+            error.contains("this node was bootstrapped with n1 (id 1), n2 (id 2), n3 (id 3)"),
             "{error}"
         );
         assert_eq!(
             admission.judge(&hello(2, 1), "n2"),
             Ok(Standing::Voter),
-            "it knows nothing yet"
+            "its log is still empty"
         );
     }
 }

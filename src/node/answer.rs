@@ -1,12 +1,10 @@
-//! The node's answers to requests, in one form for every door.
+//! The node's responses to requests, independent of any client protocol.
 //!
-//! **In and out:** a request owns its [`Asker`], and the answer uses it up. A door with many
-//! requests collects their answers in a [`Mailbox`], and is woken once for all of them.
+//! Each request owns a [`Responder`], which is consumed by responding. A frontend with many
+//! requests collects their responses in a [`Mailbox`], and is woken once per batch.
 //!
-//! **Always:** a request is answered once. A request that is dropped is answered with an unknown
-//! outcome, so nothing that was kept for it stays behind.
-//!
-//! **Left out:** the encoding of answers. The node knows no door.
+//! Every request gets exactly one response. Dropping a responder reports an unknown outcome, so the
+//! resources held for the request are always released.
 
 use std::sync::Arc;
 
@@ -20,47 +18,47 @@ use crate::raft::{Index, NodeId};
 use crate::store::{Reader, Users};
 use crate::wal::Batch;
 
-/// An answer of the node.
+/// The node's response to a request.
 #[derive(Debug)]
 pub enum Answer {
-    /// To a write: its replicated outcome.
+    /// The replicated outcome of a write.
     Applied(Outcome),
-    /// To a read: it may begin.
+    /// A read may proceed with this view.
     Ticket(Ticket),
-    /// To a request for a snapshot: the one at this index holds every write that was acknowledged
-    /// before the request.
+    /// The snapshot at this index contains every write that was acknowledged before it was
+    /// requested.
     Snapshot(Index),
-    /// To a change of the cluster: the change of this member is done; a transfer has begun.
+    /// A membership change for this member has completed, or a leadership transfer has started.
     Managed(NodeId),
-    /// To a node that repairs its log: the missing entries, if they are here.
+    /// The entries that a peer requested to repair its WAL, if this node has them.
     Fetched(Option<Batch>),
-    /// To a question about leases. A sign of life is answered by an outcome.
+    /// The response to a lease query. A keep-alive gets `Applied` instead.
     Lease(LeaseReply),
-    /// To any request.
+    /// The request was rejected.
     Refused(Refusal),
 }
 
-/// The right to read, for any number of reads, outside of the node's turns.
+/// A view of the store at one revision, for any number of reads outside the node's event loop.
 #[derive(Clone)]
 pub struct Ticket {
     /// Reads the store.
     pub reader: Reader,
-    /// The newest revision that the reads may show. All of them show at least this one.
+    /// The revision of the view, which is the newest that its reads may return.
     pub at: Revision,
-    /// The users of the etcd API in that state.
+    /// The etcd users and roles at that revision.
     pub users: Arc<Users>,
 }
 
 impl Ticket {
-    /// The revision of a read that asked for `revision`, or for the newest.
+    /// Resolves the revision that a read requested; `None` means the view's own revision.
     ///
     /// # Errors
-    /// [`Refusal::Invalid`] for a future revision, [`Refusal::Compacted`] for one that is gone.
+    /// [`Refusal::Invalid`] for a future revision, [`Refusal::Compacted`] for a compacted one.
     pub fn at(&self, revision: Option<u64>) -> Result<Revision, Refusal> {
         let Some(revision) = revision else { return Ok(self.at) };
         let oldest = self.reader.oldest().0;
         if revision > self.at.0 {
-            let reason = format!("revision {revision} is yet to come: the newest is {}", self.at);
+            let reason = format!("revision {revision} is in the future (current: {})", self.at);
             return Err(Refusal::Invalid { reason });
         }
         if revision < oldest { Err(Refusal::Compacted { oldest }) } else { Ok(Revision(revision)) }
@@ -69,21 +67,21 @@ impl Ticket {
 
 impl std::fmt::Debug for Ticket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Ticket at {}", self.at)
+        write!(f, "ReadView at {}", self.at)
     }
 }
 
-/// The way back to the client that asked.
+/// Delivers the response to one request.
 #[derive(Debug)]
 pub enum Asker {
     /// One of many requests that share a mailbox.
     Shared(Slot),
-    /// A request that waits for this answer only.
+    /// A request with its own one-shot channel.
     Alone(oneshot::Sender<Answer>),
 }
 
 impl Asker {
-    /// An asker for one answer, and the receiving end.
+    /// Creates a responder with its own channel, and returns the receiver.
     pub fn alone() -> (Asker, oneshot::Receiver<Answer>) {
         let (sender, receiver) = oneshot::channel();
         (Asker::Alone(sender), receiver)
@@ -92,21 +90,21 @@ impl Asker {
     pub fn answer(self, answer: Answer) {
         match self {
             Asker::Shared(slot) => slot.answer(answer),
-            // The receiver may be gone.
+            // Ignore the error: the requester may have gone away.
             Asker::Alone(sender) => drop(sender.send(answer)),
         }
     }
 
-    /// Answers with a refusal.
+    /// Rejects the request.
     pub fn refuse(self, refusal: Refusal) {
         self.answer(Answer::Refused(refusal));
     }
 }
 
-/// The place of one answer in a mailbox.
+/// A pending response in a mailbox.
 #[derive(Debug)]
 pub struct Slot {
-    /// `None` once it is answered.
+    /// `None` once the response has been delivered.
     mailbox: Option<Arc<Mailbox>>,
     number: u64,
 }
@@ -127,8 +125,8 @@ impl Drop for Slot {
     }
 }
 
-/// Answers to many requests, each under the number of its request. It holds no more answers than
-/// its owner has requests.
+/// Collects the responses to many requests, each tagged with its request number. Its size is
+/// bounded by the owner's outstanding requests.
 #[derive(Debug, Default)]
 pub struct Mailbox {
     mail: Mutex<Vec<(u64, Answer)>>,
@@ -136,17 +134,17 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// An asker whose answer comes here under this number.
+    /// Creates a responder that delivers to this mailbox under `number`.
     pub fn asker(self: &Arc<Mailbox>, number: u64) -> Asker {
         Asker::Shared(Slot { mailbox: Some(Arc::clone(self)), number })
     }
 
-    /// Rung when the first answer has come since the last [`Mailbox::take`].
+    /// Notified when the first response arrives after the last [`Mailbox::take`].
     pub fn bell(&self) -> &Notify {
         &self.bell
     }
 
-    /// Swaps the answers that have come for `mail`, which is empty.
+    /// Moves the collected responses into `mail`, which must be empty.
     pub fn take(&self, mail: &mut Vec<(u64, Answer)>) {
         std::mem::swap(&mut *self.mail.lock(), mail);
     }

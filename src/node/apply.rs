@@ -1,4 +1,4 @@
-//! The end of a turn: committed entries are applied to the store.
+//! Applies committed entries to the store at the end of a turn.
 
 use super::{Answer, Node, Output};
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_entry};
@@ -8,7 +8,7 @@ use crate::raft::{EntryKind, Index, RoleKind};
 use crate::wal::{Batch, EntryMeta};
 
 impl Node {
-    /// Applies committed entries in lots, so that heartbeats never wait long.
+    /// Applies a bounded number of committed entries, so that heartbeats are not delayed.
     pub(super) fn apply_committed(&mut self, output: &mut Output) {
         let commit_index = self.raft.hard_state().commit_index;
         let applied = self.store.applied_index();
@@ -63,8 +63,8 @@ impl Node {
         output.again = self.store.applied_index() < commit_index;
     }
 
-    /// The clock entry at `index` is applied. A leader knows its own proposals already, or even a
-    /// later one.
+    /// Updates log time after applying the clock entry at `index`. A leader skips its own entries,
+    /// because it recorded their time when it proposed them.
     fn on_clock(&mut self, index: Index) {
         let is_own_term = self.raft.term_at(index) == Some(self.raft.hard_state().term);
         if self.raft.role() != RoleKind::Leader || !is_own_term {
@@ -81,15 +81,15 @@ impl Node {
     }
 }
 
-/// The meaning of an entry for the store.
+/// A log entry, decoded for the store.
 pub(super) enum Meaning<'a> {
     /// A command, with its owner.
     Command(Principal, Command<'a>),
-    /// The core's own entries.
+    /// A no-op or membership entry, which does not affect the store.
     Nothing,
-    /// From here on the cluster has this feature level, which this program does not support.
+    /// Raises the cluster to a feature level that this binary does not support.
     Raised(Level),
-    /// A later version of this program wrote it. Skipping it would lose an acknowledged write.
+    /// A command from a newer version. Skipping it would lose an acknowledged write.
     Unknown,
 }
 
@@ -118,9 +118,9 @@ pub(super) fn meaning<'a>(
     (entry.index, meaning)
 }
 
-/// Entries whose keys are brought into the processor's caches together.
+/// The number of entries whose keys are prefetched into the CPU cache together.
 const LOT_ENTRIES: usize = 64;
-/// Entries that one turn applies at most.
+/// Maximum number of entries applied per turn.
 const APPLY_ENTRIES_MAX: u64 = 8192;
-/// Bytes that one turn applies, roughly.
+/// Approximate maximum number of bytes applied per turn.
 const APPLY_BYTES: usize = 8 << 20;

@@ -1,8 +1,7 @@
-//! When a checkpoint or a compaction is due, and what follows from one that is complete or
-//! received.
+//! Schedules memory compactions and checkpoints, and handles completed and received snapshots.
 //!
-//! A *round* compacts the parts of the store that are worth it, one after the other. Then it writes
-//! a snapshot, if one is wanted.
+//! A *round* compacts, one at a time, the shards that have enough dead data, and then writes a
+//! snapshot if one is needed.
 
 use super::{
     Answer, Asker, CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, SnapshotAt,
@@ -17,65 +16,64 @@ use crate::wal::Room;
 #[derive(Default)]
 pub(super) struct Snapshots {
     pub(super) newest: Option<SnapshotAt>,
-    /// The round under way.
+    /// The round in progress.
     pub(super) round: Option<Round>,
-    /// A part is being compacted or brought up to date.
+    /// Whether a shard is being compacted or is catching up with later writes.
     pub(super) compacting: bool,
-    /// Ticks for which the next compaction still waits for the memory of the last one.
+    /// Ticks for which the next compaction waits for the previous one's memory to be freed.
     pub(super) freeing_ticks: u32,
-    /// A checkpoint's file is not written yet.
+    /// Whether a checkpoint is being written to disk.
     pub(super) writing: bool,
-    /// The newest one was found damaged. It is written again from the store, which is sound.
+    /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
     pub(super) is_suspect: bool,
-    /// The checkpoint under way was begun for that reason, or also for it.
+    /// Whether the checkpoint in progress was started after that corruption was found.
     pub(super) is_mending: bool,
-    /// Bytes that were added to the log since the newest was begun.
+    /// Bytes appended to the log since the last checkpoint started.
     pub(super) log_bytes: u64,
-    /// Ticks since the last entry or read of a client.
+    /// Ticks since the last appended entry or client read.
     pub(super) quiet_ticks: u32,
-    /// Ticks since the begin of the last round.
+    /// Ticks since the start of the last round.
     pub(super) age_ticks: u32,
-    /// The last compaction failed. Another round is due after a while.
+    /// Whether the last compaction failed, so that another round is due after a delay.
     pub(super) is_due_again: bool,
-    /// The size of the store at the begin of the last round, without what that has freed.
+    /// The store size at the start of the last round, minus what that round has freed.
     pub(super) store_bytes: u64,
-    /// The share that recent writes have added towards the next write that must wait for a
-    /// checkpoint; see `outruns_checkpoint`.
+    /// The accumulator that decides which writes are throttled; see `should_throttle`.
     pub(super) beyond: u64,
-    /// The oldest readable revision at the last round.
+    /// The oldest readable revision at the start of the last round.
     pub(super) oldest: Revision,
-    /// Requests that wait for a snapshot, and the least index of each.
+    /// Requests waiting for a snapshot, each with the minimum index that it must cover.
     pub(super) wanted: Vec<(Asker, Index)>,
-    /// The last checkpoint failed, and the waiting requests must be told.
+    /// Whether the last checkpoint failed, so that the waiting requests must be rejected.
     pub(super) failed: bool,
-    /// The index of the last snapshot that a follower has received, and the ticks since then.
+    /// The index of the last snapshot delivered to a follower, and the ticks since then.
     pub(super) sent: Option<(Index, u32)>,
-    /// Compactions that have ended, for the store to move to.
+    /// Finished compactions that the store has yet to adopt.
     pub(super) compacted: Vec<Option<Compacted>>,
-    /// Checkpoints that have failed since the last good one, and the ticks until the next try.
+    /// The number of consecutive failed checkpoints, which determines the retry backoff.
     pub(super) failures: u32,
     pub(super) pause_ticks: u32,
 }
 
-/// Some compactions, and a snapshot after them; see the module.
+/// A series of shard compactions, optionally followed by a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Round {
-    /// It is due because of heavy writes. If these go on, another one follows.
+    /// Whether heavy writes triggered the round, so that another is likely to follow.
     is_for_growth: bool,
     needs_file: bool,
-    /// How many more compactions it may have.
+    /// The maximum number of further compactions in this round.
     left: usize,
-    /// The store's compactions before it.
+    /// The store's compaction count at the start of the round.
     compactions: u64,
 }
 
 impl Snapshots {
-    /// Whether a round is under way.
+    /// Whether a round is in progress.
     pub(super) fn is_running(&self) -> bool {
         self.round.is_some() || self.compacting || self.writing
     }
 
-    /// So many ticks have passed since the last turn, and a client has read or not.
+    /// Advances the timers by `ticks`. `was_read` means that a client has read since the last turn.
     pub(super) fn count(&mut self, ticks: u32, was_read: bool) {
         self.quiet_ticks = if was_read { 0 } else { self.quiet_ticks.saturating_add(ticks) };
         self.age_ticks = self.age_ticks.saturating_add(ticks);
@@ -87,8 +85,8 @@ impl Snapshots {
 }
 
 impl Node {
-    /// Begins a round when the log or the store has grown enough since the last, or when the node
-    /// is idle, and goes on with the one under way. Also frees memory without readers.
+    /// Starts a round if the log or the store has grown enough or the node is idle, and advances
+    /// the round in progress. Also releases memory that no reader uses.
     pub(super) fn maybe_checkpoint(&mut self, output: &mut Output) {
         output.unread.append(&mut self.store.take_unread());
         if !self.snapshots.is_running() {
@@ -113,7 +111,7 @@ impl Node {
         }
     }
 
-    /// The round that is due now, if one is.
+    /// Plans a new round, if one is due.
     fn due_round(&self) -> Option<Round> {
         let is_long = self.snapshots.log_bytes >= self.snapshot_interval();
         let is_wanted = !self.snapshots.wanted.is_empty();
@@ -145,33 +143,32 @@ impl Node {
         Some(CompactionJob { compaction, is_for_growth })
     }
 
-    /// Whether the disk is full and a checkpoint would free a part of it, or the last one is
-    /// damaged or has failed. The pause after each failure doubles.
+    /// Whether a checkpoint is needed because it would free space on a full disk, or because the
+    /// last one is corrupt or failed. Retries back off exponentially.
     fn is_wanted_again(&self) -> bool {
         let is_full = self.room != Room::Ample && self.log.is_freed_by(self.store.applied_index());
         let is_wanted = self.snapshots.is_suspect || is_full || self.snapshots.failures > 0;
         self.snapshots.pause_ticks == 0 && is_wanted
     }
 
-    /// Whether a checkpoint takes only a moment, so that a node which is about to stop waits for
-    /// it.
+    /// Whether the store is small enough that shutdown may wait for a checkpoint.
     pub fn checkpoints_soon(&self) -> bool {
         self.store.bytes() <= LAST_BYTES_MAX
     }
 
-    /// The checkpoint of a node that is about to stop, if it makes the next start faster.
+    /// The final checkpoint at shutdown, if it would speed up the next start.
     pub fn last_checkpoint(&mut self) -> Option<CheckpointJob> {
         let needs_file = !self.snapshots.writing && self.would_start_faster() && self.lacks_file();
         needs_file.then(|| self.begin_checkpoint(false)).flatten()
     }
 
-    /// Whether a new snapshot would hold more than the newest one, or replace a damaged one.
+    /// Whether a new snapshot would cover more than the newest one, or replace a corrupt one.
     fn lacks_file(&self) -> bool {
         let newest = self.snapshots.newest.as_ref().map_or(Index(0), |at| at.index);
         self.store.applied_index() > newest || self.snapshots.is_suspect
     }
 
-    /// Whether the log after the newest snapshot is long beside the store.
+    /// Whether the log after the newest snapshot is long compared with the store.
     fn would_start_faster(&self) -> bool {
         self.snapshots.log_bytes >= QUIET_LOG_BYTES.max(self.store.bytes() / 4)
     }
@@ -192,11 +189,12 @@ impl Node {
         })
     }
 
-    /// Whether a write of so many bytes must wait for the round that is under way. Its compactions
-    /// have to catch up with the writes since their begin before memory is freed. Beyond an
-    /// ample amount an increasing share of the writes must wait, evenly spread, and from twice that
-    /// amount on all. So writes are slowed down to the speed of the checkpoint, and not stopped
-    /// until it is done. This rule comes before the one for a full store, since room will be freed.
+    /// Whether a write of this size must wait for the round in progress, whose compactions free
+    /// memory only after catching up with all writes since they started. Once the store has grown
+    /// by more than an allowance, an increasing and evenly spread share of writes is throttled,
+    /// reaching 100% at twice the allowance. Writes thus slow down to the speed of the round
+    /// instead of stopping. This check precedes the full-store limit, since the round will free
+    /// memory.
     pub(super) fn outruns_checkpoint(&mut self, own_bytes: u64) -> bool {
         let begun_with = self.snapshots.store_bytes;
         let room = self.arena_bytes_max().saturating_sub(begun_with);
@@ -214,15 +212,14 @@ impl Node {
         must_wait
     }
 
-    /// Bytes of log that make a snapshot due. A snapshot costs as much as the store is large. So a
-    /// large store waits for twice its size in log, up to the amount that a restart can read in
-    /// time.
+    /// The amount of log that triggers a snapshot. A snapshot's cost grows with the store, so this
+    /// is 2 × the store size, capped at what a restart can replay quickly.
     fn snapshot_interval(&self) -> u64 {
         let (least, held) = (self.settings.snapshot_log_bytes, self.snapshots.store_bytes);
         held.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
     }
 
-    /// Answers the requests whose snapshot is complete.
+    /// Responds to the snapshot requests that are satisfied or have failed.
     pub(super) fn answer_snapshots(&mut self) {
         let newest = self.snapshots.newest.as_ref().map_or(Index(0), |at| at.index);
         let failed = std::mem::take(&mut self.snapshots.failed);
@@ -237,20 +234,20 @@ impl Node {
         }
     }
 
-    /// The store moves to the compacted parts that have arrived. This comes after the writes of the
-    /// turn: whoever reads the old parts must see them before they are answered.
+    /// Adopts the compacted shards that have arrived. Runs after the turn's writes are applied,
+    /// because readers of the old shards must see those writes once they are acknowledged.
     pub(super) fn take_compacted(&mut self, output: &mut Output) {
         for compacted in std::mem::take(&mut self.snapshots.compacted) {
             self.on_compacted(compacted, output);
         }
     }
 
-    /// The store moves to a compacted part, if that frees enough.
+    /// Adopts a compacted shard if that frees enough memory.
     fn on_compacted(&mut self, compacted: Option<Compacted>, output: &mut Output) {
         self.snapshots.compacting = false;
         let Some(mut compacted) = compacted else {
             self.snapshots.is_due_again = true;
-            // There was no memory, and a snapshot needs none.
+            // Out of memory: skip the remaining compactions. A snapshot needs no memory.
             self.snapshots.round.iter_mut().for_each(|round| round.left = 0);
             return;
         };
@@ -269,8 +266,8 @@ impl Node {
         }
     }
 
-    /// A checkpoint is durable. The log is cut back to the checkpoint before it, so that it
-    /// completes both snapshots.
+    /// Handles a finished checkpoint. The log is purged only up to the previous snapshot, so that
+    /// the node can recover from either snapshot.
     pub(super) fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
         self.snapshots.writing = false;
         let Some(at) = done else {
@@ -282,7 +279,7 @@ impl Node {
         };
         self.snapshots.failures = 0;
         let newest = self.snapshots.newest.as_ref().map_or(Index(0), |newest| newest.index);
-        // The file of the same name is written anew.
+        // A checkpoint at the same index overwrites the corrupt file.
         self.snapshots.is_suspect &= at.index < newest || !self.snapshots.is_mending;
         if at.index <= newest {
             return;
@@ -292,7 +289,7 @@ impl Node {
         self.cut_log(older.min(self.needed_after()), output);
     }
 
-    /// On a full disk only that part of the log is kept which the newest snapshot lacks.
+    /// On a full disk, purges the log up to the newest snapshot instead of the previous one.
     pub(super) fn spare_disk(&mut self, output: &mut Output) {
         let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_suspect);
         if let (Room::Reserve | Room::None, Some(newest)) = (self.room, newest) {
@@ -307,8 +304,8 @@ impl Node {
         }
     }
 
-    /// The log is kept for followers that lag and were heard lately, up to a limit: entries cost
-    /// less than a snapshot. One that has received a snapshot may be silent while it loads that.
+    /// The index after which the log is retained, up to a limit, for live followers that lag:
+    /// entries are cheaper than a snapshot. A follower that is loading a snapshot may be silent.
     fn needed_after(&self) -> Index {
         let is_long =
             self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGARDS_LOG_MAX);
@@ -319,7 +316,7 @@ impl Node {
         needed.unwrap_or(Index(u64::MAX))
     }
 
-    /// A snapshot came from a leader; the core decides whether it replaces what is here.
+    /// Handles a snapshot from the leader. The Raft core decides whether to install it.
     pub(super) fn on_snapshot_received(&mut self, received: ReceivedSnapshot, output: &mut Output) {
         let ReceivedSnapshot { from, data, term, at, membership, store } = received;
         if store.level() > self.settings.levels.highest {
@@ -359,26 +356,25 @@ impl Node {
     }
 }
 
-/// A store that has grown by less needs no compaction.
+/// Growth of the store below this amount does not trigger a compaction.
 pub(super) const COMPACT_BYTES_MIN: u64 = 64 << 20;
-/// Ticks without a new entry and without a read after which it is quiet: 3 seconds.
+/// Ticks without a new entry or a read after which the node is idle: 3 seconds.
 const QUIET_TICKS: u32 = 300;
-/// Readers soon leave the arena that a compaction has replaced. The next one waits so long for
-/// that, since it would take the memory of a second part.
+/// How long the next compaction waits for readers to release the arena that the previous one
+/// replaced. Starting earlier would hold the memory of two extra shards.
 const FREEING_TICKS: u32 = 10;
-/// Ticks until a failed compaction is tried again: 30 seconds.
+/// Ticks until a failed compaction is retried: 30 seconds.
 const AGAIN_TICKS: u32 = 3000;
-/// A follower that starts with a snapshot needs the log after it for so long at most: 5 minutes.
+/// How long the log is retained for a follower that is loading a snapshot: 5 minutes.
 const STARTING_TICKS: u32 = 30_000;
-/// The pause after a checkpoint that failed: a second, and a minute in the end.
+/// The backoff after a failed checkpoint, which doubles from one second to about a minute.
 const RETRY_TICKS: u32 = 100;
 const RETRY_DOUBLINGS: u32 = 6;
-/// A restart reads this much log in a moment.
+/// A restart replays this much log quickly, so an idle node takes no snapshot for less.
 const QUIET_LOG_BYTES: u64 = 16 << 20;
-/// A node that is to stop would wait too long for a larger store.
+/// The largest store for which shutdown waits for a final checkpoint.
 const LAST_BYTES_MAX: u64 = 512 << 20;
-/// A large store is written again after this much log, in units of the log that makes a small
-/// store's snapshot due.
+/// The maximum snapshot interval, as a multiple of the configured `snapshot_log_bytes`.
 const SNAPSHOT_LOG_MAX: u64 = 4;
-/// Log that is kept for followers that lag, in units of the log that makes a new snapshot due.
+/// The maximum log retained for lagging followers, as a multiple of the snapshot interval.
 const LAGGARDS_LOG_MAX: u64 = 4;

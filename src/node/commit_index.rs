@@ -1,35 +1,33 @@
-//! What is committed becomes known in time: to this node's next start, and to its followers.
+//! Persists the commit index lazily, and sends it to idle followers.
 //!
-//! A node that starts without a majority applies only what it knows to be committed. So its log
-//! must know that soon, also if nothing more is written.
-//!
-//! **Always:** no sync is made for this. The log writes it with other records, or as a note. Busy
-//! nodes do this once a tick at most.
+//! A node that restarts without a quorum applies only the entries that it knows to be committed, so
+//! the WAL must record the commit index soon even if nothing else is written. This never causes an
+//! fsync: the index is written with other records or as an unsynced note, at most once per tick.
 
 use super::{Node, Output};
 use crate::raft::{Event, Index, RoleKind};
 use crate::wal::{Ordinal, Record};
 
-/// The last commit indexes that were told.
+/// The commit indexes that were last persisted and broadcast.
 #[derive(Debug, Default)]
 pub(super) struct Told {
-    /// To the own log.
+    /// The commit index last written to the WAL.
     log: Index,
-    /// To the followers, while nothing else was sent.
+    /// The commit index last broadcast to idle followers.
     followers: Index,
-    /// Whether a tick has passed since the log was told.
+    /// Whether a tick has passed since the commit index was last written to the WAL.
     is_due: bool,
 }
 
 impl Told {
-    /// What the log of a starting node knows.
+    /// Starts from the commit index recovered from the WAL.
     pub(super) fn recovered(commit_index: Index) -> Told {
         Told { log: commit_index, ..Told::default() }
     }
 }
 
 impl Node {
-    /// Tells what is committed by now; `has_ticked`: time has passed since the last turn.
+    /// Persists and broadcasts the commit index if due. `has_ticked`: a tick passed in this turn.
     pub(super) fn tell_committed(&mut self, has_ticked: bool, output: &mut Output) {
         let committed = self.raft.hard_state().commit_index;
         self.told.is_due |= has_ticked;
@@ -37,7 +35,7 @@ impl Node {
             self.told.is_due = false;
             self.note_committed();
         }
-        // Entries under way would tell it, too.
+        // While entries are in flight, their messages carry the commit index.
         let is_quiet = has_ticked && committed == self.raft.last_index();
         let leads = self.raft.role() == RoleKind::Leader;
         if leads && is_quiet && committed > self.told.followers {
@@ -46,7 +44,7 @@ impl Node {
         }
     }
 
-    /// The last records of a node that stops.
+    /// The final WAL records to write at shutdown.
     pub fn last_records(&mut self) -> Vec<(Ordinal, Record)> {
         self.note_committed();
         self.log.take_pending()

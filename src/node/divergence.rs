@@ -1,47 +1,43 @@
-//! Detects replicas that differ. Nodes send each other their state hash at the same entries, and a
-//! node that differs from a majority stops.
+//! Detects diverged replicas by comparing state hashes, which cover commands and their outcomes.
 //!
-//! **In and out:** [`StateComparison::applied`] takes this node's hashes,
-//! [`StateComparison::heard`] the hashes of others. Both say when this node must stop.
+//! Nodes exchange their hashes at each clock entry, once per second while there are writes.
+//! [`StateComparison::on_applied`] takes this node's hashes and [`StateComparison::on_peer_hash`]
+//! those of its peers. Both report whether this node must stop.
 //!
-//! **Always:** nodes compare their state at the entries that set the clock, one a second while
-//! there are writes. A node stops if a majority of the voters agrees on another state. It also
-//! stops if all voters differ so much that no majority can form. A single other node never stops
-//! it.
-//!
-//! **Left out:** memory outside of the state hash, which covers commands and their outcomes.
+//! A node stops if a majority of the voters agrees on a different hash, or if all voters have
+//! reported and no hash has a majority.
 
 use std::collections::BTreeMap;
 
 use crate::proto::peer::StateHash;
 use crate::raft::{Index, Membership, NodeId};
 
-/// The state hashes of this node and of others; see the module.
+/// Recent state hashes of this node and its peers.
 #[derive(Debug, Default)]
 pub(super) struct StateComparison {
-    /// The newest hashes of this node.
+    /// This node's most recent hashes, by log index.
     own: BTreeMap<Index, u64>,
-    /// The hashes of others, by entry.
+    /// The peers' hashes, by log index.
     others: BTreeMap<Index, BTreeMap<NodeId, u64>>,
-    /// The newest entry for which a difference was reported.
+    /// The highest index at which a divergence was reported.
     told: Index,
 }
 
-/// Two nodes that applied the same entries and differ.
+/// A mismatch between nodes that applied the same entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
-    /// The entry after which they differ.
+    /// The log index at which the hashes differ.
     pub index: Index,
     /// This node's hash.
     pub own: u64,
-    /// The hashes of other nodes that differ from it.
+    /// The peers' hashes that differ from this node's.
     pub others: BTreeMap<NodeId, u64>,
     /// Whether this node must stop: a majority has another state, or no majority can form.
     pub stops: bool,
 }
 
 impl StateComparison {
-    /// This node has applied an entry.
+    /// Records this node's hash after applying an entry.
     pub(super) fn applied(
         &mut self,
         own: StateHash,
@@ -55,7 +51,7 @@ impl StateComparison {
         self.compare(own.index, id, members)
     }
 
-    /// Another node has applied an entry.
+    /// Records a hash received from a peer.
     pub(super) fn heard(
         &mut self,
         from: NodeId,
@@ -70,7 +66,7 @@ impl StateComparison {
         self.compare(told.index, id, members)
     }
 
-    /// Another store was installed, so earlier hashes no longer apply.
+    /// Discards this node's hashes after a snapshot has replaced the store.
     pub(super) fn forget(&mut self) {
         self.own.clear();
     }
@@ -101,7 +97,7 @@ impl StateComparison {
     }
 }
 
-/// Entries that are remembered. Nodes that lag by more are compared at later entries.
+/// The number of indexes for which hashes are kept. Slower nodes are compared at later entries.
 const ENTRIES_MAX: usize = 256;
 
 #[cfg(test)]
@@ -131,12 +127,12 @@ mod tests {
         let (mut agreement, members) = (StateComparison::default(), members(3));
         agreement.applied(at(5, 666), ME, &members);
         let first = agreement.heard(NodeId(2), at(5, 7), ME, &members);
-        assert!(!first.expect("a difference is told").stops);
+        assert!(!first.expect("a divergence is reported").stops);
         let second = agreement.heard(NodeId(3), at(5, 7), ME, &members).expect("a majority");
         assert!(second.stops && second.others.len() == 2);
         let mut right = StateComparison::default();
         right.applied(at(5, 7), ME, &members);
-        assert!(!right.heard(NodeId(2), at(5, 666), ME, &members).expect("told").stops);
+        assert!(!right.heard(NodeId(2), at(5, 666), ME, &members).expect("reported").stops);
         assert!(right.heard(NodeId(3), at(5, 7), ME, &members).is_none());
     }
 
@@ -144,7 +140,7 @@ mod tests {
     fn of_two_that_differ_both_stop() {
         let (mut agreement, members) = (StateComparison::default(), members(2));
         agreement.applied(at(5, 1), ME, &members);
-        assert!(agreement.heard(NodeId(2), at(5, 2), ME, &members).expect("told").stops);
+        assert!(agreement.heard(NodeId(2), at(5, 2), ME, &members).expect("reported").stops);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Errors of a data directory that cannot be used.
+//! Errors from creating or opening a data directory.
 
 use std::path::PathBuf;
 
@@ -13,28 +13,28 @@ pub enum Error {
     Log(#[from] wal::Error),
     #[error(transparent)]
     Snapshot(#[from] store::Error),
-    /// The directory holds no node.
+    /// The directory contains no node data.
     #[error(
-        "{0} holds no data: a new node joins a running cluster with `quicraft node --join \
-         HOST:PORT`, the address of any member for clients; a node that has lost its data takes \
-         its place again with `quicraft node --rejoin`; only for the first start of a new cluster \
-         run `quicraft node --init`"
+        "{0} holds no data: to join a running cluster, run `quicraft node --join HOST:PORT` with \
+         the client address of any member; if this node has lost its data, run `quicraft node \
+         --rejoin`; run `quicraft node --init` only to bootstrap a new cluster"
     )]
     Empty(PathBuf),
-    /// An older version of the program wrote the data, and no node can go on with it. The first
-    /// directories had no number. Later ones show their age by their snapshots.
+    /// The data is in an old format that a node cannot run on. The oldest directories have no ID,
+    /// and later ones are recognized by their snapshot format.
     #[error(
-        "{0} was written by an older quicraft, and a node cannot go on with it. Nothing was \
-         changed. `quicraft snapshot restore {0}` takes all of it over into a new cluster"
+        "{0} was written by an older quicraft, and this version cannot run on it. Nothing was \
+         changed. Run `quicraft snapshot restore {0}` to migrate all of its data into a new \
+         cluster"
     )]
     Older(PathBuf),
-    /// The directory holds a node already.
+    /// The directory already contains node data.
     #[error(
-        "{0} holds the data of a node already; nothing was changed. Start it with `quicraft node`, \
-         or give an empty directory to the new cluster"
+        "{0} already holds a node's data; nothing was changed. Start that node with `quicraft \
+         node`, or use an empty directory for the new cluster"
     )]
     NotEmpty(PathBuf),
-    /// The cluster has gone on with a later version.
+    /// The cluster has been upgraded beyond what this binary supports.
     #[error(
         "{}: this {what} needs feature level {needed}, this quicraft supports up to {supported}: \
          start a newer quicraft", path.display()
@@ -42,72 +42,72 @@ pub enum Error {
     LevelTooHigh {
         /// The data directory, or a snapshot file.
         path: PathBuf,
-        /// Which of the two it is.
+        /// What `path` is: "data directory" or "snapshot".
         what: &'static str,
         /// The feature level of the cluster.
         needed: Level,
-        /// The highest that this version supports.
+        /// The highest feature level that this binary supports.
         supported: Level,
     },
-    /// A restore would make a second cluster under the first one's name.
+    /// A restore would create a second cluster with the identity of the original.
     #[error(
-        "the snapshot is of the cluster that these certificates are for, and two clusters must not \
-         be taken for each other: make a new authority (`quicraft cert init`) in an empty \
-         directory, and certificates of it"
+        "these certificates belong to the cluster that the snapshot was taken from, and the \
+         restored cluster needs its own identity: create a new CA (`quicraft cert init`) in an \
+         empty directory, and issue new certificates from it"
     )]
     SameCluster,
-    /// The new cluster would begin beyond all revisions that there are.
+    /// Skipping that many revisions would exceed the maximum revision.
     #[error(
-        "the snapshot ends at revision {index}, and {skipped} more are to be left out: revisions \
-         end at {INDEX_MAX}. Give a smaller --skip-revisions"
+        "the snapshot ends at revision {index}, and skipping {skipped} more would exceed the \
+         maximum of {INDEX_MAX}. Use a smaller --skip-revisions"
     )]
     TooManySkipped {
-        /// Where the snapshot ends.
+        /// The last index in the snapshot.
         index: Index,
-        /// How many were to be left out.
+        /// The number of revisions to skip.
         skipped: u64,
     },
-    /// The log is damaged, and no other node can repair it.
+    /// The WAL is corrupt, and there is no other node to repair it from.
     #[error(
-        "{damage}. Nothing was changed, and there is no other node to mend it from. Check the \
-         disk; then begin anew with a saved snapshot, or decide with `quicraft log salvage {}` to \
-         go on without what is lost",
+        "{damage}. Nothing was changed, and there is no other node to repair it from. Check the \
+         disk; then restore from a backup, or run `quicraft log salvage {}` to continue without \
+         the lost entries",
         dir.display()
     )]
     Damaged {
-        /// The first place that is damaged.
+        /// The first corruption found.
         damage: wal::Damage,
         /// The data directory.
         dir: PathBuf,
     },
-    /// The log begins after what the snapshots cover.
+    /// There is a gap between the newest readable snapshot and the start of the WAL.
     #[error(
-        "the log in {dir} begins after index {log_base}, but the newest readable snapshot ends at \
-         {snapshot}: {detail}. Nothing was changed. Check the disk; then let the node join again \
-         (--rejoin), or begin anew with a saved snapshot"
+        "the WAL in {dir} starts after index {log_base}, but the newest readable snapshot ends at \
+         {snapshot}: {detail}. Nothing was changed. Check the disk; then rejoin the node \
+         (--rejoin), or restore from a backup"
     )]
     Gap {
         /// The data directory.
         dir: PathBuf,
-        /// The last index that the log does not have.
+        /// The index just before the first entry in the WAL.
         log_base: Index,
         /// The last index that a snapshot covers.
         snapshot: Index,
-        /// The problems of the snapshots.
+        /// Why the snapshots could not be read.
         detail: String,
     },
-    /// Log, snapshot and membership contradict each other.
+    /// The WAL, the snapshot and the membership are inconsistent.
     #[error("{dir}: {reason}")]
     Contradiction {
         /// The data directory.
         dir: PathBuf,
-        /// The contradiction.
+        /// A description of the inconsistency.
         reason: String,
     },
 }
 
 impl Error {
-    /// Whether the data is of a later version of the program.
+    /// Whether the data requires a newer binary.
     pub fn needs_newer(&self) -> bool {
         match self {
             Error::LevelTooHigh { .. } => true,

@@ -1,37 +1,36 @@
-//! A leader whose disk is full hands leadership on, because another voter may have room.
+//! Transfers leadership away from a leader whose disk is full, since another voter may have space.
 //!
-//! | the node leads with a full disk, and | it hands on |
+//! | previous transfer by this node | next transfer |
 //! |---|---|
-//! | did not hand on in the last [`ROUND_MS`] before it led | at once |
-//! | did, and the transfer failed, or the new leader was lost | after [`ROUND_MS`] |
-//! | did, and another leader has handed leadership back | after [`PAUSE_MS`] |
+//! | none within [`ROUND_MS`] before it became leader | immediately |
+//! | failed, or the new leader was lost | after [`ROUND_MS`] |
+//! | another leader transferred leadership back | after [`PAUSE_MS`] |
 //!
-//! A new leader first waits until the next voter has answered it. Clients are told to try again
-//! meanwhile, since the next leader may have room.
+//! A new leader first waits for the next voter to respond. Meanwhile clients are told to retry,
+//! since the next leader may have space.
 //!
-//! No node knows whether the disks of the others are full. If all are, each node hands on at once,
-//! and leadership comes back within a moment. So it goes round once in [`PAUSE_MS`].
+//! A node does not know whether its peers' disks are full. If all are, each node transfers
+//! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
 use super::{Node, Output};
 use crate::raft::{Event, NodeId, RoleKind, Term};
 use crate::wal::Room;
 
-/// What a node remembers about its leadership while its disk is full.
+/// The state that rate-limits leadership transfers caused by a full disk.
 #[derive(Debug, Default)]
 pub(super) struct HandingOn {
-    /// When it handed leadership on for its full disk, and its term then. `None` if it may do so at
-    /// once.
+    /// The time and term of this node's last transfer; `None` if it may transfer immediately.
     last: Option<(u64, Term)>,
-    /// The last term in which it ran for leader because the one before had chosen it.
+    /// The last term in which this node campaigned as the target of a transfer.
     pub(super) chosen: Term,
-    /// The last term in which it led, and the begin.
+    /// The last term in which this node was leader, and when that leadership started.
     led: (Term, u64),
-    /// Whether it will hand leadership on as soon as the next voter has answered.
+    /// Whether this node will transfer leadership as soon as the next voter responds.
     pub(super) is_due: bool,
 }
 
 impl Node {
-    /// Hands leadership on if the disk is full and the table says so.
+    /// Transfers leadership if the disk is full and the table in the module docs allows it.
     pub(super) fn maybe_hand_on(&mut self, now_ms: u64, output: &mut Output) {
         let leads = self.raft.role() == RoleKind::Leader;
         if leads && self.handing_on.led.0 != self.term() {
@@ -58,17 +57,17 @@ impl Node {
         }
     }
 
-    /// Whether no voter is between this node and the heir. Otherwise the first one to answer would
-    /// become the heir each time, and leadership would never go round.
+    /// Whether the transferee directly follows this node in ID order. Without this check the
+    /// fastest voter would be chosen every time, and leadership would never rotate.
     fn is_next(&self, heir: NodeId) -> bool {
         let (own, voters) = (self.raft.id(), &self.raft.membership().voters);
         voters.iter().find(|&&id| id > own).or(voters.first()) == Some(&heir)
     }
 }
 
-/// Leadership goes round all nodes with full disks in less time.
+/// Enough time for leadership to rotate through all nodes with full disks.
 const ROUND_MS: u64 = 60_000;
-/// Three nodes with full disks change the leader less often than the alert `LeaderFlapping` allows.
+/// Long enough that three nodes with full disks do not trigger the `LeaderFlapping` alert.
 const PAUSE_MS: u64 = 15 * 60_000;
-/// A new leader has heard all voters that live after this time.
+/// The time within which a new leader hears from all live voters.
 const ANSWERS_MS: u64 = 1000;

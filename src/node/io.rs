@@ -1,4 +1,4 @@
-//! Input and output of a turn: plain buffers that the driver swaps.
+//! The input and output of a turn (one event-loop iteration), as buffers that the driver swaps.
 
 use std::sync::Arc;
 
@@ -21,105 +21,101 @@ use crate::wal::{Batch, Ordinal, Persisted, Record};
 pub struct Input {
     /// Ticks since the last turn.
     pub ticks: u32,
-    /// Milliseconds since 1970, for the leader's clock entries.
+    /// The wall clock in Unix milliseconds, for the leader's clock entries.
     pub now_ms: u64,
-    /// Milliseconds of a clock that never goes back and counts on while the machine sleeps; read
-    /// after everything else here has arrived.
+    /// A monotonic clock in milliseconds that keeps running during suspend. It is read after all
+    /// other input has arrived.
     pub clock_ms: u64,
-    /// Messages of peers, each with the entries that came beside it.
+    /// Raft messages from peers, each with its entries.
     pub messages: Vec<(Message, Option<Batch>)>,
-    /// Requests of clients.
+    /// Client requests.
     pub requests: Vec<Request>,
-    /// Bytes in `requests`, for push-back.
+    /// The total size of `requests`, for backpressure.
     pub request_bytes: usize,
     /// When the first of `requests` arrived, by the clock of [`run`](super::run).
     pub arrived_ns: u64,
-    /// Finished writes of the sync thread.
+    /// Writes that the sync thread has completed.
     pub persisted: Vec<Persisted>,
     /// State hashes of peers.
     pub state_hashes: Vec<(NodeId, StateHash)>,
     /// Peers that announced their addresses.
     pub announced: Vec<(NodeId, Contact)>,
-    /// The highest feature levels that peers support, as they announced.
+    /// The highest supported feature level that each peer advertised.
     pub levels: Vec<(NodeId, Level)>,
     /// Peers that were reached, and the address that worked.
     pub reached: Vec<(NodeId, String)>,
-    /// Committed memberships from other nodes, which may be newer than this log.
+    /// Committed memberships reported by peers, which may be newer than the local log.
     pub vouched: Vec<MembershipAt>,
     /// Peers whose connection broke.
     pub unreachable: Vec<NodeId>,
-    /// Parts that were compacted, or brought up to date, for the store to move to; `None` for a
-    /// compaction that failed.
+    /// Compacted or caught-up shards for the store to adopt; `None` for a compaction that failed.
     pub compacted: Vec<Option<Compacted>>,
     /// Checkpoints that are durable now; `None` if one failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Results of snapshots that were sent to peers.
     pub snapshots_sent: Vec<(NodeId, Sent)>,
-    /// The newest snapshot was found damaged when it was read for a client.
+    /// Whether the newest snapshot was found corrupt while it was being read for a client.
     pub snapshot_is_damaged: bool,
-    /// Snapshots that came from a leader.
+    /// Snapshots received from a leader.
     pub snapshots_received: Vec<ReceivedSnapshot>,
-    /// Leadership should go to another node, because this one is about to stop.
+    /// Requests a leadership transfer because this node is shutting down.
     pub transfer: bool,
-    /// A client has read without asking the node.
+    /// Whether a client has read from the store without going through the event loop.
     pub was_read: bool,
 }
 
-/// The result of a snapshot that was sent.
+/// The result of sending a snapshot to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// The receiver has it, or a newer one, up to this index.
+    /// The receiver has this snapshot or a newer one, covering this index.
     Arrived(Index),
-    /// It did not arrive, or the receiver had no time for it.
+    /// The transfer failed, or the receiver was busy.
     Lost,
-    /// It arrived with wrong bytes: this node's file may be damaged.
+    /// The received data was invalid, so this node's file may be corrupt.
     Damaged,
 }
 
 /// A request, decoded as far as the node needs.
 #[derive(Debug)]
 pub struct Request {
-    /// The receiver of the answer.
     pub asker: Asker,
-    /// The request itself.
     pub body: RequestBody,
 }
 
-/// The request itself.
+/// The operation that a request asks for.
 #[derive(Debug)]
 pub enum RequestBody {
     /// Replicate a command.
     Write {
-        /// The owner, from the certificate.
+        /// The owner of the command, from the client's certificate.
         owner: Principal,
         /// The encoded command.
         command: Bytes,
     },
-    /// As `Write`, but forwarded to the leader if this node does not lead.
+    /// Like `Write`, but forwarded to the leader if this node is a follower.
     WriteAnywhere {
-        /// The owner, from the certificate.
+        /// The owner of the command, from the client's certificate.
         owner: Principal,
         /// The encoded command.
         command: Bytes,
         /// The client's identity, for the leader.
         client: Arc<str>,
     },
-    /// Asks for the right to read, with every write that is acknowledged by now.
+    /// Requests a read view that includes every write acknowledged so far.
     Read,
-    /// As `Read`, from a probe, which does not count as work.
+    /// Like `Read`, but from a health probe, which does not count as client activity.
     Probe,
-    /// Asks for a snapshot with every write that is acknowledged by now.
+    /// Requests a snapshot that includes every write acknowledged so far.
     Snapshot,
-    /// Changes the cluster itself.
+    /// Changes the membership or transfers leadership.
     Manage {
-        /// The change.
         manage: Manage,
-        /// The client's identity, if a node that does not lead may forward the request.
+        /// The client's identity, if a follower may forward the request.
         client: Option<Arc<str>>,
     },
-    /// Asks for entries that another node's damaged log lacks.
+    /// Requests entries to repair a peer's corrupt WAL.
     Fetch(Want),
-    /// Asks the leader about leases, or keeps one alive. A node that does not lead forwards it.
+    /// A lease query or keep-alive. A follower forwards it to the leader.
     Lease {
         request: LeaseRequest,
         /// The client's identity, for the leader; `None` if a node has forwarded it already.
@@ -127,111 +123,108 @@ pub enum RequestBody {
     },
 }
 
-/// A snapshot file and what it covers.
+/// The log position of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotAt {
-    /// The last entry that it covers.
+    /// The last entry that the snapshot covers.
     pub index: Index,
-    /// The term of that entry.
+    /// The term of the entry at `index`.
     pub term: Term,
 }
 
 /// A verified, durable snapshot from a leader, already loaded.
 pub struct ReceivedSnapshot {
-    /// The sender.
     pub from: NodeId,
     /// The sender's data directory.
     pub data: DataId,
     /// The sender's term.
     pub term: Term,
-    /// Its place in the log.
+    /// The snapshot's log position.
     pub at: SnapshotAt,
     pub membership: Membership,
-    /// The store that it holds.
+    /// The store loaded from the snapshot.
     pub store: Store,
 }
 
-/// A request for the leader.
+/// A client request to forward to the leader.
 #[derive(Debug)]
 pub struct Forward {
     /// The leader.
     pub to: NodeId,
-    /// The receiver of the answer.
     pub asker: Asker,
     /// The client's identity.
     pub client: Arc<str>,
-    /// The request itself.
     pub what: Forwarded,
 }
 
-/// A request that only the leader can answer.
+/// A request that only the leader can handle.
 #[derive(Debug)]
 pub enum Forwarded {
     /// An encoded command.
     Write(Bytes),
-    /// About leases.
+    /// A lease query or keep-alive.
     Lease(LeaseRequest),
-    /// A change of the cluster itself.
+    /// A membership change or leadership transfer.
     Manage(Manage),
 }
 
-/// The work that follows from a turn.
+/// The work that a turn produces for the driver.
 #[derive(Default)]
 pub struct Output {
-    /// For the sync thread, in this order.
+    /// WAL records for the sync thread, in order.
     pub log_work: Vec<(Ordinal, Record)>,
-    /// For the peers, each with the entries that go beside it.
+    /// Raft messages to send, each with its entries.
     pub messages: Vec<(Message, Vec<Batch>)>,
     /// Peers that need a snapshot.
     pub send_snapshots: Vec<NodeId>,
-    /// Clients' requests for the leader.
+    /// Client requests to forward to the leader.
     pub forwards: Vec<Forward>,
-    /// For the checkpoint thread. There is one of the two at a time.
+    /// Work for the checkpoint thread. At most one of `compaction` and `checkpoint` is set.
     pub compaction: Option<CompactionJob>,
     pub checkpoint: Option<CheckpointJob>,
-    /// For the checkpoint thread: a compacted part that lags behind.
+    /// A compacted shard that the checkpoint thread must bring up to date with later writes.
     pub catch_up: Option<CatchUp>,
-    /// Memory without readers, for any thread that can take its time to free it.
+    /// Memory that no reader uses, to be freed on a thread where latency does not matter.
     pub unread: Vec<Unread>,
-    /// The number of clients' writes that were proposed.
+    /// The number of client writes that were proposed.
     pub writes: u64,
-    /// The number of reads that have begun a round, without the reads of probes.
+    /// The number of reads that started a read round, excluding probes.
     pub reads: u64,
-    /// Role changes, for the log and the supervisor.
+    /// Role changes, for logging and for the supervisor.
     pub roles: Vec<(Term, RoleKind)>,
-    /// For all peers: the hash of this node's store.
+    /// This node's state hash, to send to all peers.
     pub state_hash: Option<StateHash>,
-    /// Stores that should equal this one and differ.
+    /// Detected mismatches between this node's state and its peers'.
     pub divergences: Vec<Divergence>,
-    /// Peers that contradicted committed entries, and where.
+    /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
     pub contradictions: Vec<(NodeId, Index)>,
-    /// There is more to apply: another turn is wanted at once.
+    /// Whether work remains, so that another turn should run immediately.
     pub again: bool,
-    /// Committed entries cannot be read back: nothing may be served any more.
+    /// Set if committed entries cannot be read from the WAL. The node must stop serving.
     pub failure: Option<crate::wal::Error>,
-    /// A committed entry holds a command that this program does not know. It is not applied, and
-    /// neither is anything after it: the node must stop.
+    /// The index of a committed command that this binary does not know. Nothing from that index
+    /// onward is applied, and the node must stop.
     pub unknown: Option<Index>,
-    /// The cluster has a feature level that this program does not support. Nothing from there on is
-    /// applied: the node must stop.
+    /// A cluster feature level that this binary does not support. Nothing after the entry that
+    /// raised it is applied, and the node must stop.
     pub level: Option<Level>,
 }
 
-/// A part of the store to be compacted.
+/// A shard to compact.
 pub struct CompactionJob {
     pub compaction: Compaction,
-    /// It is due because of heavy writes. If these go on, another one follows.
+    /// Whether heavy writes triggered the compaction, so that another is likely to follow.
     pub is_for_growth: bool,
 }
 
 /// A checkpoint to be written.
 pub struct CheckpointJob {
-    /// The store at that moment.
+    /// The frozen state of the store.
     pub checkpoint: Checkpoint,
-    /// Its place in the log.
+    /// The checkpoint's log position.
     pub at: SnapshotAt,
-    /// The membership then.
+    /// The membership at that position.
     pub membership: Membership,
-    /// It is due because of heavy writes, and tried even if the disk seems too full.
+    /// Whether heavy writes triggered it. It is then attempted even if the disk seems too full.
     pub is_for_growth: bool,
 }

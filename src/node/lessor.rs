@@ -1,15 +1,13 @@
-//! Counts the time of leases, while this node leads.
+//! Tracks lease expiry on the leader.
 //!
-//! **In and out:** the store says which leases were granted, renewed or ended. [`Lessor::due`]
-//! gives the commands that end leases whose time is up, and write down the time of those that were
-//! not kept alive for a while. A renewal needs a round of heartbeats, like a read, and no entry in
-//! the log.
+//! The store reports which leases were granted, renewed or revoked. [`Lessor::due`] returns the
+//! commands that expire leases, and that checkpoint the remaining TTL of leases without a recent
+//! keep-alive. A renewal needs a heartbeat round, like a read, but normally no log entry.
 //!
-//! **Always:** a lease never ends before its time, by the monotonic clock of each leader. A new
-//! leader does not know of the last renewals. So it gives each lease all its time, or the time that
-//! was written down. A renewal takes back first what was written down.
-//!
-//! **Left out:** the time in which no node leads; it counts for no lease.
+//! A lease never expires early by any leader's monotonic clock. A new leader does not know of the
+//! latest renewals, so it gives each lease its full TTL, or the checkpointed remainder if there is
+//! one. A renewal must therefore clear the checkpoint through the log first. Time without a leader
+//! does not count toward any TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,59 +21,59 @@ use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
 use crate::raft::NodeId;
 use crate::store::{Lease, Store};
 
-/// The time of all leases; see the module.
+/// The expiry timers of all leases.
 #[derive(Debug, Default)]
 pub(super) struct Lessor {
-    /// Whether this node leads, and has applied all that leaders before it have decided.
+    /// Whether this node is the leader and has applied all entries of earlier terms.
     pub(super) leads: bool,
     /// The monotonic time, in milliseconds.
     now_ms: u64,
     leases: BTreeMap<LeaseId, Time>,
-    /// The leases in the order in which they must be looked at. Each has one place, unless its end
-    /// is on its way to the log. A renewal leaves the place alone: the lease moves when it is
-    /// looked at.
+    /// The leases ordered by the time of their next check. Each appears once, unless its expiry has
+    /// been proposed. A renewal does not update this set: the lease is rescheduled when it is
+    /// checked.
     looks: BTreeSet<(u64, LeaseId)>,
 }
 
-/// The time of a lease.
+/// The expiry timer of one lease.
 #[derive(Clone, Copy, Debug)]
 struct Time {
     ends_ms: u64,
-    /// The last sign of life, or when the time was written down.
+    /// The time of the last keep-alive or TTL checkpoint.
     known_ms: u64,
-    /// Its place among the looks.
+    /// The time under which the lease is scheduled in `checks`.
     look_ms: u64,
     state: State,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// A new leader would give it all its time.
+    /// A new leader would give the lease its full TTL.
     Fresh,
-    /// Its time was written down, or is about to be.
+    /// The remaining TTL is checkpointed in the log, or has been proposed.
     Aged,
-    /// Its end is on its way to the log.
+    /// The lease's expiry has been proposed.
     Ending,
 }
 
-/// The answer to a sign of life.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Renewal {
-    /// The lease begins its time anew.
+    /// The lease was reset to its full TTL.
     Done { ttl_s: u64 },
-    /// The log must say so first.
+    /// The renewal must go through the log, to clear a TTL checkpoint.
     Logged,
-    /// There is no such lease, or its time is up.
+    /// The lease does not exist or has expired.
     Unknown,
 }
 
 impl Lessor {
-    /// A turn begins.
+    /// Sets the monotonic time at the start of a turn.
     pub(super) fn count(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }
 
-    /// The store has applied more; `leads`: as the field.
+    /// Updates the timers from newly applied entries. Timers exist only while `is_leader`.
     pub(super) fn follow(&mut self, leads: bool, store: &mut Store) {
         let changed = store.take_changed_leases();
         if !leads {
@@ -85,7 +83,7 @@ impl Lessor {
             return;
         }
         if !std::mem::replace(&mut self.leads, true) {
-            // Built at once, which is faster: a new leader must not be silent for long.
+            // Build in bulk, which is faster: a new leader must not stall its heartbeats.
             let all = store.leases_after(LeaseId::NONE);
             self.leases = all.map(|(id, lease)| (id, Time::new(lease, self.now_ms))).collect();
             self.looks = self.leases.iter().map(|(&id, time)| (time.look_ms, id)).collect();
@@ -99,7 +97,7 @@ impl Lessor {
         }
     }
 
-    /// The lease has its time from now on.
+    /// Starts or restarts a lease's timer.
     fn begin(&mut self, id: LeaseId, lease: &Lease) {
         self.forget(id);
         let time = Time::new(lease, self.now_ms);
@@ -113,7 +111,7 @@ impl Lessor {
         }
     }
 
-    /// The lease has no place among the looks, and gets this one.
+    /// Schedules the next check of a lease that is not currently in `checks`.
     fn place(&mut self, id: LeaseId, look_ms: u64) {
         if let Some(time) = self.leases.get_mut(&id) {
             time.look_ms = look_ms;
@@ -121,7 +119,7 @@ impl Lessor {
         }
     }
 
-    /// A client has shown that it lives, and this node that it leads.
+    /// Handles a keep-alive after leadership has been confirmed.
     pub(super) fn renew(&mut self, id: LeaseId, store: &Store) -> Renewal {
         let found = self.leases.get_mut(&id).zip(store.lease(id));
         let Some((time, Lease { ttl_s, .. })) = found else { return Renewal::Unknown };
@@ -133,7 +131,7 @@ impl Lessor {
                 Renewal::Done { ttl_s }
             }
             State::Aged if !time.is_up(self.now_ms) => {
-                // It must not end while the renewal is on its way to the log.
+                // The lease must not expire while the renewal is being replicated.
                 time.ends_ms = self.now_ms.saturating_add(ttl_s * 1000);
                 time.known_ms = self.now_ms;
                 Renewal::Logged
@@ -142,19 +140,19 @@ impl Lessor {
         }
     }
 
-    /// The time that a lease has left, in milliseconds.
+    /// The remaining TTL of a lease in milliseconds.
     pub(super) fn left_ms(&self, id: LeaseId) -> Option<u64> {
         let time = self.leases.get(&id).filter(|time| time.state != State::Ending)?;
         Some(time.ends_ms.saturating_sub(self.now_ms))
     }
 
-    /// Whether [`Lessor::due`] may have something.
+    /// Whether [`Lessor::due`] may return a command.
     pub(super) fn is_due(&self) -> bool {
         self.looks.first().is_some_and(|&(at_ms, _)| at_ms <= self.now_ms)
     }
 
-    /// The commands that are due. Each must go to [`Lessor::proposed`]. `granted`: ids for which a
-    /// new lease is on its way to the log. The commands would meet that one, so they wait.
+    /// The commands that are due, each of which must be passed to [`Lessor::proposed`]. IDs in
+    /// `granted` have a pending grant and are deferred, because a command would hit the new lease.
     pub(super) fn due(
         &mut self,
         store: &Store,
@@ -184,7 +182,7 @@ impl Lessor {
         expire.into_iter().chain(age).collect()
     }
 
-    /// A command of [`Lessor::due`] is in the log; `false`: it was not taken.
+    /// Records whether a command from [`Lessor::due`] was appended to the log or rejected.
     pub(super) fn proposed(&mut self, command: &Command<'_>, is_logged: bool) {
         let (ids, state): (Vec<LeaseId>, _) = match command {
             Command::ExpireLeases { ids } => (ids.clone(), State::Ending),
@@ -207,7 +205,7 @@ impl Lessor {
 }
 
 impl Time {
-    /// The lease has its time from `now_ms` on.
+    /// Starts a timer at `now_ms`.
     fn new(lease: &Lease, now_ms: u64) -> Time {
         let state = if lease.left_ms.is_some() { State::Aged } else { State::Fresh };
         let ends_ms = now_ms.saturating_add(lease.left_ms());
@@ -215,19 +213,19 @@ impl Time {
         Time { look_ms: time.next_look(), ..time }
     }
 
-    /// Clocks round down to milliseconds, so the last one must have passed.
+    /// Whether the lease has expired. Strictly later, because clocks round down to milliseconds.
     fn is_up(&self, now_ms: u64) -> bool {
         now_ms > self.ends_ms
     }
 
-    /// When its time is up, or must be written down.
+    /// When the lease expires or its next TTL checkpoint is due, whichever comes first.
     fn next_look(&self) -> u64 {
         self.ends_ms.saturating_add(1).min(self.known_ms.saturating_add(AGE_EVERY_MS))
     }
 }
 
 impl Node {
-    /// Answers about leases. This node was sure to lead after the request had come.
+    /// Handles a lease request, after leadership was confirmed following its arrival.
     pub(super) fn answer_lease(&mut self, asker: Asker, request: LeaseRequest) {
         if !self.lessor.leads {
             let leader = self.raft.leader().map(|NodeId(id)| id);
@@ -278,14 +276,14 @@ impl Node {
         asker.answer(Answer::Lease(reply));
     }
 
-    /// `None` if its end is on its way.
+    /// The state of a lease; `None` if its expiry has been proposed.
     fn lease_info(&self, id: LeaseId, lease: &Lease) -> Option<LeaseInfo> {
         let left_ms = self.lessor.left_ms(id)?;
         Some(LeaseInfo { id, ttl_s: lease.ttl_s, left_ms, keys: lease.keys.len() as u64 })
     }
 }
 
-/// The answer shares a stream with others, so long keys make a shorter page.
+/// One page of a lease's keys, also limited in bytes because the reply shares a stream.
 fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
     let (mut keys, mut bytes) = (lease.keys.after(after).peekable(), 0);
     let mut page = Vec::new();
@@ -299,14 +297,14 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
     LeaseReply::Keys { keys: page, more: keys.peek().is_some() }
 }
 
-/// The time of a lease that is not kept alive is written down this often. After a change of the
-/// leader a lease lives that much longer at most.
+/// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
+/// extends a lease by at most this much.
 const AGE_EVERY_MS: u64 = 60_000;
-/// Leases that one turn looks at. More wait for the next turn.
+/// Maximum number of leases checked per turn.
 const LOT_LOOKS: usize = 10_000;
-/// Leases in one entry.
+/// Maximum number of leases in one log entry.
 const LOT_LEASES: usize = 1000;
-/// Keys that one entry removes, but for the keys of a single lease.
+/// Maximum number of keys that one expiry entry deletes. A single lease may exceed it.
 const LOT_KEYS: usize = 10_000;
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
-//! The feature level of the cluster: who supports which, and when a leader raises it.
+//! Tracks which feature levels the members support, and raises the cluster's level.
 //!
-//! **Always:** a leader raises the level only when every other member has announced that it
-//! supports the new one, and is heard now: a member that is down may come back as an older version.
-//! Until a leader has applied all entries of earlier terms, it does not know the level for certain,
-//! and neither raises it nor refuses anything because of it.
+//! A leader raises the level only when every other member has advertised support for it and is
+//! currently reachable, because a member that is down may return with an older binary. Until a
+//! leader has applied all entries of earlier terms it does not know the level for certain, so it
+//! neither raises the level nor permanently rejects commands because of it.
 
 use super::Node;
 use crate::proto::client::Refusal;
@@ -11,19 +11,19 @@ use crate::proto::command::{Command, Level};
 use crate::raft::{NodeId, RoleKind};
 
 impl Node {
-    /// The feature level of the cluster, as this node has applied it.
+    /// The cluster's feature level, as applied on this node.
     pub fn level(&self) -> Level {
         self.store.level()
     }
 
-    /// A member said which level it supports.
+    /// Records the highest level that a member supports.
     pub(super) fn on_level_announced(&mut self, id: NodeId, level: Level) {
         let roster = self.raft.roster();
         self.levels.retain(|&id, _| roster.membership_of(id).is_some());
         self.levels.insert(id, level);
     }
 
-    /// The entry that raises the level of the cluster, if it is time.
+    /// The command that raises the cluster's level, if it can be raised now.
     pub(super) fn raise(&self) -> Option<Command<'static>> {
         let (own, level) = (self.settings.levels.highest, self.store.level());
         let may_raise = own > level && self.raft.role() == RoleKind::Leader;
@@ -39,7 +39,7 @@ impl Node {
         (to > level && !is_proposed).then_some(Command::RaiseLevel { to })
     }
 
-    /// Whether the command may be in the log of this cluster.
+    /// Checks that the cluster's feature level allows the command.
     pub(super) fn check_level(&self, command: &Command<'_>) -> Result<(), Refusal> {
         let (needed, level) = ((self.settings.levels.needed)(command), self.store.level());
         if needed <= level {
@@ -55,7 +55,7 @@ impl Node {
         })
     }
 
-    /// Whether this leader has applied all that leaders before it have decided.
+    /// Whether this leader has applied all entries of earlier terms.
     pub(super) fn knows_level(&self) -> bool {
         self.raft.term_at(self.store.applied_index()) == Some(self.raft.hard_state().term)
     }

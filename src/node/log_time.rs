@@ -1,40 +1,40 @@
-//! Entries that a leader adds without a request: the time, and the end of history.
+//! Log time (the replicated clock) and history compaction, both proposed by the leader itself.
 //!
-//! **Always:** the log's time moves at the true rate, whatever wall clocks show. A clock entry adds
-//! the time that this node's monotonic clock has counted since the entry before. The sum is bent
-//! towards the wall clock by at most one part in [`BEND`]. Only the first clock entry of a cluster
-//! takes the wall clock's time. So a wall clock that jumps ahead ends no session or history early,
-//! and one that jumps back does not stop them. Time in which no node ran does not count.
+//! Log time advances at the rate of the leader's monotonic clock, and each clock entry slews it
+//! toward the wall clock by at most 1/[`SLEW_DIVISOR`] of the elapsed time. Only a cluster's first
+//! clock entry takes the wall clock directly. A wall clock that jumps forward therefore cannot
+//! expire sessions or history early, and one that jumps back cannot stop their expiry. Time during
+//! which no node is running does not count.
 
 use super::Node;
 use crate::proto::command::{Command, Revision};
 use crate::raft::RoleKind;
 
-/// The log's time, counted on by this node.
+/// Log time, extrapolated from the last clock entry with the local monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogTime {
-    /// The time in the last clock entry that this node applied or proposed; 0 before the first one
-    /// of the cluster.
+    /// The time in the last clock entry that this node applied or proposed; 0 before the cluster's
+    /// first one.
     entry_ms: u64,
-    /// The monotonic time at that moment; a restarted node counts from its first turn.
+    /// The monotonic time when `entry_ms` was set, or of the first turn after a restart.
     known_at_ms: Option<u64>,
-    /// The monotonic time now.
+    /// The current monotonic time.
     now_ms: u64,
 }
 
 impl LogTime {
-    /// The log's time of a store that was just opened.
+    /// Starts from the log time of a newly opened store.
     pub(super) fn opened(entry_ms: u64) -> LogTime {
         LogTime { entry_ms, known_at_ms: None, now_ms: 0 }
     }
 
-    /// A turn begins.
+    /// Sets the monotonic time at the start of a turn.
     pub(super) fn count(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.known_at_ms.get_or_insert(self.now_ms);
     }
 
-    /// From now on the last clock entry is one of `entry_ms`.
+    /// Records a new clock entry with time `entry_ms`.
     pub(super) fn know(&mut self, entry_ms: u64) {
         self.entry_ms = entry_ms;
         self.known_at_ms = Some(self.now_ms);
@@ -45,7 +45,7 @@ impl LogTime {
         self.known_at_ms.map_or(0, |known| self.now_ms - known)
     }
 
-    /// The log's time now; 0 before the first clock entry of the cluster.
+    /// The current log time; 0 before the cluster's first clock entry.
     pub(super) fn now(&self) -> u64 {
         if self.entry_ms == 0 { 0 } else { self.entry_ms.saturating_add(self.elapsed()) }
     }
@@ -62,8 +62,8 @@ impl LogTime {
 }
 
 impl Node {
-    /// Whether a clock entry is due although nobody writes. Without one the sessions of clients
-    /// that are gone would never end, and nobody could tell the revision of a quiet moment.
+    /// Whether a clock entry is due on an idle cluster. Without one, abandoned sessions would never
+    /// expire, and times during an idle period could not be mapped to a revision.
     pub(super) fn is_clock_overdue(&self) -> bool {
         let elapsed = self.log_time.elapsed();
         let is_overdue = elapsed >= IDLE_CLOCK_EVERY_MS && self.store.sessions() > 0
@@ -71,11 +71,11 @@ impl Node {
         is_overdue && self.raft.role() == RoleKind::Leader
     }
 
-    /// A clock entry, if the last one is old, and an end of history, if revisions have reached
-    /// their age. Sessions and history end by the log's time.
+    /// The clock entry and history compaction that are due, if any. Sessions and history expire by
+    /// log time.
     ///
-    /// The last clock entry is certain only when all entries of earlier terms are applied. Until
-    /// then there is no new one.
+    /// Returns nothing until all entries of earlier terms are applied, because the last clock entry
+    /// is not known for certain before then.
     pub(super) fn own_commands(&self, wall_ms: u64) -> Vec<Command<'static>> {
         let applied_term = self.raft.term_at(self.store.applied_index());
         if applied_term != Some(self.raft.hard_state().term) {
@@ -87,8 +87,8 @@ impl Node {
         std::iter::once(Command::Clock { now_ms }).chain(compact).collect()
     }
 
-    /// The oldest revision that shall stay readable, by number and by age. When old revisions take
-    /// the room of new ones, only the newest stays.
+    /// The oldest revision to retain, by count and by age. Under memory pressure only the current
+    /// revision is retained.
     pub(super) fn history_end(&self, now_ms: u64) -> Revision {
         let (newest, retention) = (self.store.revision(), self.settings.retention);
         if self.is_pressed() {
@@ -99,19 +99,19 @@ impl Node {
         by_number.max(by_age)
     }
 
-    /// The limit for the store's arena: the limit of the store without its sessions, which lie
-    /// beside the arena.
+    /// The size limit for the store's arenas: the store limit minus the sessions, which are stored
+    /// outside the arenas.
     pub(super) fn arena_bytes_max(&self) -> u64 {
         self.settings.store_bytes_max.saturating_sub(self.store.side_bytes())
     }
 }
 
-/// The resolution of the log's time. Only the end of idle sessions and of history depends on it.
+/// The resolution of log time. Only the expiry of idle sessions and of history depends on it.
 pub(super) const CLOCK_EVERY_MS: u64 = 1000;
-/// The resolution while nobody writes. Each entry wakes the disks of an idle cluster.
+/// The resolution of log time on an idle cluster, where each entry would wake the disks.
 pub(super) const IDLE_CLOCK_EVERY_MS: u64 = 60_000;
-/// After the last write, one more clock entry says since when its revision is the newest.
+/// The delay after the last write until one more clock entry timestamps its revision.
 const LAST_CLOCK_AFTER_MS: u64 = 5000;
-/// The log's time approaches the wall clock by this part of the elapsed time: an hour's difference
-/// takes eight hours.
+/// Log time converges on the wall clock by 1/8 of the elapsed time, so a one-hour difference takes
+/// eight hours to correct.
 const BEND: u64 = 8;

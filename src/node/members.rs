@@ -1,10 +1,9 @@
-//! The members and their addresses, for clients and links; and changes of the membership that
-//! clients ask for.
+//! Member addresses for clients and peer connections, and client requests to change the membership.
 //!
-//! A member is dialled at three addresses in turn: the one in this node's configuration, the one
-//! that the member announced on its own connection, and the one in the log. The certificate decides
-//! whether the right node answers. An announced address is forgotten once the member was reached at
-//! another one.
+//! A member is dialed at up to three addresses in order: the one in this node's configuration, the
+//! one that the member announced on its own connection, and the one in the log. The certificate
+//! verifies that the right node was reached. An announced address is dropped once the member has
+//! been reached at a different one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,23 +14,23 @@ use crate::raft::{
     Change, ChangeRefused, Contact, DataId, Event, Index, Membership, NodeId, RoleKind,
 };
 
-/// A member as this node dials it.
+/// What this node needs to dial a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name, which its certificate must show.
+    /// The member's name, which must match its certificate.
     pub name: String,
-    /// The data directory that acts for it. There is none while the cluster is being founded, and
-    /// for a member that has not joined yet.
+    /// The data directory bound to the member. `None` during bootstrap, and for a member that has
+    /// not joined yet.
     pub data: Option<DataId>,
-    /// `host:port`, the best guess first.
+    /// Candidate `host:port` addresses, the most likely first.
     pub addresses: Vec<String>,
 }
 
-/// The value of [`Node::members_version`]: changes of the membership, its committed and vouched
-/// index, changes of addresses, and the feature level that members must support.
+/// The value of [`Node::members_version`]: the Raft membership version, the number of address
+/// changes, and the feature level that members must support.
 pub type MembersVersion = ((u64, Index, Index), u64, Level);
 
-/// A change that waits until it is done.
+/// A membership change whose requester is waiting for it to complete.
 #[derive(Debug)]
 pub(super) struct WaitingChange {
     asker: Asker,
@@ -58,13 +57,13 @@ impl Goal {
 }
 
 impl Node {
-    /// Counts up whenever [`Node::peers`] or what is committed of them changes.
+    /// A value that changes whenever [`Node::peers`] or the committed membership changes.
     pub fn members_version(&self) -> MembersVersion {
         (self.raft.membership_version(), self.announcements, self.store.level())
     }
 
-    /// All other members and their addresses, including the members of a newer membership than this
-    /// log's.
+    /// All other members and their addresses, including those known only from a reported
+    /// membership.
     pub fn peers(&self) -> BTreeMap<NodeId, Peer> {
         let roster = self.raft.roster();
         let known = [Some(roster.latest), Some(roster.committed), roster.vouched];
@@ -89,7 +88,7 @@ impl Node {
         Some(Peer { name: name.to_owned(), data, addresses })
     }
 
-    /// A member's addresses for clients and the log.
+    /// The best known addresses of a member, to give to clients and to record in the log.
     pub fn contact(&self, id: NodeId) -> Option<&Contact> {
         let membership = self.raft.roster().membership_of(id)?;
         let configured = || self.settings.configured.get(membership.name_of(id)?);
@@ -97,15 +96,15 @@ impl Node {
         announced.or_else(configured).or_else(|| membership.contacts.get(&id))
     }
 
-    /// A node's name for people.
+    /// A node's name for messages, or its ID if the name is unknown.
     pub fn name_of(&self, id: NodeId) -> String {
         let membership = self.raft.roster().membership_of(id);
         let name = membership.and_then(|membership| membership.name_of(id));
         name.map_or_else(|| id.to_string(), str::to_owned)
     }
 
-    /// The nodes to ask for the members if this node hears no leader. They are those that the
-    /// operator named and those in this log, each with all known addresses.
+    /// The nodes to query for the membership when there is no leader: those in the configuration
+    /// and those in the log, each with all known addresses.
     pub fn acquaintances(&self) -> BTreeMap<String, Vec<String>> {
         let mut known: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let configured = self.settings.configured.iter();
@@ -121,9 +120,9 @@ impl Node {
         known
     }
 
-    /// The next voter in the order of ids, beginning again after the last one, that lives and has
-    /// all committed entries. Two nodes with full disks would choose each other if each chose by
-    /// its entries, and a third node with room would never lead. `None` if this node does not lead.
+    /// The next live voter in cyclic ID order that has all committed entries; `None` unless this
+    /// node is the leader. Choosing by match index could make two nodes with full disks pick each
+    /// other forever, so that a third node with space would never become leader.
     pub(super) fn next_heir(&self) -> Option<NodeId> {
         let (own, committed) = (self.raft.id(), self.raft.hard_state().commit_index);
         let mut heirs = self.raft.followers();
@@ -154,7 +153,7 @@ impl Node {
         membership.members().into_iter().filter_map(info).collect()
     }
 
-    /// A member announced its present address.
+    /// Records the addresses that a member announced.
     pub(super) fn on_announced(&mut self, id: NodeId, contact: Contact) {
         let roster = self.raft.roster();
         self.announced.retain(|&id, _| roster.membership_of(id).is_some());
@@ -165,8 +164,8 @@ impl Node {
         }
     }
 
-    /// A member was reached. If that was at another address than the announced one, the
-    /// announcement is wrong.
+    /// Records where a member was reached, and drops its announced address if that is a different
+    /// one.
     pub(super) fn on_reached(&mut self, id: NodeId, address: &str) {
         if self.announced.get(&id).is_some_and(|said| said.peer_address != address) {
             self.announced.remove(&id);
@@ -174,7 +173,7 @@ impl Node {
         }
     }
 
-    /// Makes an administrator's change, or begins it.
+    /// Starts a membership change or leadership transfer.
     pub(super) fn manage(&mut self, asker: Asker, manage: Manage, output: &mut Output) {
         if self.raft.role() != RoleKind::Leader {
             let leader = self.raft.leader().map(|NodeId(id)| id);
@@ -197,14 +196,14 @@ impl Node {
         if let Change::Promote(id) | Change::Remove(id) = change
             && goal.is_reached(id, self.committed_membership())
         {
-            // The request is repeated, because its answer was lost.
+            // The change is already complete: this is a retry after a lost response.
             asker.answer(Answer::Managed(id));
             return;
         }
         let members = self.raft.membership().members().into_iter();
         let contacts = members.filter_map(|id| Some((id, self.contact(id)?.clone()))).collect();
         let effects = self.step(Event::ChangeMembers { change, contacts }, None, output);
-        match effects.change.expect("a change is answered in its own step") {
+        match effects.change.expect("a change has a result in the same step") {
             Ok(id) => self.changes.push(WaitingChange { asker, id, goal }),
             Err(refused) => {
                 let refusal = match refused {
@@ -223,7 +222,7 @@ impl Node {
         }
     }
 
-    /// The reason, with names instead of ids.
+    /// Formats a rejection, adding member names to the IDs.
     fn explain(&self, refused: &ChangeRefused) -> String {
         let name = |id: NodeId| self.name_of(id);
         let about = match *refused {
@@ -233,7 +232,10 @@ impl Node {
         };
         if let ChangeRefused::Unknown(_) = refused {
             let members = self.raft.membership().members().into_iter().map(name);
-            return format!("{refused}; they are {}", members.collect::<Vec<_>>().join(", "));
+            return format!(
+                "{refused}; the members are {}",
+                members.collect::<Vec<_>>().join(", ")
+            );
         }
         if let ChangeRefused::OwnerRuns { id, .. } = refused {
             let at = self.contact(*id).map(|contact| contact.peer_address.as_str());
@@ -251,10 +253,10 @@ impl Node {
         let answer = if to == self.raft.id() {
             Answer::Managed(to)
         } else if !is_voter {
-            let reason = format!("{} is no voter: it cannot lead", self.name_of(to));
+            let reason = format!("{} is not a voter, so it cannot lead", self.name_of(to));
             Answer::Refused(Refusal::Invalid { reason })
         } else if !alive {
-            let reason = format!("{} was not heard lately", self.name_of(to));
+            let reason = format!("{} has not responded recently", self.name_of(to));
             Answer::Refused(Refusal::Invalid { reason })
         } else {
             self.step(Event::Transfer(Some(to)), None, output);
@@ -267,7 +269,7 @@ impl Node {
         &self.raft.membership_at(self.raft.hard_state().commit_index).membership
     }
 
-    /// Answers every change that is complete.
+    /// Responds to the membership changes that have completed.
     pub(super) fn answer_changes(&mut self) {
         if self.changes.is_empty() {
             return;
@@ -279,7 +281,7 @@ impl Node {
         }
     }
 
-    /// Leadership is lost: unfinished changes may or may not take effect.
+    /// Resolves all waiting changes after losing leadership. Unfinished ones have unknown outcomes.
     pub(super) fn abandon_changes(&mut self) {
         let membership = self.committed_membership().clone();
         for WaitingChange { asker, id, goal } in std::mem::take(&mut self.changes) {
@@ -291,5 +293,5 @@ impl Node {
     }
 }
 
-/// The pause before a retry while another change is under way.
+/// The suggested retry delay while another membership change is in progress.
 const CHANGE_RETRY_MS: u32 = 50;

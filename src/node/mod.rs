@@ -1,18 +1,17 @@
-//! The node: core, log and store tied together in turns, deterministic, without threads.
+//! The node: the Raft core, the WAL and the store, combined into a deterministic event loop.
 //!
-//! **In and out:** a turn takes everything that arrived ([`Input`]), and gives [`Output`] and an
-//! [`Answer`] to each [`Asker`]. [`Node::step_in`] drains the input, steps the core, appends to the
-//! log, wakes the sync thread and sends. [`Node::step_out`] commits, applies and answers. So no
-//! message waits for the store.
+//! One iteration is called a *turn*. It consumes an [`Input`], and produces an [`Output`] and a
+//! [`Response`] for each completed request. [`Node::step_in`] steps the core and produces the WAL
+//! writes and messages. [`Node::step_out`] then applies and responds, so no message waits for the
+//! store. [`open()`] opens a data directory, and `requests` handles client requests. Threads and
+//! clocks are in [`run`]; networking is in `server`.
 //!
-//! **Always:** a write is answered only after the core committed it and the store applied it. A
-//! reader gets a [`Ticket`] only after the store has applied the index of its read. Writes that are
-//! open when leadership is lost are answered `Unknown`. The driver bounds the requests that it lets
-//! in, and with them everything that waits here.
+//! # Invariants
 //!
-//! **Left out:** threads and clocks ([`run`] has those outside of tokio), QUIC, TLS.
-//!
-//! **More:** [`open()`] opens a data directory. `requests` has the clients' side of a turn.
+//! - A write is acknowledged only after it is committed and applied.
+//! - A read gets a [`ReadView`] only after the store has applied its read index.
+//! - Writes that are pending when leadership is lost get `Unknown`.
+//! - The driver limits the requests that it admits, which bounds every queue here.
 
 mod admission;
 mod answer;
@@ -81,34 +80,34 @@ use reads::Reads;
 use requests::Proposal;
 use write_checks::Growth;
 
-/// One node: see the module.
+/// The state of one node: its Raft core, WAL and store, and the requests in progress.
 pub struct Node {
     settings: Settings,
     raft: Raft,
     log: Log,
     store: Store,
-    /// Writes of the core on their way to the disk, with their place in the log.
+    /// The core's writes that are not yet durable, each with its ordinal in the WAL.
     writes: VecDeque<(WriteId, Ordinal)>,
     /// The leader's proposals that are not yet applied, by index.
     proposals: VecDeque<Proposal>,
-    /// The room in the store that they may take.
+    /// The store capacity reserved for `proposals`.
     growth: Growth,
     reads: Reads,
-    /// Changes of the membership that are not yet done.
+    /// Membership changes in progress.
     changes: Vec<WaitingChange>,
     /// Addresses that members announced on their own connections.
     announced: BTreeMap<NodeId, Contact>,
-    /// How often those changed.
+    /// How often `announced` has changed.
     announcements: u64,
-    /// The highest feature levels that members support, as they said.
+    /// The highest supported feature level that each member advertised.
     levels: BTreeMap<NodeId, Level>,
-    /// The level that this leader has proposed last, and its term then.
+    /// The term and level of this leader's last proposal to raise the feature level.
     raised: (Term, Level),
     snapshots: Snapshots,
     comparison: StateComparison,
     log_time: LogTime,
     lessor: Lessor,
-    /// Signs of life that must go through the log, in the next turn.
+    /// Keep-alives that must be proposed to the log in the next turn.
     renewals: Vec<(Asker, LeaseId)>,
     room: Room,
     outcomes: Outcomes,
@@ -117,7 +116,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Takes the input, and returns the writes and messages that follow.
+    /// The first half of a turn: consumes the input, and produces WAL writes and messages.
     pub fn step_in(&mut self, input: &mut Input, output: &mut Output) {
         self.raft.set_now(input.clock_ms);
         self.log_time.count(input.clock_ms);
@@ -125,7 +124,7 @@ impl Node {
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
-        // Before messages: the sender probes as soon as it hears that its snapshot is here.
+        // Before messages, because the leader probes as soon as its snapshot has arrived.
         for received in input.snapshots_received.drain(..) {
             self.on_snapshot_received(received, output);
         }
@@ -184,7 +183,7 @@ impl Node {
         output.log_work.extend(self.log.take_pending());
     }
 
-    /// Applies committed entries, and answers the requests that this completes.
+    /// The second half of a turn: applies committed entries and responds to completed requests.
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
         self.take_compacted(output);
@@ -200,7 +199,7 @@ impl Node {
         }
     }
 
-    /// Steps the core and carries out its writes; `batch` holds the entries of the event at hand.
+    /// Steps the Raft core and queues its effects. `batch` holds the entries of `event`.
     fn step(&mut self, event: Event, batch: Option<Batch>, output: &mut Output) -> Effects {
         self.raft.step(event);
         let mut effects = self.raft.take_effects();
@@ -212,7 +211,7 @@ impl Node {
         for message in effects.messages.drain(..) {
             match self.entries_of(&message) {
                 Ok(batches) => output.messages.push((message, batches)),
-                // A leader that cannot read its log must not lead: another node takes over.
+                // A leader that cannot read its WAL must stop, so that another node takes over.
                 Err(error) => output.failure = Some(error),
             }
         }
@@ -243,12 +242,12 @@ impl Node {
                 self.append(builder.finish())
             }
             Write::Proposed { first, .. } => {
-                let batch = batch.take().expect("a proposal brings its entries");
-                assert_eq!(batch.first_index(), first, "entries are encoded for their place");
+                let batch = batch.take().expect("a proposal comes with its entries");
+                assert_eq!(batch.first_index(), first, "entries are encoded for their index");
                 self.append(batch)
             }
             Write::Received { first, .. } => {
-                let batch = batch.take().expect("a message with entries brings them");
+                let batch = batch.take().expect("AppendEntries comes with its entries");
                 self.append(batch.slice_from(first))
             }
             Write::Truncate { from } => self.log.truncate(from),
@@ -262,7 +261,7 @@ impl Node {
         self.log.append(batch)
     }
 
-    /// The bytes of the entries that a message names.
+    /// Reads the entries that an outgoing message refers to.
     fn entries_of(&self, message: &Message) -> Result<Vec<Batch>, wal::Error> {
         let raft::Body::AppendEntries { prev_log_index, ref entries, .. } = message.body else {
             return Ok(Vec::new());
@@ -298,30 +297,30 @@ impl Node {
         }
     }
 
-    /// The consensus core, for inspection.
+    /// The Raft core, for inspection.
     pub fn core(&self) -> &Raft {
         &self.raft
     }
 
-    /// The last index that the store has applied, and the hash of everything up to there.
+    /// The applied index, and the state hash at that index.
     pub fn applied(&self) -> (Index, u64) {
         (self.store.applied_index(), self.store.state_hash())
     }
 
-    /// Reads the store.
+    /// A reader for the store.
     pub fn reader(&self) -> Reader {
         self.store.reader()
     }
 
-    /// An entry of the log, from memory or disk.
+    /// Reads one log entry, from memory or disk.
     ///
     /// # Errors
-    /// If the log does not hold it any more, or it is damaged.
+    /// If the entry has been purged or is corrupt.
     pub fn entry(&self, index: Index) -> Result<Entry, wal::Error> {
         self.log.entry(index)
     }
 
-    /// The part of this node's log that a damaged one lacks.
+    /// The entries that a peer requested to repair its WAL, if this node has them.
     pub fn fetch(&self, want: &Want) -> Option<Batch> {
         let (Want { first, last, anchor }, log) = (*want, &self.log);
         let is_here = log.term(anchor.0) == Some(anchor.1) && first >= log.first_index();
@@ -337,17 +336,17 @@ impl Node {
         Some(whole.finish())
     }
 
-    /// The leader, as far as the core knows.
+    /// The current leader, if known.
     pub fn leader(&self) -> Option<raft::NodeId> {
         self.raft.leader()
     }
 
-    /// The core's role.
+    /// The current Raft role.
     pub fn role(&self) -> RoleKind {
         self.raft.role()
     }
 
-    /// Whether this node leads and has begun to hand over to another voter.
+    /// Whether this node is the leader and is transferring leadership.
     pub fn is_handing_over(&self) -> bool {
         self.raft.role() == RoleKind::Leader && self.raft.heir().is_some()
     }
@@ -356,7 +355,7 @@ impl Node {
         self.snapshots.newest.as_ref()
     }
 
-    /// The core's term.
+    /// The current Raft term.
     pub fn term(&self) -> Term {
         self.raft.hard_state().term
     }

@@ -1,13 +1,13 @@
-//! Opens a data directory: identity, newest good snapshot, then the log after it.
+//! Opens a data directory: its identity, the newest valid snapshot, then the WAL after it.
 //!
 //! | path | content |
 //! |---|---|
-//! | `wal/` | the log, see [`crate::wal`] |
+//! | `wal/` | the write-ahead log, see [`crate::wal`] |
 //! | `snapshots/` | the two newest snapshots, see [`crate::store::snapshot`] |
 //!
-//! **Always:** a directory is made once, by [`init`](super::init), and [`open`] refuses an empty
-//! one. A node that lost its directory has forgotten its vote and the entries that it confirmed.
-//! Under its old name it could undo acknowledged writes.
+//! A directory is created once, by [`init`](super::init), and [`open`] rejects an empty one. A node
+//! that lost its directory has forgotten its vote and the entries that it acknowledged, so under
+//! its old identity it could cause acknowledged writes to be lost.
 
 pub(super) mod create;
 pub(super) mod repair;
@@ -41,47 +41,45 @@ use crate::wal::{self, Writer};
 pub struct OpenOptions {
     /// The data directory.
     pub dir: PathBuf,
-    /// The disk that holds it.
+    /// The disk that holds the data directory.
     pub disk: Arc<dyn Disk>,
-    /// The identity of the data. Its number of the data directory is for a new directory; an
-    /// existing one keeps its own.
+    /// The expected identity. Its data directory ID is used only for a new directory; an existing
+    /// one keeps its own.
     pub identity: wal::Identity,
     pub log: wal::Options,
     pub store: store::Options,
-    /// The core's settings.
+    /// The Raft settings.
     pub raft: Config,
-    /// Names and limits for clients.
+    /// The node's names and limits.
     pub settings: Settings,
-    /// The first members by their ids in the configuration, for a node that cannot read its own
-    /// log.
+    /// The initial members from the configuration, by ID, for a node that cannot read its own WAL.
     pub founders: BTreeMap<NodeId, String>,
-    /// Whether there are other nodes, which can supply entries of a damaged log.
+    /// Whether there are other nodes that could supply entries to repair a corrupt WAL.
     pub has_others: bool,
 }
 
-/// The content of a data directory.
+/// The result of opening a data directory.
 pub enum Opening {
     /// A node that can run.
     Ready(Box<Opened>),
-    /// A node whose data must be repaired from others.
+    /// A node whose data must first be repaired from its peers.
     Repair(Box<Repair>),
 }
 
-/// A node, and the half of its log that belongs to the sync thread.
+/// An opened node, with the WAL writer that belongs to the sync thread.
 pub struct Opened {
     pub node: Node,
-    /// For the sync thread.
     pub writer: Writer,
-    /// Messages about the recovery, for people.
+    /// Human-readable messages about the recovery.
     pub notes: Vec<String>,
-    /// The record of the node's promises to leaders.
+    /// The on-disk record of the node's lease promise.
     pub promise: Promise,
 }
 
 /// Opens the data directory of a node and recovers its state.
 ///
 /// # Errors
-/// [`Error`] names the problem and the next step; nothing is changed then.
+/// [`Error`] describes the problem and the next step. The directory is then unchanged.
 pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
     if !holds_data(&*options.disk, &options.dir)? {
         return Err(Error::Empty(options.dir));
@@ -96,16 +94,16 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
     };
     let covered = snapshots.first().map_or(Index(0), |(index, _)| *index);
     if let Some((_, newest)) = snapshots.first() {
-        // A file that cannot be opened is found when it is loaded.
+        // Ignore errors here: they are reported when the snapshot is loaded.
         options.disk.announce(&|| dir.whole_bytes(newest).unwrap_or(0));
     }
     open_above(options, covered)
 }
 
-/// Checks that no older version wrote the directory, before anything there is changed.
+/// Rejects a directory in an old format, before anything in it is changed.
 pub(super) fn check_age(options: &OpenOptions, data: DataId) -> Result<(), Error> {
     let snapshots = snapshots_dir(&options.disk, &options.dir);
-    // What is damaged is found when it is loaded.
+    // Ignore corruption here: it is reported when the snapshot is loaded.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());
     let level = newest.map(|(_, path)| snapshots.level(&path));
     match data == DataId(0) || matches!(level, Some(Err(error)) if error.is_older()) {
@@ -114,8 +112,8 @@ pub(super) fn check_age(options: &OpenOptions, data: DataId) -> Result<(), Error
     }
 }
 
-/// Opens a directory whose newest snapshot claims to cover this index. If that snapshot is
-/// damaged, the whole log is needed.
+/// Opens a directory whose newest snapshot claims to cover `covered`. If that snapshot turns out to
+/// be corrupt, the whole WAL is read.
 fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
     match open_log(&options, options.identity, covered)? {
         wal::Opening::Damaged(damaged) => repair::begin(*damaged, options, Vec::new()),
@@ -142,7 +140,7 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
     }
 }
 
-/// The newest good snapshot, if this program may go on from it.
+/// Loads the newest valid snapshot, and checks that this binary supports its feature level.
 fn load_newest(options: &OpenOptions) -> Result<snapshot::Recovery, Error> {
     let found = snapshots_dir(&options.disk, &options.dir).load_newest(options.store)?;
     let needed = found.loaded.as_ref().map_or(Level::FIRST, |(store, _)| store.level());
@@ -150,7 +148,7 @@ fn load_newest(options: &OpenOptions) -> Result<snapshot::Recovery, Error> {
     Ok(found)
 }
 
-/// Whether this program supports the feature level that something on the disk needs.
+/// Checks that this binary supports the feature level that a file or directory needs.
 pub(super) fn check_level(
     options: &OpenOptions,
     needed: Level,
@@ -164,12 +162,12 @@ pub(super) fn check_level(
     Err(Error::LevelTooHigh { path: path.to_owned(), what, needed, supported })
 }
 
-/// The last index that the newest good snapshot covers, and its term.
+/// The last index that the newest valid snapshot covers, and its term.
 pub(super) fn covered(found: &snapshot::Recovery) -> (Index, Term) {
     found.loaded.as_ref().map_or((Index(0), Term(0)), |(_, meta)| (meta.index, meta.term))
 }
 
-/// Whether the snapshots reach the beginning of the log. They cover everything up to `covered`.
+/// Checks that the snapshot, which ends at `covered`, reaches the start of the WAL.
 pub(super) fn covers(
     dir: &Path,
     covered: Index,
@@ -180,11 +178,12 @@ pub(super) fn covers(
         return Ok(());
     }
     let damaged: Vec<String> = damaged.iter().map(ToString::to_string).collect();
-    let detail = if damaged.is_empty() { "none is there".to_owned() } else { damaged.join("; ") };
+    let detail =
+        if damaged.is_empty() { "there is no snapshot".to_owned() } else { damaged.join("; ") };
     Err(Error::Gap { dir: dir.to_owned(), log_base, snapshot: covered, detail })
 }
 
-/// Makes a node from a complete log and the snapshots below it.
+/// Builds a node from an intact WAL and the snapshot that precedes it.
 fn ready(
     mut options: OpenOptions,
     opened: wal::Opened,
@@ -215,14 +214,14 @@ fn ready(
     if let Some(at) = &newest
         && term_at(at.index) != Some(at.term)
     {
-        // The snapshot was installed, but a power cut lost the log's record of it.
+        // The snapshot was installed, but a power failure lost the WAL's record of it.
         log.reset(at.index, at.term);
         writer.write_and_sync(log.take_pending()).map(|persisted| log.on_persisted(persisted))?;
         entries.clear();
         base = (at.index, at.term);
     }
-    // Only now, with a sound snapshot at hand. A damaged one must not take a sound one's place
-    // among the kept files, and must not be sent.
+    // Set corrupt snapshots aside only now that a valid one is loaded. They must neither displace a
+    // valid one among the retained files nor be sent to peers.
     snapshots.set_aside(&found.damaged)?;
     let mut hard_state = recovered.hard_state;
     hard_state.commit_index = hard_state.commit_index.max(covered);
@@ -250,7 +249,7 @@ fn ready(
     Ok(Opened { node, writer, notes, promise })
 }
 
-/// Prepares the record of promises. A node that has no room for a longer one promises nothing.
+/// Prepares the lease promise file. If the disk is too full to update it, leases are disabled.
 fn begin_promise(options: &mut OpenOptions, notes: &mut Vec<String>) -> Result<Promise, Error> {
     let usual_ms = u64::from(options.raft.election_ticks) * TICK_MS;
     let begin = |own_ms| Promise::begin(&options.disk, &options.dir, own_ms, usual_ms);
@@ -264,7 +263,7 @@ fn begin_promise(options: &mut OpenOptions, notes: &mut Vec<String>) -> Result<P
     }
 }
 
-/// A node at its very beginning.
+/// Assembles a node from its recovered components.
 fn assemble(
     settings: Settings,
     raft: Raft,
@@ -299,22 +298,23 @@ fn assemble(
     }
 }
 
-/// A snapshot may become durable before its term does, and the core then takes its term. Entries
-/// may not.
+/// Checks that no entry is newer than the persisted term. Only a snapshot may become durable before
+/// its term does.
 fn check_terms(dir: &Path, term: Term, entries: &[wal::EntryMeta]) -> Result<(), Error> {
     match entries.last() {
         Some(last) if last.term > term => {
-            let reason = format!("the log ends in term {}, after the node's own", last.term);
+            let reason =
+                format!("the WAL ends in term {}, after the node's current term", last.term);
             Err(Error::Contradiction { dir: dir.to_owned(), reason })
         }
         Some(_) | None => Ok(()),
     }
 }
 
-/// The number of the data directory, drawn at its creation.
+/// The ID of the data directory, generated when it was created.
 ///
 /// # Errors
-/// What the disk says.
+/// I/O errors.
 pub fn data_id(options: &OpenOptions) -> Result<DataId, Error> {
     Ok(identity(options)?.data)
 }
@@ -324,18 +324,18 @@ pub fn snapshots_dir(disk: &Arc<dyn Disk>, data: &Path) -> snapshot::Dir {
     snapshot::Dir::new(Arc::clone(disk), data.join("snapshots")).sharing_files()
 }
 
-/// The first number for reads, different at each start. Otherwise a leader's late answer to the
-/// process before this one could answer a new read, with an index from before that read began.
+/// The first read ID, which differs on each start. Otherwise a late response meant for the previous
+/// process could confirm a new read with a stale index.
 fn first_read(seed: u64) -> ReadId {
     let spread = (seed ^ seed >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    // From the lower half of all numbers, so that as many remain.
+    // Start in the lower half of the range, so that the IDs cannot overflow.
     ReadId(spread >> 1)
 }
 
-/// Whether a data directory holds a log, sound or damaged.
+/// Whether a data directory contains a WAL, intact or corrupt.
 ///
 /// # Errors
-/// Errors of the disk that prevent an answer.
+/// I/O errors other than a missing directory.
 pub fn holds_data(disk: &dyn Disk, data: &Path) -> Result<bool, Error> {
     match disk.list(&data.join("wal")) {
         Ok(names) => Ok(names.iter().any(|name| name.ends_with(".wal"))),
@@ -353,15 +353,15 @@ pub(super) fn open_log(
     Ok(wal::open_above(Arc::clone(&options.disk), &dir, identity, options.log, covered)?)
 }
 
-/// The identity of the data, with the number that was drawn when the directory was made. A new
-/// directory gets the offered number.
+/// The expected identity, with the data directory ID stored on disk. A new directory gets the ID
+/// from `options`.
 pub(super) fn identity(options: &OpenOptions) -> Result<wal::Identity, Error> {
     let found = match wal::identity(&*options.disk, &options.dir.join("wal")) {
         Err(wal::Error::Empty(_)) => None,
         Err(wal::Error::Disk(error)) if error.is_not_found() => None,
         found => Some(found?),
     };
-    // The other parts of the identity are checked when the log is opened.
+    // The rest of the identity is checked when the WAL is opened.
     let data = found.map_or(options.identity.data, |found| found.data);
     Ok(wal::Identity { data, ..options.identity })
 }
@@ -372,14 +372,14 @@ pub(super) fn snapshot_membership(
 ) -> Result<Membership, Error> {
     let contradiction = |reason| Error::Contradiction { dir: options.dir.clone(), reason };
     if meta.cluster != options.identity.cluster {
-        return Err(contradiction(format!("the snapshot at {} is of another cluster", meta.index)));
+        return Err(contradiction(format!("snapshot {} belongs to another cluster", meta.index)));
     }
     proto::decode(&meta.membership, "membership")
         .and_then(wire::check_membership)
         .map_err(|error| contradiction(format!("the snapshot at {} holds a {error}", meta.index)))
 }
 
-/// The memberships in the log.
+/// Reads all membership entries in the WAL.
 fn memberships(
     dir: &Path,
     log: &wal::Log,
@@ -390,7 +390,7 @@ fn memberships(
         let body = log.entry(entry.index)?.body;
         let payload = wire::payload(entry.kind, &body).map_err(|error| Error::Contradiction {
             dir: dir.to_owned(),
-            reason: format!("the log holds a {error} at index {}", entry.index),
+            reason: format!("the WAL holds a {error} at index {}", entry.index),
         })?;
         Ok((entry.index, payload))
     };

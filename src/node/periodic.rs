@@ -1,14 +1,13 @@
-//! What a node does for its store by time alone, whether or not anybody writes.
+//! Time-driven maintenance of the store. A full store rejects writes, so reclaiming space must not
+//! depend on one.
 //!
-//! A full store refuses writes, so nothing that makes room may wait for one.
+//! [`Node::is_maintenance_due`] makes a leader propose [`Node::internal_commands`]: a clock entry,
+//! which expires retained outcomes, and a history compaction. [`Node::is_under_pressure`] compacts
+//! history early, and makes each node compact its memory. [`Node::should_compact`] lists all
+//! triggers for memory compaction.
 //!
-//! **In and out:** [`Node::is_upkeep_due`] makes a leader propose its own commands
-//! ([`Node::own_commands`]): the time, which ends what is remembered for a while, and the end of
-//! history. [`Node::is_pressed`] ends history early, and makes each node compact its store.
-//! [`Node::should_compact`] has all reasons for that.
-//!
-//! **Always:** only entries of the log change the state, so all replicas forget the same things at
-//! the same place.
+//! Only log entries change the replicated state, so all replicas discard the same data at the same
+//! index.
 
 use super::Node;
 use super::checkpoints::COMPACT_BYTES_MIN;
@@ -17,23 +16,23 @@ use crate::raft::RoleKind;
 use crate::wal::Room;
 
 impl Node {
-    /// Whether time alone has made something due that only an entry of the log can do. An idle
-    /// cluster writes such entries rarely, and none once everything is done.
+    /// Whether elapsed time has made an expiry due that needs a log entry. An idle cluster writes
+    /// such entries rarely, and none once nothing is left to expire.
     pub(super) fn is_upkeep_due(&self) -> bool {
         let elapsed = self.log_time.elapsed();
         let leads = self.raft.role() == RoleKind::Leader;
         if !leads || elapsed < CLOCK_EVERY_MS || self.room == Room::None {
             return false;
         }
-        // A full store has room again as soon as time has removed something.
+        // A full store does not wait for the idle interval, since any expiry frees space.
         let is_turn = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
         let ends_history = || self.history_end(self.log_time.now()) > self.store.oldest();
         is_turn && (self.store.remembers_writes() || ends_history())
     }
 
-    /// Whether it is time for a compaction. There is nothing to free before some history has ended,
-    /// unless the last one has left something. After that it is time if much is dead and the store
-    /// has grown by as much as a compaction copies or by half of the free room, or if it is full.
+    /// Whether a memory compaction is due. Nothing can be freed until history has been compacted,
+    /// unless the last compaction left dead data. After that, one is due if the store is full, or
+    /// has much dead data and has grown by the amount to copy or by half its free space.
     pub(super) fn should_compact(&self) -> bool {
         if self.store.oldest() <= self.snapshots.oldest {
             return self.has_left_dead() && self.may_squeeze();
@@ -50,8 +49,8 @@ impl Node {
             || self.has_ended_history()
     }
 
-    /// Whether memory can go back although the store does not grow: a quarter of it is dead, and
-    /// half of the revisions since the last round have ended.
+    /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
+    /// the revisions since the last round have been compacted.
     fn has_ended_history(&self) -> bool {
         let (oldest, newest) = (self.store.oldest().0, self.store.revision().0);
         let has_ended = oldest - self.snapshots.oldest.0 >= newest - oldest;
@@ -59,45 +58,44 @@ impl Node {
         self.snapshots.age_ticks >= ENDED_TICKS && has_ended && is_much()
     }
 
-    /// Whether old revisions and removed keys take the room of new data. In a full store a small
-    /// share of them is enough.
+    /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
+    /// small amount is enough.
     pub(super) fn is_pressed(&self) -> bool {
         let max = self.arena_bytes_max();
         self.is_nearly_full() && self.store.dead_bytes() > max / 16
             || self.may_squeeze() && self.store.reclaimable_bytes() > max / LEAST_SHARE
     }
 
-    /// Whether a compaction must free much, even if it needs more memory for that.
+    /// Whether the store is so full that a compaction must free as much as possible.
     pub(super) fn is_nearly_full(&self) -> bool {
         self.store.bytes() > self.arena_bytes_max() / 4 * 3
     }
 
-    /// Whether the store is full, and the last compaction long enough ago for one that frees
-    /// little.
+    /// Whether the store is full, and enough time has passed to allow another low-yield compaction.
     pub(super) fn may_squeeze(&self) -> bool {
         let pause_ticks = self.store.copied_bytes(true) / BYTES_PER_TICK;
         self.is_store_full() && u64::from(self.snapshots.age_ticks) >= pause_ticks
     }
 
-    /// Whether a full store will soon have room again, so that clients wait instead of giving up.
+    /// Whether a full store will soon free space, so that clients should retry instead of failing.
     pub(super) fn makes_room(&self) -> bool {
         let has_news = self.store.revision() > self.snapshots.oldest;
         self.snapshots.compacting || has_news && self.is_pressed() || self.has_left_dead()
     }
 
-    /// Whether the last compaction of a full store has left dead values for another one.
+    /// Whether the last compaction of a full store left enough dead values to justify another.
     pub(super) fn has_left_dead(&self) -> bool {
         self.is_store_full() && self.store.left_bytes() > self.arena_bytes_max() / LEFT_SHARE
     }
 }
 
-/// Ended history is freed if it may take this much, once in 30 seconds at most. Under load the
-/// growth of the store comes first.
+/// The minimum amount of compacted history worth reclaiming, at most once per 30 seconds. Under
+/// load, growth of the store triggers compactions sooner.
 const ENDED_BYTES_MIN: u64 = 4 << 20;
 const ENDED_TICKS: u32 = 3000;
-/// A full store is compacted if that frees this share of it: 1 MiB of 4 GiB.
+/// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
 const LEAST_SHARE: u64 = 4096;
-/// Dead values that one compaction has left are worth another if they take this share.
+/// Dead values left by a compaction justify another if they exceed 1/256 of the store limit.
 const LEFT_SHARE: u64 = 256;
-/// Between two such compactions there is a pause of a second for each 64 MiB that one copies.
+/// Low-yield compactions are separated by one second for each 64 MiB that they copy.
 const BYTES_PER_TICK: u64 = (64 << 20) / 100;

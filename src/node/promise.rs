@@ -1,10 +1,10 @@
-//! The longest promise to a leader that a node has given, kept for its next start.
+//! Persists the longest lease promise that a node may have made, for its next start.
 //!
-//! A promise outlives a restart (`raft::lease`), and the settings with which it was given. So the
-//! file `promise` in the data directory has its length in milliseconds, as text.
+//! A promise (see `raft::lease`) remains binding across a restart and a change of settings, so the
+//! file `promise` in the data directory stores its duration in milliseconds, as text.
 //!
-//! **Always:** the length is durable before a promise of that length is given. It becomes shorter
-//! only after the longer promises of earlier runs are over, see [`Promise::shorten`].
+//! A duration is durable before any promise of that length is made. It is lowered only after the
+//! longer promises of earlier runs have expired; see [`Promise::shorten`].
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,23 +14,23 @@ use super::Error;
 use crate::disk::{self, Disk};
 use crate::wal;
 
-/// The record of a data directory; see the module.
+/// The lease promise file of a data directory.
 #[derive(Debug)]
 pub struct Promise {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// The longest one that an earlier run may have given.
+    /// The longest promise that an earlier run may have made.
     given_ms: u64,
-    /// The one that this run gives.
+    /// The promise that this run makes.
     own_ms: u64,
 }
 
 impl Promise {
-    /// Reads the record, and prepares it for a run that promises `own_ms`. An earlier version has
-    /// left no record, and may have promised `usual_ms`.
+    /// Reads the file, and updates it if this run's `own_ms` is longer. Older versions wrote no
+    /// file, so a missing one is treated as `usual_ms`.
     ///
     /// # Errors
-    /// What the disk says. [`wal::Error::NoSpace`] leaves the record as it was.
+    /// I/O errors. After [`wal::Error::NoSpace`] the file is unchanged.
     pub(super) fn begin(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -45,20 +45,20 @@ impl Promise {
         Ok(promise)
     }
 
-    /// The longest promise that an earlier run may have given, in milliseconds.
+    /// The longest promise that an earlier run may have made, in milliseconds.
     pub(super) fn given_ms(&self) -> u64 {
         self.given_ms
     }
 
-    /// How long after the start of the node [`Promise::shorten`] must be called, if at all.
+    /// How long after startup [`Promise::shorten`] should be called, if at all.
     pub fn outlasts(&self) -> Option<Duration> {
         (self.given_ms > self.own_ms).then(|| Duration::from_millis(self.given_ms))
     }
 
-    /// The promises of earlier runs are over, and the promises of this run are shorter.
+    /// Records this run's shorter duration, once the promises of earlier runs have expired.
     ///
     /// # Errors
-    /// What the disk says. The next start then counts on the longer ones.
+    /// I/O errors. The next start then assumes the longer duration.
     pub fn shorten(&self) -> Result<(), Error> {
         self.write()
     }
@@ -89,9 +89,9 @@ fn read(disk: &dyn Disk, dir: &Path) -> disk::Result<Option<u64>> {
 }
 
 const FILE: &str = "promise";
-/// Longer than any number.
+/// Maximum number of bytes to read from the file, more than any number needs.
 const BYTES_MAX: usize = 32;
-/// No election timeout is longer. It counts if the record cannot be understood.
+/// The maximum election timeout, which is assumed if the file cannot be parsed.
 const LONGEST_MS: u64 = 60_000;
 
 #[cfg(test)]
@@ -108,7 +108,7 @@ mod tests {
             memory.crash();
             Promise::begin(&disk, dir, own_ms, 300).unwrap()
         };
-        assert_eq!((begin(0).given_ms, begin(290).given_ms), (300, 300), "of an older version");
+        assert_eq!((begin(0).given_ms, begin(290).given_ms), (300, 300), "no file yet");
         begin(290).shorten().unwrap();
         assert_eq!((begin(290).given_ms, begin(1490).given_ms), (290, 290));
         let shorter = begin(290);

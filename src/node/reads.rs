@@ -1,7 +1,7 @@
-//! Reads that wait until the store has applied their index.
+//! Linearizable reads that wait for their read index to be confirmed and applied.
 //!
-//! Each then gets a ticket, and reads outside of the turn. So the node holds neither keys nor
-//! values for reads.
+//! Each read then gets a read view and accesses the store outside the event loop, so the node
+//! buffers neither keys nor values for reads.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,15 +20,15 @@ pub(super) struct WaitingRead {
     pub(super) what: What,
 }
 
-/// The goal of a read that must see every acknowledged write.
+/// The purpose of a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// Permission to read.
+    /// A client read, which needs a read view.
     Ticket,
-    /// To see whether others could read.
+    /// A health check of whether reads work.
     Probe,
     Snapshot,
-    /// To answer about leases, or to keep one alive: the leader does so, once it is sure to lead.
+    /// A lease query or keep-alive, which the leader handles once its leadership is confirmed.
     Lease(LeaseRequest),
 }
 
@@ -43,12 +43,12 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// Without reads; `next_id` names the first round.
+    /// Creates an empty set of reads whose first round gets `next_id`.
     pub(super) fn new(next_id: ReadId) -> Reads {
         Reads { next_id, rounds: BTreeMap::new(), ready: Vec::new() }
     }
 
-    /// A round is over: its reads may see the entries up to this index.
+    /// Records the read index of a confirmed round.
     pub(super) fn confirmed(&mut self, id: ReadId, index: Index) {
         if let Some(waiting) = self.rounds.remove(&id) {
             self.ready.push((id, index, waiting));
@@ -60,7 +60,7 @@ impl Reads {
         self.ready.iter().map(|&(_, index, _)| index).min()
     }
 
-    /// The first round whose reads are not all answered; the next one if they are.
+    /// The oldest round with pending reads, or the next round if there are none.
     fn first_open(&self) -> ReadId {
         let waiting = self.rounds.keys().next().copied();
         let ready = self.ready.iter().map(|&(id, _, _)| id);
@@ -69,7 +69,7 @@ impl Reads {
 }
 
 impl Node {
-    /// Begins one round for all reads of a turn.
+    /// Starts one read round for all reads of a turn.
     pub(super) fn begin_reads(&mut self, reads: Vec<WaitingRead>, output: &mut super::Output) {
         if reads.is_empty() {
             return;
@@ -88,28 +88,28 @@ impl Node {
         }
     }
 
-    /// The numbers of the rounds from the first one with unanswered reads up to the next one.
+    /// The round IDs from the oldest round with pending reads up to the next round.
     pub fn open_rounds(&self) -> Range<u64> {
         self.reads.first_open().0..self.reads.next_id.0
     }
 
-    /// The number of the first round that no majority has answered yet.
+    /// The ID of the oldest round that a quorum has not confirmed yet.
     pub fn first_waiting_round(&self) -> u64 {
         self.reads.rounds.keys().next().unwrap_or(&self.reads.next_id).0
     }
 
-    /// A ticket for everything that is applied now.
+    /// A read view of the currently applied state.
     pub fn ticket(&self) -> Ticket {
         let (at, users) = (self.store.revision(), Arc::clone(self.store.users()));
         Ticket { reader: self.store.reader(), at, users }
     }
 
-    /// The users of the etcd API.
+    /// The etcd users and roles.
     pub fn users(&self) -> &Arc<Users> {
         self.store.users()
     }
 
-    /// Answers the reads whose index the store has reached.
+    /// Responds to the reads whose read index has been applied.
     pub(super) fn answer_reads(&mut self) {
         let applied = self.store.applied_index();
         if self.reads.ready.is_empty() {

@@ -1,4 +1,4 @@
-//! The clients' side of a turn: all writes become one proposal, all reads one read round.
+//! Client requests within a turn: all writes form one proposal, and all reads one read round.
 
 use bytes::Bytes;
 
@@ -18,11 +18,11 @@ pub(super) struct Proposal {
     pub(super) index: Index,
     pub(super) asker: Asker,
     pub(super) growth: Growth,
-    /// The leases that it may make, or renews.
+    /// The leases that the write may grant or renew.
     pub(super) grants: Vec<LeaseId>,
 }
 
-/// A write on its way to a proposal.
+/// A validated write that has not been proposed yet.
 struct Asked {
     asker: Asker,
     owner: Principal,
@@ -32,7 +32,7 @@ struct Asked {
 }
 
 impl Node {
-    /// Turns the requests of a turn into one proposal and one round of reads.
+    /// Batches the requests of a turn into one proposal and one read round.
     pub(super) fn take_requests(&mut self, input: &mut Input, output: &mut Output) {
         input.request_bytes = 0;
         let mut writes = Vec::new();
@@ -42,7 +42,7 @@ impl Node {
                 RequestBody::WriteAnywhere { command, client, .. }
                     if self.elsewhere().is_some() =>
                 {
-                    let to = self.elsewhere().expect("it was just there");
+                    let to = self.elsewhere().expect("checked by the guard");
                     let what = Forwarded::Write(command);
                     output.forwards.push(Forward { to, asker, client, what });
                 }
@@ -93,7 +93,7 @@ impl Node {
         self.begin_reads(reads, output);
     }
 
-    /// Signs of life of leases whose time was written down: the log must say that it begins anew.
+    /// Turns keep-alives for leases with a TTL checkpoint into `RenewLease` commands.
     fn take_renewals(&mut self) -> Vec<Asked> {
         let renewals = std::mem::take(&mut self.renewals).into_iter();
         let asked = renewals.map(|(asker, id)| {
@@ -110,7 +110,7 @@ impl Node {
         self.raft.leader().filter(|&leader| leader != self.raft.id())
     }
 
-    /// Proposes the clients' writes, after the leader's own commands, if any are due.
+    /// Proposes any internal commands that are due, followed by the client writes.
     fn propose(&mut self, writes: Vec<Asked>, wall_ms: u64, output: &mut Output) {
         if self.raft.role() != RoleKind::Leader {
             let leader = self.raft.leader().map(|NodeId(id)| id);
@@ -151,7 +151,7 @@ impl Node {
         }
         writes.iter().for_each(|write| push(write.owner, &write.command));
         let effects = self.step(Event::Propose(sizes), Some(builder.finish()), output);
-        match effects.proposal.expect("a proposal is answered in its own step") {
+        match effects.proposal.expect("a proposal has a result in the same step") {
             Ok(first) => {
                 for command in &own {
                     match *command {
@@ -182,7 +182,7 @@ impl Node {
     }
 
     fn refuse_writes(&mut self, writes: Vec<Asked>, refusal: &Refusal) {
-        // A write that its client then gives to the leader is counted there.
+        // A redirected write is counted by the leader that receives it.
         if !matches!(refusal, Refusal::NotLeader { leader: Some(_) }) {
             self.outcomes.refused += writes.len() as u64;
         }
@@ -192,7 +192,7 @@ impl Node {
         }
     }
 
-    /// Leadership is lost: open proposals may or may not be committed.
+    /// Fails all pending proposals with `Unknown` after losing leadership: they may still commit.
     pub(super) fn abandon_proposals(&mut self) {
         self.outcomes.unknown += self.proposals.len() as u64;
         for Proposal { asker, growth, .. } in std::mem::take(&mut self.proposals) {
@@ -202,6 +202,6 @@ impl Node {
     }
 }
 
-/// Bytes that wait for this node's own disk. Above it clients get `Busy`. The other nodes may
-/// commit without this disk, so the core's limit on uncommitted bytes does not cover them.
+/// Maximum bytes waiting for this node's own fsync, above which clients get `Busy`. Followers can
+/// commit without the leader's disk, so the limit on uncommitted bytes does not cover these.
 const UNSYNCED_BYTES_MAX: usize = 64 << 20;

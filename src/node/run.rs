@@ -1,10 +1,9 @@
-//! The threads of a node outside of tokio: one syncs the log, one compacts the store and writes
-//! checkpoints.
+//! The node's two background threads, which run outside tokio. One writes and fsyncs the WAL; the
+//! other compacts the store and writes checkpoints.
 //!
-//! **In and out:** each thread takes work from a slot and rings a bell when it has something to
-//! report. The driver looks into [`Reports`] at its next turn.
-//!
-//! **Always:** a slow disk delays no heartbeat, read or tick.
+//! Each thread takes work from a queue, adds its results to [`Reports`] and notifies the driver,
+//! which collects them in its next turn. A slow disk therefore never delays a heartbeat, read or
+//! tick.
 
 mod spare_memory;
 
@@ -23,8 +22,7 @@ use crate::store::snapshot::{self, SnapshotMeta};
 use crate::store::{CatchUp, Compacted, Pace, Unread};
 use crate::wal::{self, Ordinal, Persisted, Record, Writer};
 
-/// Nanoseconds since the machine was started, also while it slept. Leases are counted by this
-/// clock, and so are the times of requests.
+/// Nanoseconds since boot, including time in suspend. Used for leases and for request latencies.
 pub fn clock_ns() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
@@ -33,19 +31,18 @@ pub fn clock_ns() -> u64 {
 /// Called when a thread has something to report; must not block.
 pub type Bell = Arc<dyn Fn() + Send + Sync>;
 
-/// Reports of the threads.
+/// The results that the background threads have produced.
 #[derive(Default)]
 pub struct Reports {
-    /// Finished syncs.
+    /// Completed WAL writes.
     pub persisted: Vec<Persisted>,
-    /// When the last of them ended; 0 if there is none.
+    /// When the last fsync finished; 0 if there was none.
     pub persisted_ns: u64,
-    /// Parts of the store that were compacted, or brought up to date; `None` for a compaction that
-    /// failed.
+    /// Shards that were compacted or caught up; `None` for a compaction that failed.
     pub compacted: Vec<Option<Compacted>>,
     /// Finished checkpoints; `None` for one that failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
-    /// The log failed: nothing may be acknowledged any more.
+    /// A fatal WAL error, after which nothing may be acknowledged.
     pub failure: Option<wal::Error>,
 }
 
@@ -57,7 +54,7 @@ enum Job {
     Free(Vec<Unread>),
 }
 
-/// A queue of work for one thread, with its end.
+/// A closable work queue for one thread.
 struct Slot<W> {
     work: Mutex<(Vec<W>, bool)>,
     ready: Condvar,
@@ -78,12 +75,12 @@ impl<W> Slot<W> {
         self.ready.notify_one();
     }
 
-    /// The present work.
+    /// Takes the queued work without blocking.
     fn waiting(&self) -> Vec<W> {
         std::mem::take(&mut self.work.lock().0)
     }
 
-    /// Takes all work: nothing after `patience`, `None` once the queue is closed and empty.
+    /// Waits for work and takes it all. Returns an empty list on timeout, `None` once closed.
     fn take(&self, patience: Duration) -> Option<Vec<W>> {
         let guard = self.work.lock();
         let (mut guard, _) = self
@@ -97,7 +94,7 @@ impl<W> Slot<W> {
     }
 }
 
-/// The running threads. If dropped without [`Threads::stop`], they end by themselves.
+/// Handles to the background threads. Use [`Threads::stop`] to shut them down.
 pub struct Threads {
     sync: Arc<Slot<(Ordinal, Record)>>,
     checkpoint: Arc<Slot<Job>>,
@@ -110,7 +107,7 @@ impl Threads {
     /// Starts both threads.
     ///
     /// # Errors
-    /// If the system gives no threads.
+    /// If a thread cannot be spawned.
     pub fn start(
         writer: Writer,
         snapshots: snapshot::Dir,
@@ -145,29 +142,29 @@ impl Threads {
         Ok(Threads { sync, checkpoint, reports, cancel, handles })
     }
 
-    /// Gives work to the sync thread; the order is kept.
+    /// Queues records for the sync thread, in order.
     pub fn sync(&self, work: Vec<(Ordinal, Record)>) {
         if !work.is_empty() {
             self.sync.put(work);
         }
     }
 
-    /// Lets the checkpoint thread compact a part of the store.
+    /// Queues a shard compaction on the checkpoint thread.
     pub fn compact(&self, job: CompactionJob) {
         self.checkpoint.put([Job::Compaction(Box::new(job))]);
     }
 
-    /// Lets it write a checkpoint.
+    /// Queues a checkpoint on the checkpoint thread.
     pub fn checkpoint(&self, job: CheckpointJob) {
         self.checkpoint.put([Job::Checkpoint(Box::new(job))]);
     }
 
-    /// Lets it bring a compacted part up to date.
+    /// Queues a compacted shard to be brought up to date on the checkpoint thread.
     pub fn catch_up(&self, part: CatchUp) {
         self.checkpoint.put([Job::CatchUp(Box::new(part))]);
     }
 
-    /// Lets it free memory.
+    /// Queues memory to be freed on the checkpoint thread.
     pub fn free(&self, unread: Vec<Unread>) {
         if !unread.is_empty() {
             self.checkpoint.put([Job::Free(unread)]);
@@ -179,15 +176,15 @@ impl Threads {
         std::mem::take(&mut self.reports.lock())
     }
 
-    /// Finishes the work of the sync thread and waits for both threads. Checkpoints are cancelled
-    /// unless they shall be finished too.
+    /// Drains the sync thread's queue and joins both threads. Checkpoints are canceled unless
+    /// `finishes_checkpoints` is set.
     pub fn stop(self, finishes_checkpoints: bool) -> Reports {
         self.cancel.store(!finishes_checkpoints, Ordering::Relaxed);
         self.sync.stop();
         self.checkpoint.stop();
         for handle in self.handles {
             if handle.join().is_err() {
-                tracing::error!("a thread ended in a panic");
+                tracing::error!("a background thread panicked");
             }
         }
         std::mem::take(&mut self.reports.lock())
@@ -207,10 +204,10 @@ fn run_sync(
 ) {
     while let Some(work) = slot.take(IDLE) {
         let (has_work, begun_ns) = (!work.is_empty(), clock_ns());
-        // Nobody waits for a note on what is committed.
+        // No request waits for a commit index record, so it needs no notification.
         let is_note = |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_noting = has_work && work.iter().all(is_note);
-        // The mark is written without work, and the disk may hang then, too.
+        // Also when idle: the WAL's mark is written then, and the disk may hang on it.
         counts.begun_ns.set(begun_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
         counts.begun_ns.set(0);
@@ -237,7 +234,7 @@ fn run_sync(
         bell();
     }
     if let Err(error) = writer.idle() {
-        tracing::error!(%error, "the log could not be closed cleanly");
+        tracing::error!(%error, "the WAL could not be closed cleanly");
     }
 }
 
@@ -254,7 +251,7 @@ struct Checkpointer {
 impl Checkpointer {
     fn run(&mut self, slot: &Slot<Job>) {
         if let Err(error) = rustix::process::setpriority_process(None, CHECKPOINT_NICENESS) {
-            tracing::debug!(%error, "checkpoints do not give way to other threads");
+            tracing::debug!(%error, "cannot lower the priority of the checkpoint thread");
         }
         while let Some(jobs) = slot.take(SPARE_KEPT) {
             if jobs.is_empty() {
@@ -296,20 +293,20 @@ impl Checkpointer {
         }
     }
 
-    /// Writes the file. In between it does the node's other work, so memory is freed long before
-    /// the file is durable.
+    /// Writes a snapshot file. Other queued jobs run in between, so that memory is freed long
+    /// before the file is durable.
     fn checkpoint(&mut self, job: CheckpointJob, slot: &Slot<Job>) {
         let begun_ns = clock_ns();
-        // What a transfer has kept may be needless by now.
+        // Files kept from an interrupted transfer may no longer be needed.
         if let Err(error) = self.dir.remove_unused() {
-            tracing::warn!(%error, "an old file of a snapshot could not be removed");
+            tracing::warn!(%error, "an unused snapshot file could not be removed");
         }
         let needed = job.checkpoint.live_bytes();
         if !job.is_for_growth && needed > self.dir.room_bytes() {
-            let why = format!("a snapshot needs {needed} bytes, and the disk has less room");
+            let why = format!("not enough disk space for a snapshot of {needed} bytes");
             tracing::error!("{why}");
             self.metrics.checkpoints.end(clock_ns(), Some((why, needed)));
-            // The node may begin the next one as soon as it hears of the end of this one.
+            // Drop first: the node may start the next checkpoint as soon as this is reported.
             drop(job);
             return self.report(|reports| reports.checkpoints.push(None));
         }
@@ -340,11 +337,11 @@ impl Checkpointer {
     }
 }
 
-/// Writes the file of a checkpoint and removes all but the two newest. This is the work of the
-/// checkpoint thread without the thread.
+/// Writes a checkpoint's snapshot file, and removes all but the two newest snapshots. Runs on the
+/// caller's thread.
 ///
 /// # Errors
-/// If it was cancelled, or the file cannot be written.
+/// If the write is canceled or fails.
 pub fn write(
     job: CheckpointJob,
     cluster: [u8; 16],
@@ -365,12 +362,12 @@ pub fn write(
     Ok(at)
 }
 
-/// The log's mark is brought up to date when nothing was written for this long.
+/// The WAL's mark is updated after nothing has been written for this long.
 const IDLE: Duration = Duration::from_millis(100);
-/// The newest may be damaged, so the one before it stays, with the log after it.
+/// The newest snapshot may be corrupt, so the previous one and the log after it are kept.
 const SNAPSHOTS_KEPT: usize = 2;
-/// Checkpoints have a lower priority than all other threads, but are not starved: memory is freed
-/// only when they end. On Linux the priority is the thread's own.
+/// The checkpoint thread has a lower priority than all others, but must not starve because it frees
+/// memory. On Linux, niceness is per thread.
 const CHECKPOINT_NICENESS: i32 = 5;
-/// Checkpoints leave the disk to the log: bytes a second at most.
+/// Maximum checkpoint write rate in bytes per second, which leaves disk bandwidth for the WAL.
 const CHECKPOINT_RATE: u64 = 256 << 20;

@@ -1,11 +1,11 @@
-//! What a node is told about itself and its limits.
+//! The node's settings: names, addresses and limits.
 
 use std::collections::BTreeMap;
 
 use crate::proto::level::Levels;
 use crate::raft::Contact;
 
-/// The node's and the cluster's names for clients, and the node's limits.
+/// The names that the node reports to clients, and its limits.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The node's name.
@@ -14,26 +14,26 @@ pub struct Settings {
     pub cluster: String,
     /// The nodes' addresses in the configuration, by name.
     pub configured: BTreeMap<String, Contact>,
-    /// Longest value that clients may write.
+    /// The maximum size of a value that clients may write.
     pub value_bytes_max: usize,
-    /// Operations of a transaction: steps of a run, and comparisons of a step.
+    /// The maximum number of steps per transaction branch, and of comparisons per step.
     pub txn_operations_max: usize,
-    /// Bytes of the store above which growth is refused.
+    /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
-    /// Log bytes after which a checkpoint is made.
+    /// The minimum amount of log, in bytes, that triggers a snapshot.
     pub snapshot_log_bytes: u64,
-    /// How much history is readable.
+    /// How much history is retained.
     pub retention: Retention,
     /// The feature levels that this node knows.
     pub levels: Levels,
 }
 
-/// How long older revisions can be read. Only the leader's setting counts: it reaches the other
-/// nodes through the log.
+/// The history retention policy. Only the leader's setting applies, because compactions are
+/// replicated through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// The newest so many revisions ...
+    /// The maximum number of past revisions to retain.
     pub revisions: u64,
-    /// ... of the last so many milliseconds.
+    /// The maximum age of retained revisions, in milliseconds.
     pub age_ms: u64,
 }

@@ -1,5 +1,5 @@
-//! The status of a node for people, made of counters that its parts keep anyway. It is published
-//! after each turn.
+//! The node's status and statistics, built from counters that its components already keep, and
+//! published after each turn.
 
 use super::{Node, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
@@ -14,37 +14,37 @@ pub(super) fn blank(settings: &Settings, id: NodeId) -> Status {
     Status { node_id: id.0, name, cluster, version, level_supported, ..Status::default() }
 }
 
-/// Numbers for metrics that are not in the status.
+/// Statistics for metrics that are not part of the status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Numbers {
-    /// What became of clients' writes.
+    /// Counts of client writes by outcome.
     pub outcomes: Outcomes,
-    /// Clients' writes that are in the log and not applied.
+    /// Client writes that are in the log but not yet applied.
     pub writes_open: u64,
-    /// Sessions of clients.
+    /// The number of open client sessions.
     pub sessions: u64,
-    /// Bytes of the store that only older revisions need, or nothing at all.
+    /// Bytes of the store that are unused or needed only by older revisions.
     pub dead_bytes: u64,
-    /// The disk is full, and writes that add data are refused.
+    /// Whether the disk is full, so that writes that add data are rejected.
     pub is_disk_full: bool,
-    /// The store is full, and writes that add data are refused.
+    /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: bool,
-    /// Even the reserve is used up, and the log waits for room.
+    /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
     pub waits_for_room: bool,
 }
 
-/// What became of clients' writes since the start.
+/// Counts of client writes by outcome since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcomes {
     pub applied: u64,
-    /// Refused before they came into the log.
+    /// Writes rejected before they were appended to the log.
     pub refused: u64,
-    /// In the log when leadership was lost.
+    /// Writes that were in the log but not applied when leadership was lost.
     pub unknown: u64,
 }
 
 impl Node {
-    /// The present numbers.
+    /// The current statistics.
     pub fn numbers(&self) -> Numbers {
         Numbers {
             outcomes: self.outcomes,
@@ -57,14 +57,14 @@ impl Node {
         }
     }
 
-    /// The present status of this node.
+    /// The current status of this node.
     pub fn status(&self) -> Status {
         let mut status = blank(&self.settings, self.raft.id());
         self.refresh(&mut status);
         status
     }
 
-    /// Brings an earlier status of this node up to date.
+    /// Updates an earlier status of this node in place.
     pub fn refresh(&self, status: &mut Status) {
         let hard = self.raft.hard_state();
         status.role = match self.raft.role() {

@@ -1,8 +1,8 @@
-//! A snapshot that arrives from a leader in pieces, over any transport.
+//! Receives a snapshot from the leader in chunks, independent of the transport.
 //!
-//! **Always:** pieces come in order, and the whole is verified before it is
-//! used. An interrupted transfer continues where it stopped, if the same file is announced again.
-//! Shared files that the directory has already may be left out.
+//! Chunks arrive in order, and the complete file is verified before use. An interrupted transfer
+//! resumes if the same file is offered again. Shared files that the directory already contains may
+//! be skipped.
 
 use std::ops::Range;
 
@@ -13,19 +13,19 @@ use crate::proto::{self, Malformed};
 use crate::raft::{DataId, Index, NodeId};
 use crate::store::{self, Incoming, snapshot};
 
-/// A snapshot that is being received; see the module. If it is dropped before
-/// [`Transfer::install`], no snapshot is left.
+/// A snapshot that is being received. Dropping it before [`Transfer::install`] leaves no snapshot
+/// behind.
 pub struct Transfer {
     header: SnapshotHeader,
     incoming: Incoming,
 }
 
 impl Transfer {
-    /// Begins to receive the file that `header` announces, or continues the interrupted one in
-    /// `broke_off`. Only one at a time in each directory.
+    /// Starts receiving the file that `header` describes, or resumes `interrupted` if that is the
+    /// same file. Only one transfer may be active per directory.
     ///
     /// # Errors
-    /// [`store::Error::Disk`] if no file can be made, or there is no room for all of it.
+    /// [`store::Error::Disk`] if the file cannot be created, or the disk has no space for it.
     pub fn begin(
         header: SnapshotHeader,
         broke_off: Option<Transfer>,
@@ -39,7 +39,7 @@ impl Transfer {
             None => Incoming::create(dir)?,
         };
         let has_room = || header.bytes - incoming.bytes() <= dir.room_bytes();
-        // The files of an interrupted transfer may help, but not if they are in the way.
+        // Files from an interrupted transfer could be reused, but are removed if space is short.
         if !has_room() && !dir.remove_unused().map(|()| has_room())? {
             let (op, path, full) = ("receive a snapshot in", dir.path().to_owned(), Full::Disk);
             return Err(disk::Error::NoSpace { op, path, full }.into());
@@ -47,32 +47,32 @@ impl Transfer {
         Ok(Transfer { header, incoming })
     }
 
-    /// The announcement.
+    /// The header that started the transfer.
     pub fn header(&self) -> &SnapshotHeader {
         &self.header
     }
 
-    /// The offset of the next piece.
+    /// The offset of the next chunk.
     pub fn offset(&self) -> u64 {
         self.incoming.bytes()
     }
 
-    /// The offset of the next byte that is needed. The next piece may begin there, too.
+    /// The offset of the next byte that is needed. The next chunk may also start there.
     pub fn wanted(&self) -> u64 {
         self.incoming.wanted()
     }
 
-    /// The bytes that need not be sent, once that is known.
+    /// The byte ranges that need not be sent, once they are known.
     pub fn needless(&self) -> Option<&[Range<u64>]> {
         self.incoming.needless()
     }
 
-    /// Whether all pieces have arrived.
+    /// Whether all chunks have arrived.
     pub fn is_whole(&self) -> bool {
         self.offset() == self.header.bytes
     }
 
-    /// Whether a piece of so many bytes from `offset` on is the next one.
+    /// Whether a chunk with this offset and length is a valid next chunk.
     pub fn is_next(&self, offset: u64, bytes: usize) -> bool {
         let left = self.header.bytes.saturating_sub(offset);
         let has_place =
@@ -80,10 +80,10 @@ impl Transfer {
         has_place && bytes > 0 && bytes as u64 <= left
     }
 
-    /// Adds a piece, for which [`Transfer::is_next`] was true.
+    /// Appends a chunk for which [`Transfer::is_next`] is true.
     ///
     /// # Errors
-    /// [`store::Error::Disk`]. The transfer cannot go on then.
+    /// [`store::Error::Disk`], after which the transfer cannot continue.
     pub fn add(&mut self, offset: u64, piece: &[u8]) -> Result<(), store::Error> {
         assert!(self.is_next(offset, piece.len()), "{} bytes at {offset}", piece.len());
         if offset > self.offset() {
@@ -92,7 +92,7 @@ impl Transfer {
         self.incoming.write(piece)
     }
 
-    /// Verifies the whole file, and leaves it to the next start. Returns its index.
+    /// Verifies the complete file, and keeps it for the next start. Returns its index.
     ///
     /// # Errors
     /// As [`Transfer::install`].
@@ -103,11 +103,11 @@ impl Transfer {
         Ok(meta.index)
     }
 
-    /// Verifies the whole file and loads it.
+    /// Verifies the complete file and loads it.
     ///
     /// # Errors
-    /// [`store::Error::Corrupt`] if it is no snapshot of this cluster, [`Malformed`] for an invalid
-    /// membership, and errors of the disk.
+    /// [`store::Error::Corrupt`] if the file is not a valid snapshot of this cluster, [`Malformed`]
+    /// for an invalid membership, and I/O errors.
     pub fn install(
         self,
         (from, data): (NodeId, DataId),
@@ -125,16 +125,16 @@ impl Transfer {
 /// Why a complete snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NotInstalled {
-    /// The file.
+    /// The file is invalid or could not be accessed.
     #[error(transparent)]
     Store(#[from] store::Error),
-    /// Its membership.
+    /// The snapshot's membership is invalid.
     #[error(transparent)]
     Malformed(#[from] Malformed),
 }
 
 impl NotInstalled {
-    /// Whether the received bytes are damaged, and not this node's disk.
+    /// Whether the received data is corrupt, as opposed to a local disk failure.
     pub fn is_damage(&self) -> bool {
         matches!(self, NotInstalled::Store(store::Error::Corrupt { .. }))
     }

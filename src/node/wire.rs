@@ -1,4 +1,4 @@
-//! Converts frames of other nodes to messages with their entries, and back.
+//! Decodes and validates Raft frames from peers, including their entries.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::wal::Batch;
 /// Decodes the body of a `Raft` frame.
 ///
 /// # Errors
-/// [`Malformed`] for bytes that are no message, for unknown entries, and for an invalid membership.
+/// [`Malformed`] for an invalid message, entry or membership.
 pub fn decode_message(bytes: &Bytes) -> Result<(Message, Option<Batch>), Malformed> {
     let (mut message, rest) = peer::decode_message(bytes)?;
     let rest = bytes.slice_ref(rest);
@@ -27,7 +27,7 @@ pub fn decode_message(bytes: &Bytes) -> Result<(Message, Option<Batch>), Malform
     Ok((message, Some(batch)))
 }
 
-/// The core's view of a batch's entries.
+/// The Raft metadata of a batch's entries.
 ///
 /// # Errors
 /// [`Malformed`] if a membership entry does not hold a membership.
@@ -40,7 +40,7 @@ pub(super) fn metas(batch: &Batch) -> Result<Vec<EntryMeta>, Malformed> {
     Ok(metas)
 }
 
-/// The core's view of an entry's body.
+/// The Raft payload of an entry: its kind, and the membership if it contains one.
 ///
 /// # Errors
 /// [`Malformed`] if a membership entry does not hold a membership.
@@ -55,10 +55,10 @@ pub(super) fn payload(kind: EntryKind, body: &[u8]) -> Result<Payload, Malformed
     })
 }
 
-/// Checks a membership from outside.
+/// Validates a membership from untrusted input.
 ///
 /// # Errors
-/// [`Malformed`] otherwise.
+/// [`Malformed`] if the membership is invalid.
 pub fn check_membership(membership: Membership) -> Result<Membership, Malformed> {
     if membership.is_sane() { Ok(membership) } else { Err(Malformed("membership")) }
 }

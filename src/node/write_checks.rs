@@ -1,7 +1,7 @@
-//! Refuses writes that make no sense, or for which there may be no room, before they are logged.
+//! Rejects writes that are invalid, or that might not fit into the store, before they are logged.
 //!
-//! **Always:** applying cannot fail. So the store must have room for all proposed writes together,
-//! in the worst case of each.
+//! Applying a committed entry cannot fail, so the store must have capacity for the worst case of
+//! all pending proposals together.
 
 use super::Node;
 use crate::proto;
@@ -15,12 +15,11 @@ use crate::raft::RoleKind;
 use crate::store::Range;
 use crate::wal::Room;
 
-/// The most that writes may add to the store. A short append to a long value makes a new long
-/// value.
+/// An upper bound on what writes may add to the store. Even a short append copies the whole value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Growth {
     value_bytes: u64,
-    /// Bytes of the store's memory.
+    /// Bytes of store memory, including keys and overhead.
     pub(super) store_bytes: u64,
 }
 
@@ -30,7 +29,7 @@ impl Growth {
         self.store_bytes += other.store_bytes;
     }
 
-    /// Whether no proposed write needs room.
+    /// Whether no capacity is reserved.
     pub(super) fn is_none(&self) -> bool {
         *self == Growth::default()
     }
@@ -41,11 +40,11 @@ impl Growth {
     }
 }
 
-/// What a write needs.
+/// The store capacity that a write needs.
 #[derive(Clone, Copy, Debug, Default)]
 struct Need {
     growth: Growth,
-    /// It adds data, and is refused when the store is full. Others free room, or need little.
+    /// Whether the write adds data, and is therefore rejected when the store is full.
     adds: bool,
 }
 
@@ -55,7 +54,7 @@ impl Need {
         Need { adds: self.adds || other.adds, ..self }
     }
 
-    /// Writes that remove so many keys.
+    /// The capacity needed to delete this many keys.
     fn of_removing(keys: u64) -> Need {
         let store_bytes = WRITE_OVERHEAD_BYTES + keys * TOMBSTONE_BYTES;
         Need { growth: Growth { value_bytes: 0, store_bytes }, adds: false }
@@ -63,8 +62,8 @@ impl Need {
 }
 
 impl Node {
-    /// Refuses invalid commands. Finds the room that a valid one may need, and the leases that it
-    /// may make.
+    /// Validates a command. Returns the store capacity that it may need, and the leases that it may
+    /// grant.
     pub(super) fn check_command(
         &mut self,
         bytes: &[u8],
@@ -72,7 +71,7 @@ impl Node {
         let command: Command<'_> =
             proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
         if command.is_of_cluster() {
-            return Err(invalid("only the cluster itself gives this command"));
+            return Err(invalid("this command is internal to the cluster"));
         }
         self.check_level(&command)?;
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
@@ -114,17 +113,17 @@ impl Node {
                 return Ok(1);
             }
             let (mut scan, mut found) = (rows.scan(Range::of(keys), self.store.revision()), 0);
-            // Deleted keys cost a visit, too.
+            // Tombstones count as visits too.
             while left > 0 && matches!(scan.next_within(&mut left), Ok(Some(_))) {
                 found += 1;
             }
             if left == 0 {
-                Err(invalid("its ranges have the same keys too often"))
+                Err(invalid("the transaction's ranges visit the same keys too often"))
             } else {
                 Ok(found)
             }
         };
-        // Of both runs of each step, as if both happened.
+        // Sum over both branches of each step, as if both ran.
         txn.steps.iter().try_fold(Need::of_removing(0), |need, step| {
             Ok(need.and(match step {
                 Step::Put { key, value, lease, .. } => {
@@ -156,28 +155,28 @@ impl Node {
         if before + added > self.settings.value_bytes_max {
             return Err(Refusal::TooLarge { limit: self.settings.value_bytes_max as u64 });
         }
-        // Every proposed write may be to the same key.
+        // Worst case: all pending proposals append to the same key.
         let before = if kept { before as u64 + self.growth.value_bytes } else { 0 };
         let value_bytes = added as u64;
         let store_bytes = before + value_bytes + key.len() as u64 + WRITE_OVERHEAD_BYTES;
         Ok(Need { growth: Growth { value_bytes, store_bytes }, adds: true })
     }
 
-    /// The most keys that a lease may have when the proposed writes are applied.
+    /// An upper bound on a lease's number of keys after all pending proposals are applied.
     fn keys_of(&self, id: LeaseId) -> u64 {
         let known = self.store.lease(id).map_or(0, |lease| lease.keys.len());
         (known + self.proposals.len()) as u64
     }
 
-    /// Whether the store has no room for any more data.
+    /// Whether the store has no capacity for more data.
     pub(super) fn is_store_full(&self) -> bool {
         let bytes = self.store.bytes();
         bytes > self.arena_bytes_max() || bytes + WRITE_OVERHEAD_BYTES > self.store.capacity()
     }
 
-    /// The room that the write may need, if the store has it beside all proposed writes.
+    /// Checks that there is capacity for the write in addition to all pending proposals.
     fn find_room(&mut self, Need { growth, adds }: Need) -> Result<Growth, Refusal> {
-        // Once leadership moves to a node with room, clients are sent there.
+        // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
         let leads_on = self.raft.role() == RoleKind::Leader && self.raft.heir().is_none();
         let is_full = self.room != Room::Ample && leads_on;
         if is_full && self.handing_on.is_due && (adds || self.room == Room::None) {
@@ -217,9 +216,9 @@ fn check_key(key: &[u8]) -> Result<(), Refusal> {
 
 fn check_lease(id: LeaseId, ttl_s: u64) -> Result<(), Refusal> {
     match id {
-        LeaseId::NONE => Err(invalid("0 is no lease")),
+        LeaseId::NONE => Err(invalid("0 is not a valid lease ID")),
         _ if ttl_s > LEASE_TTL_S_MAX => {
-            Err(invalid(&format!("a lease has at most {LEASE_TTL_S_MAX} seconds")))
+            Err(invalid(&format!("a lease's TTL is limited to {LEASE_TTL_S_MAX} seconds")))
         }
         _ => Ok(()),
     }
@@ -229,13 +228,13 @@ fn invalid(reason: &str) -> Refusal {
     Refusal::Invalid { reason: reason.to_owned() }
 }
 
-/// How often a transaction may visit each key of the store in its comparisons and deletes. All
-/// nodes would stand still for one that does so hundreds of times.
+/// How often, on average, a transaction's comparisons and deletes may visit each key in the store.
+/// Hundreds of visits per key would stall every node.
 const VISITS_MAX: u64 = 4;
-/// In a small store it may visit so many in any case.
+/// The number of key visits that a transaction is allowed regardless of the store's size.
 const VISITS_MIN: u64 = 1 << 20;
-/// The memory of a write beside its key and value: node, tower, version, and its place in the
-/// index.
+/// The memory that a write needs in addition to its key and value: skip list node, tower, version
+/// and index entry.
 const WRITE_OVERHEAD_BYTES: u64 = 256;
-/// The memory of a key's removal: a version without a value, and its place among the changes.
+/// The memory that a deletion needs: a version without a value, and its change log entry.
 const TOMBSTONE_BYTES: u64 = 48;

@@ -1,4 +1,4 @@
-//! Answers of a node, and reads with a ticket.
+//! Collects a node's responses, and performs the reads that they permit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use quicraft::node::{self, Mailbox, Request, RequestBody, Ticket};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::Outcome;
 
-/// An answer, or the value that was read with it.
+/// A response, or the value read with its read view.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Answer {
     Outcome(Outcome),
@@ -17,33 +17,33 @@ pub(crate) enum Answer {
     Other,
 }
 
-/// The answers of a node.
+/// The responses of one node.
 #[derive(Default)]
 pub(crate) struct Answers {
     mailbox: Arc<Mailbox>,
-    /// The keys of waiting reads.
+    /// The keys of pending reads, by request number.
     keys: BTreeMap<u64, Vec<u8>>,
     pub(crate) given: BTreeMap<u64, Answer>,
 }
 
 impl Answers {
-    /// A request whose answer arrives here.
+    /// Builds a request whose response is collected here.
     pub(crate) fn request(&self, number: u64, body: RequestBody) -> Request {
         Request { asker: self.mailbox.asker(number), body }
     }
 
-    /// The same for a read of this key.
+    /// Builds a read request for this key.
     pub(crate) fn get(&mut self, number: u64, key: &str) -> Request {
         self.keys.insert(number, key.as_bytes().to_vec());
         self.request(number, RequestBody::Read)
     }
 
-    /// The node is gone: its open requests are never answered.
+    /// Simulates a crash: pending requests never get a response.
     pub(crate) fn cut_off(&mut self) {
         self.mailbox = Arc::default();
     }
 
-    /// Collects the answers of a turn.
+    /// Collects the responses of a turn.
     pub(crate) fn collect(&mut self) {
         let mut mail = Vec::new();
         self.mailbox.take(&mut mail);
@@ -55,7 +55,7 @@ impl Answers {
                 _ => Answer::Other,
             };
             let doubled = self.given.insert(number, answer);
-            assert_eq!(doubled, None, "request {number} is answered twice");
+            assert_eq!(doubled, None, "request {number} got two responses");
         }
     }
 

@@ -1,5 +1,5 @@
-//! A cluster in one thread. Disks are in memory. Messages are delivered in order within the same
-//! round, and one round is one tick for all nodes.
+//! A single-threaded cluster with in-memory disks. Each round ticks every node once and delivers
+//! messages in order.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -33,24 +33,24 @@ pub(crate) struct Cluster {
     pub(crate) isolated: Option<usize>,
     /// The node whose disk hangs.
     hung: Option<usize>,
-    /// The time on all clocks, the monotonic ones included. They stand still.
+    /// The time on all clocks, wall and monotonic. It advances only when a test changes it.
     pub(crate) now_ms: u64,
     /// How far each node's wall clock is ahead.
     pub(crate) ahead_ms: Vec<i64>,
-    /// The fate of checkpoints.
+    /// Which background work is dropped or fails.
     pub(crate) lost: Lost,
     snapshot_log_bytes: u64,
     store_bytes_max: u64,
     next_request: u64,
     starts: u64,
     pub(crate) snapshots_sent: usize,
-    /// The entry with an unknown command before which a node had to stop.
+    /// The index of an unknown command at which a node had to stop.
     pub(crate) unknown: Option<Index>,
-    /// The feature level because of which a node had to stop.
+    /// The unsupported feature level that made a node stop.
     pub(crate) level: Option<Level>,
     /// The feature levels that each node knows.
     pub(crate) levels: Vec<Levels>,
-    /// The numbers under which followers asked for a read index.
+    /// The IDs of all read index requests that followers sent.
     pub(crate) reads_asked: Vec<ReadId>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn disk(disk: &MemDisk) -> Arc<dyn Disk> {
 pub(crate) const CLUSTER: [u8; 16] = *b"cluster of tests";
 pub(crate) const STORE: store::Options = store::Options::new(256 << 20, 7);
 
-/// The founding of a cluster of so many nodes.
+/// The bootstrap configuration of a cluster of `size` nodes.
 pub(crate) fn founding(size: usize) -> Founding {
     Founding::of((1..=size as u64).map(|id| (NodeId(id), format!("n{id}"))))
 }
@@ -116,7 +116,7 @@ impl Cluster {
         OpenOptions {
             dir: self.cells[node].dir.clone(),
             disk: Arc::new(self.cells[node].disk.clone()),
-            // Another number at each start, as a process draws it. The first one is kept.
+            // A different ID on each start, as in a real process. The directory keeps the first.
             identity: wal::Identity {
                 cluster: CLUSTER,
                 node: NodeId(node as u64 + 1),
@@ -168,9 +168,9 @@ impl Cluster {
         self.cells[node].running = Some((opened.node, opened.writer));
     }
 
-    /// The entries of a node that another one's damaged log lacks.
+    /// The entries that a node would supply to repair a peer's WAL.
     pub(crate) fn fetch(&self, node: usize, want: &Want) -> Option<Batch> {
-        let (node, _) = self.cells[node].running.as_ref().expect("it runs");
+        let (node, _) = self.cells[node].running.as_ref().expect("the node is running");
         node.fetch(want)
     }
 
@@ -183,7 +183,7 @@ impl Cluster {
         cell.disk.crash();
     }
 
-    /// Tries to start a node whose disk was replaced, and returns the error.
+    /// Tries to start a node on an empty disk, and returns the error.
     pub(crate) fn start_wiped(&mut self, node: usize) -> String {
         self.cells[node].disk = MemDisk::new();
         self.cells[node].dir = self.cells[node].dir.with_extension("wiped");
@@ -193,8 +193,8 @@ impl Cluster {
         }
     }
 
-    /// Makes and starts a node on a new disk whose `nth` sync fails, followed by a power cut.
-    /// Returns whether the first try failed.
+    /// Creates and starts a node on a new disk whose `nth` fsync fails, followed by a power
+    /// failure. Returns whether the first attempt failed.
     pub(crate) fn start_after_broken_init(&mut self, node: usize, nth: u64) -> bool {
         self.cells[node].running = None;
         self.cells[node].disk = MemDisk::new();
@@ -224,7 +224,7 @@ impl Cluster {
         self.isolated = None;
     }
 
-    /// Runs until some node that is not cut off leads and has committed an entry of its term.
+    /// Runs until a node that is not isolated is the leader and has committed its whole log.
     pub(crate) fn elect(&mut self) -> usize {
         for _ in 0..500 {
             self.run(1);
@@ -242,7 +242,7 @@ impl Cluster {
         panic!("no leader");
     }
 
-    /// So many rounds: every node takes a turn, then a tick goes by.
+    /// Runs `rounds` rounds, each with one tick and several turns on every node.
     pub(crate) fn run(&mut self, rounds: usize) {
         for _ in 0..rounds {
             for node in 0..self.cells.len() {
@@ -252,7 +252,7 @@ impl Cluster {
         }
     }
 
-    /// Every node takes turns, and no time goes by.
+    /// Runs several turns on every node without a tick.
     pub(crate) fn turns(&mut self) {
         for _ in 0..6 {
             for node in 0..self.cells.len() {
@@ -270,7 +270,7 @@ impl Cluster {
         let mut output = Output::default();
         node.step_in(&mut input, &mut output);
         let work = std::mem::take(&mut output.log_work);
-        // Writes to a disk that hangs are never confirmed.
+        // Writes to a hung disk never complete.
         if !work.is_empty() && self.hung != Some(at) {
             cell.input.persisted.push(writer.write_and_sync(work).unwrap());
         }
@@ -306,7 +306,7 @@ impl Cluster {
         if let Body::ReadIndex { id } = message.body {
             self.reads_asked.push(id);
         }
-        // Through the real encoding, as between processes.
+        // Use the real wire encoding.
         let mut bytes = Vec::new();
         proto::peer::encode_message(&message, &mut bytes);
         for batch in batches {
@@ -347,7 +347,7 @@ impl Cluster {
             }
             self.run(1);
         }
-        panic!("request {request} at node {node} is never answered");
+        panic!("request {request} at node {node} gets no response");
     }
 
     pub(crate) fn write(&mut self, node: usize, command: &Command<'_>) -> Outcome {

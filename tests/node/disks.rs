@@ -1,4 +1,4 @@
-//! Leaders whose disks are full, or hang.
+//! Leaders whose disks are full or hung.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -36,7 +36,7 @@ impl Cluster {
         panic!("the disks of {nodes:?} are never full");
     }
 
-    /// Lets the time go by, and returns how often the leader changed.
+    /// Advances time, and returns the number of leader changes.
     fn pass(&mut self, minutes: u64) -> u64 {
         let before = self.term();
         for _ in 0..2 * minutes {
@@ -46,7 +46,7 @@ impl Cluster {
         self.term() - before
     }
 
-    /// The number of the log's files.
+    /// The number of WAL segment files.
     fn segments(&self, node: usize) -> usize {
         let is_segment = |path: &PathBuf| path.extension().is_some_and(|it| it == "wal");
         self.cells[node].disk.files().iter().filter(|path| is_segment(path)).count()
@@ -56,7 +56,7 @@ impl Cluster {
         (0..self.cells.len()).map(|node| self.status(node).term).max().unwrap()
     }
 
-    /// The sync threads have no work for a while.
+    /// Lets the sync threads do their idle work, then runs the cluster.
     fn idle(&mut self) {
         for cell in &mut self.cells {
             let (_, writer) = cell.running.as_mut().unwrap();
@@ -65,7 +65,7 @@ impl Cluster {
         self.run(100);
     }
 
-    /// Leadership must stay with this node, which accepts new data.
+    /// Asserts that this node is the leader and accepts new data.
     fn expect_room(&mut self, leader: usize) {
         assert_eq!(self.elect(), leader);
         let session = self.open_session(leader);
@@ -93,7 +93,7 @@ fn a_leader_hands_on_each_time_it_leads_with_a_full_disk() {
 fn a_full_leader_refuses_nothing_for_good_before_it_hands_on() {
     let mut cluster = Cluster::new(3);
     let full = cluster.elect();
-    // The next leader has not answered yet, or lacks an entry.
+    // The next voter has not responded yet, or lacks an entry.
     cluster.isolate((full + 1) % 3);
     cluster.fill(&[full]);
     let session = SessionId(u64::MAX);
@@ -104,7 +104,7 @@ fn a_full_leader_refuses_nothing_for_good_before_it_hands_on() {
     cluster.expect_room((full + 2) % 3);
 }
 
-/// Each disk has room for so many bytes more. The first try to write more than that is refused.
+/// Leaves `bytes` of free space on each disk, and writes until a write is rejected.
 fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
     for cell in &cluster.cells {
         cell.disk.set_capacity(Some(cell.disk.used_bytes() + bytes));
@@ -144,13 +144,13 @@ fn a_disk_that_the_log_has_filled_gets_room_when_keys_are_deleted() {
         let op = Op::Compact { revision: cluster.status(leader).revision };
         let seq = count + 1;
         cluster.write(leader, &Command::Write { session, seq, answered_below: 0, op });
-        // The pause after a snapshot that failed may be a minute.
+        // The backoff after a failed snapshot may be up to a minute.
         for _ in 0..100 {
             cluster.idle();
         }
         let leader = cluster.elect();
         cluster.expect_room(leader);
-        // And each node starts again with the little room that it has.
+        // Each node can also restart with the little space that it has.
         for node in 0..size {
             cluster.crash(node);
             cluster.start(node);
@@ -160,7 +160,7 @@ fn a_disk_that_the_log_has_filled_gets_room_when_keys_are_deleted() {
     }
 }
 
-/// A lone node whose log completes a snapshot.
+/// A single node with a snapshot and further log entries.
 fn node_with_a_snapshot() -> (Cluster, usize) {
     let mut cluster = Cluster::with_snapshots_every(1, 200 << 10);
     let leader = cluster.elect();
@@ -185,7 +185,7 @@ fn a_disk_without_room_for_a_snapshot_is_freed_by_the_one_that_it_has() {
     cluster.expect_room(leader);
 }
 
-/// Without the entries that the damaged snapshot should have, the node would not start again.
+/// The log must be kept: without it the node could not restart from a corrupt snapshot.
 #[test]
 fn a_full_disk_keeps_the_log_while_the_snapshot_is_damaged() {
     let (mut cluster, leader) = node_with_a_snapshot();
@@ -202,7 +202,7 @@ fn a_full_disk_keeps_the_log_while_the_snapshot_is_damaged() {
         cluster.idle();
     }
     let after = cluster.segments(leader);
-    assert!(after < before, "{after} segments of {before}, though the snapshot is written anew");
+    assert!(after < before, "{after} segments of {before}, though the snapshot was rewritten");
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_disk_that_is_full_of_old_values_gets_room_by_itself() {
     for seq in 1..2000 {
         let leader = cluster.elect();
         let op = match seq % 20 {
-            // Otherwise the old values are readable, and a snapshot has them.
+            // Without compaction the old values stay readable, and snapshots include them.
             0 => Op::Compact { revision: cluster.status(leader).revision },
             _ => Op::Put { key: b"key", value: value.as_bytes() },
         };
@@ -255,7 +255,7 @@ fn a_disk_that_is_full_of_old_values_gets_room_by_itself() {
             cluster.idle();
         }
     }
-    assert!((1..200).contains(&refused), "{refused} writes were refused");
+    assert!((1..200).contains(&refused), "{refused} writes were rejected");
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn a_leader_hands_on_again_soon_if_the_new_leader_was_lost() {
     let heir = cluster.elect();
     assert_ne!(heir, full);
     cluster.crash(heir);
-    // The third node hears no leader any more. Then the full one runs.
+    // The third node's leader times out, and then the node with the full disk campaigns.
     cluster.cells[3 - full - heir].input.ticks = 10;
     cluster.turns();
     cluster.cells[full].input.ticks = 20;
@@ -287,7 +287,7 @@ fn full_disks_on_all_nodes_change_the_leader_rarely() {
     assert!((3..=15).contains(&changes), "{changes} in an hour");
     cluster.cells[1].disk.set_capacity(None);
     let (_, writer) = cluster.cells[1].running.as_mut().unwrap();
-    let news = writer.idle().unwrap().expect("there is room");
+    let news = writer.idle().unwrap().expect("there is space");
     cluster.cells[1].input.persisted.push(news);
     cluster.pass(16);
     cluster.expect_room(1);
@@ -308,13 +308,13 @@ fn a_leader_whose_disk_hangs_takes_no_more_than_it_can_hold() {
     }
     cluster.turns();
     let answers: Vec<_> = asked.iter().map(|&ask| cluster.answer(leader, ask)).collect();
-    // The others are a majority, so accepted writes are acknowledged.
+    // The followers form a quorum, so accepted writes are acknowledged.
     let is_done = |a: &&Option<Answer>| matches!(a, Some(Answer::Outcome(Outcome::Written { .. })));
     let is_busy = |a: &&Option<Answer>| matches!(a, Some(Answer::Refused(Refusal::Busy { .. })));
     let (done, busy) =
         (answers.iter().filter(is_done).count(), answers.iter().filter(is_busy).count());
     assert!((60..70).contains(&done) && done + busy == 80, "{done} applied, {busy} held back");
-    // After an election timeout another one leads.
+    // After an election timeout, another node is the leader.
     cluster.run(20);
     assert_ne!(cluster.elect(), leader);
 }

@@ -1,5 +1,5 @@
-//! A node's whole data directory, as a released version left it: every later version goes on with
-//! it. `UPDATE_GOLDENFILES=1` makes `tests/golden/data-v1` anew.
+//! A complete data directory written by a released version, which every later version must be able
+//! to run on. `UPDATE_GOLDENFILES=1` regenerates `tests/golden/data-v1`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -16,7 +16,7 @@ use crate::answers::Answer;
 use crate::cluster::Cluster;
 use crate::{append, put};
 
-/// What the client of the golden directory had done last.
+/// The session and the last writes of the client that filled the golden directory.
 const SESSION: SessionId = SessionId(4);
 const LAST: u64 = 62;
 const ONCE: Command<'_> =
@@ -26,7 +26,7 @@ fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-v1")
 }
 
-/// Leaves a snapshot, log entries after it, and a process that was killed.
+/// Generates the directory: a snapshot and later log entries, without a clean shutdown.
 fn make() {
     let mut cluster = Cluster::new(1);
     let leader = cluster.elect();
@@ -64,7 +64,7 @@ fn make() {
     }
 }
 
-/// Puts the files of a directory, and of those in it, on a disk.
+/// Copies a directory tree to an in-memory disk.
 fn copy(from: &Path, disk: &MemDisk, to: &Path) {
     disk.create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -106,7 +106,7 @@ fn a_data_directory_of_the_first_version_is_gone_on_with() {
     }
     assert_eq!(cluster.get(leader, "key00"), Answer::Value(b"value 60 and more".to_vec()));
 
-    // Its client did not hear what became of its last writes, and sends them again.
+    // The client never received the outcomes of its last writes, and retries them.
     let revision = |write: u64| write + 1;
     let written = |revision, existed| Outcome::Written { revision, existed };
     let again = cluster.write(leader, &append(SESSION, LAST, "key00", " and more"));

@@ -1,4 +1,4 @@
-//! Leases of whole nodes: an idle cluster ends them, and only a node that leads keeps them alive.
+//! Leases on complete nodes: an idle cluster expires them, and only the leader renews them.
 
 use quicraft::node::RequestBody;
 use quicraft::proto::client::Refusal;
@@ -19,7 +19,7 @@ impl Cluster {
         self.write(node, &Command::WriteOnce { id: born, born, op })
     }
 
-    /// A lease with a key.
+    /// Grants a lease and attaches a key to it.
     fn grant(&mut self, node: usize) {
         let granted = self.once(node, Op::GrantLease { id: ID, ttl_s: TTL_S });
         assert_eq!(granted, Outcome::LeaseGranted { ttl_s: TTL_S });
@@ -29,13 +29,13 @@ impl Cluster {
         assert!(matches!(put, Outcome::Transacted { has_changed: true, .. }));
     }
 
-    /// Asks for a sign of life, as another node passes it on.
+    /// Sends a keep-alive, as if forwarded by another node.
     fn ask_alive(&mut self, node: usize) -> u64 {
         let request = LeaseRequest::KeepAlive { id: ID };
         self.ask(node, RequestBody::Lease { request, client: None })
     }
 
-    /// Time goes by, and nobody asks for anything.
+    /// Advances time without any requests.
     fn rest(&mut self, ms: u64) {
         for _ in 0..ms / 500 {
             self.now_ms += 500;
@@ -55,7 +55,7 @@ fn a_cluster_to_which_nobody_writes_ends_leases_and_then_rests() {
         cluster.rest(1000);
         assert_eq!(cluster.get(leader, "k"), Answer::NotFound);
         cluster.expect_equal_states();
-        // The outcomes of the writes are remembered for a minute.
+        // The outcomes of the writes are retained for a minute.
         cluster.rest(130_000);
         let last = cluster.status(leader).last_log_index;
         cluster.rest(300_000);
@@ -124,7 +124,7 @@ fn requests_about_leases_that_make_no_sense_are_refused() {
     }
     let ask = cluster.ask_alive(0);
     assert_eq!(cluster.wait(0, ask), Answer::Outcome(Outcome::LeaseUnknown));
-    // The greatest id is as good as any other.
+    // The largest ID is valid.
     let op = || Op::GrantLease { id: LeaseId(u64::MAX), ttl_s: 0 };
     assert_eq!(cluster.once(0, op()), Outcome::LeaseGranted { ttl_s: 2 });
     assert_eq!(cluster.once(0, op()), Outcome::LeaseExists);

@@ -1,4 +1,4 @@
-//! A node without permission to read its files. The error says so, and no file is taken for lost.
+//! A node that runs out of file descriptors reports that, and does not treat any file as lost.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -24,7 +24,7 @@ fn a_node_without_descriptors_says_so_and_takes_nothing_for_lost() {
         let disk = cluster.cells[0].disk.fork();
         let open = || {
             let disk = Arc::new(disk.clone());
-            // In a cluster it could go on by mistaking unreadable files for lost ones.
+            // With peers, it could wrongly start a repair if it took unreadable files for lost.
             node::open(OpenOptions { disk, has_others: true, ..cluster.options(0) })
         };
         disk.fail_looks_after(Some(looks));

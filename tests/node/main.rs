@@ -1,4 +1,4 @@
-//! Whole nodes without threads, network or clock, on disks that forget unsynced writes.
+//! Tests of complete nodes without threads, network or clock, on disks that lose unsynced writes.
 
 mod answers;
 mod cluster;
@@ -52,8 +52,8 @@ fn a_follower_serves_linearizable_reads() {
     assert_eq!(cluster.get(follower, "k"), Answer::Value(b"v".to_vec()));
 }
 
-/// An answer to a request of the earlier process may still be under way. Its index is too old for a
-/// new request.
+/// A response meant for the previous process may still be in flight, and its read index would be
+/// stale for a new request.
 #[test]
 fn a_restarted_follower_asks_for_reads_under_new_names() {
     let mut cluster = Cluster::new(3);
@@ -73,7 +73,7 @@ fn a_restarted_follower_asks_for_reads_under_new_names() {
     let count = asked.len();
     asked.sort_unstable();
     asked.dedup();
-    assert!(count >= 15 && asked.len() == count, "{count} questions, {} names", asked.len());
+    assert!(count >= 15 && asked.len() == count, "{count} requests, {} IDs", asked.len());
 }
 
 #[test]
@@ -124,11 +124,11 @@ fn a_follower_that_missed_the_log_catches_up_by_snapshot() {
     for seq in 1..=300 {
         cluster.write(leader, &put(session, seq, &format!("key{}", seq % 40), &value));
     }
-    assert!(cluster.status(leader).snapshot_index > 0, "the log was never cut");
+    assert!(cluster.status(leader).snapshot_index > 0, "no snapshot was taken");
     cluster.start(follower);
     cluster.expect_equal_states();
     assert!(cluster.snapshots_sent > 0, "it caught up without a snapshot");
-    // The received part is durable, and the node continues from there.
+    // The received snapshot is durable, so the node restarts from it.
     cluster.crash(follower);
     cluster.start(follower);
     cluster.write(leader, &put(session, 301, "after", "x"));
@@ -169,11 +169,11 @@ fn a_node_without_its_data_does_not_come_back() {
 fn a_node_that_was_half_made_can_be_made_again() {
     let mut cluster = Cluster::new(1);
     let broken = (1..).take_while(|&nth| cluster.start_after_broken_init(0, nth)).count();
-    assert!(broken >= 4, "only {broken} syncs make a node");
+    assert!(broken >= 4, "creation took only {broken} fsyncs");
 }
 
-/// Each append makes a new version of the whole value. Hundreds of them in one turn must not take
-/// more memory than there is, because committed entries must be applied.
+/// Each append creates a new version of the whole value. Hundreds of them in one turn must not
+/// exceed the available memory, because committed entries must be applied.
 #[test]
 fn appends_to_a_long_value_are_held_back_by_the_room_for_their_versions() {
     let mut cluster = Cluster::new(3);
@@ -199,10 +199,10 @@ fn appends_to_a_long_value_are_held_back_by_the_room_for_their_versions() {
     assert!(matches!(written, Outcome::Written { .. }), "{written:?}");
 }
 
-/// The second time the damaged file is the snapshot that was made after the first damage.
+/// The second corruption hits the snapshot that was taken after the first.
 #[test]
 fn the_newest_snapshot_may_be_damaged_once_and_once_again() {
-    // With the longer log a start skips a part of it that the newest snapshot covers.
+    // With the longer log, startup skips the part that the newest snapshot covers.
     for bytes in [20_000, 300_000] {
         damage_newest_snapshots(bytes);
     }
@@ -246,12 +246,12 @@ fn a_snapshot_that_is_not_due_waits_until_nobody_reads_either() {
         cluster.run(1);
         assert!(matches!(cluster.get(0, "key"), Answer::Value(_)));
     }
-    assert_eq!(cluster.status(0).snapshot_index, 0, "reads go first");
+    assert_eq!(cluster.status(0).snapshot_index, 0, "reads defer the snapshot");
     cluster.run(400);
     assert!(cluster.status(0).snapshot_index > 0);
 }
 
-/// Memory is freed only when a compaction ends. Faster writes have to wait.
+/// Memory is freed only when a compaction finishes, so writes that outpace it are throttled.
 #[test]
 fn writes_wait_for_a_checkpoint_that_they_outrun() {
     let mut cluster = Cluster::with_snapshots_every(1, 4 << 20);
@@ -269,9 +269,9 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
             other => panic!("{other:?}"),
         });
     }
-    // Half of the free room at its begin, then ever less, and none when the store would be full.
+    // Half of the free space is accepted freely, then a falling share, and nothing at the limit.
     let ample = taken.iter().position(|taken| !taken).unwrap();
-    assert!((64..90).contains(&ample), "{ample} MiB were taken in at first");
+    assert!((64..90).contains(&ample), "{ample} MiB were accepted at first");
     let in_each_fifty: Vec<_> = taken[ample..]
         .chunks_exact(50)
         .map(|asked| asked.iter().filter(|&&taken| taken).count())
@@ -279,13 +279,13 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     assert!(in_each_fifty.is_sorted_by(|a, b| a >= b), "{in_each_fifty:?}");
     assert!((20..50).contains(&in_each_fifty[0]), "{in_each_fifty:?}");
     let all = taken.iter().filter(|&&taken| taken).count();
-    assert!((110..128).contains(&all), "{all} MiB were taken in");
+    assert!((110..128).contains(&all), "{all} MiB were accepted");
     let delete = Op::Delete { key: b"k" };
     let delete = Command::Write { session, seq: 401, answered_below: 1, op: delete };
     assert!(matches!(cluster.write(0, &delete), Outcome::Written { existed: true, .. }));
 }
 
-/// Memory is freed before the file is written. The log is not cut before the file is complete.
+/// Memory is freed before the snapshot is written, but the log is purged only afterward.
 #[test]
 fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
     let mut cluster = Cluster::with_snapshots_every(1, 100_000);
@@ -293,10 +293,10 @@ fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
     let session = cluster.open_session(0);
     let value_of = |seq: u64| format!("{seq:0500}");
     let mut seq = 0;
-    // Whether the store has become smaller.
+    // Writes once, and returns whether the store shrank.
     let mut write = |cluster: &mut Cluster| {
         seq += 1;
-        // History ends once in a while.
+        // Advance time, so that history is compacted periodically.
         cluster.now_ms += 20;
         let before = cluster.status(0).store_bytes;
         let (key, value) = (format!("key{}", seq % 100), value_of(seq));
@@ -310,7 +310,7 @@ fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
     let newest = cluster.status(0).snapshot_index;
     assert!(newest > 0);
     assert!((0..5000).any(|_| write(&mut cluster)));
-    // No other checkpoint begins before this one has ended.
+    // No other checkpoint starts before this one has finished.
     for _ in 0..3000 {
         assert!(!write(&mut cluster));
     }

@@ -1,4 +1,4 @@
-//! Nodes of two versions: logs and snapshots of a later one, and when the feature level rises.
+//! Mixed-version clusters: logs and snapshots from a newer version, and raising the feature level.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,20 +26,20 @@ fn a_node_stops_before_a_command_that_it_does_not_know() {
         cluster.start(leader);
         cluster.elect();
         cluster.run(20);
-        assert_eq!(cluster.unknown, Some(unknown), "also when it is started again");
+        assert_eq!(cluster.unknown, Some(unknown), "also after a restart");
         let (node, _) = cluster.cells[leader].running.as_ref().unwrap();
         assert_eq!(node.applied().0.next(), unknown, "all before it is applied, and nothing more");
         cluster.crash(leader);
     }
 }
 
-/// Adds an entry to the log whose command has an unknown number.
+/// Appends a log entry with an unknown command tag.
 fn append_unknown(cluster: &Cluster) -> quicraft::raft::Index {
     let options = cluster.options(0);
     let dir = options.dir.join("wal");
     let identity = wal::identity(&*options.disk, &dir).unwrap();
     let opened = wal::open(disk(&cluster.cells[0].disk), &dir, identity, options.log).unwrap();
-    let wal::Opening::Whole(opened) = opened else { panic!("the log is damaged") };
+    let wal::Opening::Whole(opened) = opened else { panic!("the WAL is corrupt") };
     let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
     let index = log.last_index().next();
     let mut batch = BatchBuilder::new(index);
@@ -53,7 +53,7 @@ fn append_unknown(cluster: &Cluster) -> quicraft::raft::Index {
 const OLD: Levels = Levels { highest: Level(1), needed };
 const NEW: Levels = Levels { highest: Level(2), needed };
 
-/// A write without a session is what the newer version has added.
+/// In these tests, the newer version has added sessionless writes.
 fn needed(command: &Command<'_>) -> Level {
     match command {
         Command::WriteOnce { .. } => Level(2),
@@ -66,7 +66,7 @@ fn once(id: u64) -> Command<'static> {
 }
 
 impl Cluster {
-    /// All nodes are started again in these versions.
+    /// Restarts all nodes with these versions, and returns the new leader.
     fn restart_as(&mut self, versions: &[Levels]) -> usize {
         (0..versions.len()).for_each(|node| self.crash(node));
         self.levels = versions.to_vec();
@@ -74,7 +74,7 @@ impl Cluster {
         self.elect()
     }
 
-    /// A node tells the others what it supports.
+    /// Advertises a node's highest supported level to all nodes.
     fn announce(&mut self, node: usize) {
         let said = (NodeId(node as u64 + 1), self.levels[node].highest);
         for cell in &mut self.cells {
@@ -87,7 +87,7 @@ impl Cluster {
     }
 }
 
-/// Three nodes of the newer version that have raised the level.
+/// Three nodes of the newer version, after the level has been raised.
 fn raised(snapshot_log_bytes: u64) -> (Cluster, usize) {
     let mut cluster = Cluster::with_snapshots_every(3, snapshot_log_bytes);
     let leader = cluster.restart_as(&[NEW; 3]);
@@ -104,7 +104,7 @@ fn the_level_rises_when_all_members_have_said_that_they_support_it() {
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.announce(others[0]);
     cluster.run(50);
-    assert_eq!(cluster.level(leader), Level(1), "one has said nothing");
+    assert_eq!(cluster.level(leader), Level(1), "one member has not advertised");
     let asked = cluster.ask_write(leader, &once(1));
     let refusal = Refusal::LevelTooLow { needed: Level(2), level: Level(1) };
     assert_eq!(cluster.wait(leader, asked), Answer::Refused(refusal));
@@ -149,7 +149,7 @@ fn an_older_node_stops_where_the_log_raises_the_level() {
         cluster.start(follower);
         cluster.run(50);
         assert_eq!(cluster.level, Some(Level(2)));
-        assert_eq!(cluster.unknown, None, "it reads why, before what it cannot read");
+        assert_eq!(cluster.unknown, None, "it stops before any unknown command");
         assert_eq!(cluster.level(follower), Level(1));
         cluster.crash(follower);
     }
@@ -193,7 +193,7 @@ fn an_older_node_does_not_take_in_a_snapshot_of_a_higher_level() {
         let op = Op::Put { key: b"key", value: &[7; 4000] };
         cluster.write(leader, &Command::Write { session, seq, answered_below: seq, op });
     }
-    // It has no log, and the next leader does not know what it had: all it gets is the snapshot.
+    // The node has no log, and the next leader has no progress for it, so it gets the snapshot.
     cluster.levels[behind] = OLD;
     let data = node::data_id(&cluster.options(behind)).unwrap();
     cluster.cells[behind].disk = MemDisk::new();
@@ -204,7 +204,7 @@ fn an_older_node_does_not_take_in_a_snapshot_of_a_higher_level() {
     cluster.crash(leader);
     cluster.start(leader);
     let leader = cluster.elect();
-    // Without a log it believes only a leader that others have vouched for.
+    // Without a log, the node follows a leader only once the membership is reported to it.
     let core = cluster.cells[leader].running.as_ref().unwrap().0.core();
     let members = core.membership_at(core.hard_state().commit_index).clone();
     cluster.cells[behind].input.vouched.push(members);

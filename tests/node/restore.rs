@@ -1,4 +1,4 @@
-//! A new cluster's data directory from a snapshot: it is complete, or nothing is there.
+//! Restoring a data directory from a snapshot is atomic: it is either complete or empty.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -39,7 +39,7 @@ fn assert_restored(disk: &MemDisk) {
     let Ok(Opening::Ready(opened)) = node::open(options(disk)) else { panic!("it does not open") };
     assert_eq!(opened.node.applied().0, Index(2 + SKIPPED));
     let reader = opened.node.reader();
-    // No client that saw the skipped revisions continues from them.
+    // No client can resume from a skipped revision.
     let newest = Revision(2 + SKIPPED);
     assert_eq!((reader.oldest(), reader.latest()), (newest, newest));
     let found = reader.get(b"key", reader.latest()).expect("the key is in the snapshot");
@@ -60,18 +60,18 @@ fn a_restore_that_is_cut_off_anywhere_is_done_or_can_be_done_again() {
         match node::open(options(&disk)) {
             Ok(Opening::Ready(_)) => disk.kill(),
             Err(Error::Empty(_)) => {
-                assert!(!done, "after {changes} changes a restore that was done is gone");
+                assert!(!done, "after {changes} changes a completed restore is lost");
                 disk.kill();
                 restore(&disk).unwrap();
             }
-            Ok(Opening::Repair(_)) => panic!("after {changes} changes it wants repair"),
+            Ok(Opening::Repair(_)) => panic!("after {changes} changes it needs repair"),
             Err(error) => panic!("after {changes} changes: {error}"),
         }
         assert_restored(&disk);
         if done {
             break;
         }
-        assert!(changes < 1000, "it never gets through");
+        assert!(changes < 1000, "the restore never completes");
     }
 }
 

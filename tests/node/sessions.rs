@@ -1,5 +1,4 @@
-//! Sessions: their owners, their limits, and their end, which follows the log's time and no wall
-//! clock.
+//! Session ownership, limits and expiry. Expiry follows log time, not any wall clock.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -50,7 +49,7 @@ impl Cluster {
         time.expect("there is a clock entry")
     }
 
-    /// Lets seconds pass with a write in each, under the present leader.
+    /// Advances time by `count` seconds, with one write per second.
     fn seconds(&mut self, node: usize, session: SessionId, count: u64, seq: &mut u64) {
         for _ in 0..count {
             self.now_ms += 1000;
@@ -74,7 +73,7 @@ fn another_client_neither_uses_nor_closes_a_session() {
         assert_eq!(closed, Outcome::SessionUnknown);
         assert!(matches!(cluster.write(leader, &delete(session, seq)), Outcome::Written { .. }));
     }
-    // Nor under the next leader.
+    // The same holds under the next leader.
     cluster.crash(leader);
     let leader = cluster.elect();
     assert_eq!(cluster.write_as(leader, thief, &delete(session, 21)), Outcome::SessionUnknown);
@@ -94,7 +93,7 @@ fn a_clock_that_is_days_ahead_ends_no_session_and_no_history() {
     let next = cluster.elect();
     cluster.seconds(next, session, 8, &mut seq);
     let moved = cluster.log_time_ms(next) - before;
-    // By an eighth more than the time that went by, and not at all while there was no leader.
+    // Log time runs at most 12.5% fast, and stands still while there is no leader.
     assert!((15_000..=18_000).contains(&moved), "the log's time moved by {moved} ms in 16 s");
     assert!(cluster.status(next).oldest_revision <= 1);
 }
@@ -111,7 +110,7 @@ fn a_clock_that_went_back_days_does_not_stop_the_logs_time() {
     cluster.seconds(first, session, 8, &mut seq);
     cluster.crash(first);
     let next = cluster.elect();
-    // A restarted node counts on as well.
+    // Log time also advances on a restarted node.
     cluster.start(first);
     cluster.seconds(next, session, 8, &mut seq);
     cluster.crash(next);
@@ -128,7 +127,7 @@ fn the_first_clock_entry_is_the_wall_clocks() {
     cluster.elect();
     cluster.open_session(0);
     assert_eq!(cluster.log_time_ms(0), cluster.now_ms + DAY_MS as u64);
-    // The node also counts if its wall clock shows nothing.
+    // Log time advances even if the wall clock reads zero.
     let mut cluster = Cluster::new(1);
     cluster.ahead_ms = vec![i64::MIN];
     cluster.elect();
@@ -162,12 +161,12 @@ fn idle_sessions_end_while_the_wall_clock_stands_still() {
         cluster.seconds(0, session, 1, &mut seq);
     }
     assert_eq!(cluster.write(0, &delete(idle, 1)), Outcome::SessionUnknown);
-    // Time that passes at once counts too. A session that was used since does not end.
+    // A jump of the monotonic clock counts too, but does not expire a recently used session.
     cluster.now_ms += SESSION_IDLE_MS_MAX / 2;
     cluster.seconds(0, session, 1, &mut seq);
 }
 
-/// A follower that is elected may have clock entries in its log that it has not applied yet.
+/// A newly elected leader may have clock entries in its log that it has not applied yet.
 #[test]
 fn a_leader_counts_on_from_the_newest_clock_entry() {
     let mut cluster = Cluster::new(3);
@@ -187,7 +186,7 @@ fn a_leader_counts_on_from_the_newest_clock_entry() {
     assert!(moved <= passed && moved >= passed / 8 * 6, "{moved} of {passed} ms");
 }
 
-/// The clock entries that it missed are only in the snapshot, also after another start.
+/// The clock entries that a node missed are only in its snapshot, including after a restart.
 #[test]
 fn a_leader_counts_on_from_the_snapshot_that_it_got() {
     for restarts in [false, true] {
@@ -234,7 +233,7 @@ fn unanswered_outcomes_take_room_of_the_store() {
     let session = cluster.open_session(0);
     let opened = cluster.status(0).store_bytes;
     assert!(opened > before);
-    // Appends to an existing key: they need memory only for their remembered outcomes.
+    // Deleting a missing key needs memory only for the retained outcome.
     for seq in 1..=200 {
         let op = Op::Delete { key: b"k" };
         cluster.write(0, &Command::Write { session, seq, answered_below: 1, op });
@@ -260,5 +259,5 @@ fn sessions_end_though_nobody_writes_and_then_the_cluster_rests() {
     };
     let (moved_ms, last) = minutes(90);
     assert!((3_600_000..3_900_000).contains(&moved_ms), "the log's time moved by {moved_ms} ms");
-    assert_eq!(minutes(30), (moved_ms, last), "it writes though nothing ends by time any more");
+    assert_eq!(minutes(30), (moved_ms, last), "it still writes with nothing left to expire");
 }

@@ -1,4 +1,4 @@
-//! Checkpoints and snapshots of a cluster in one thread.
+//! Simulates the checkpoint thread and snapshot transfers for the single-threaded cluster.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -10,19 +10,19 @@ use quicraft::{proto, raft};
 
 use crate::cluster::{CLUSTER, Cell, Cluster, STORE, disk};
 
-/// The work of the checkpoint thread that is lost after its begin.
+/// Which jobs of the checkpoint thread never succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lost {
     Nothing,
-    /// Snapshots. Nothing of them is written.
+    /// Snapshots never finish, and nothing of them is written.
     Files,
-    /// Snapshots and compactions.
+    /// Neither snapshots nor compactions finish.
     All,
-    /// Both fail, and the node hears that.
+    /// Snapshots and compactions fail, and the failure is reported to the node.
     Failed,
 }
 
-/// A compaction of the checkpoint thread.
+/// Runs a compaction as the checkpoint thread would.
 pub(crate) fn compact(cell: &mut Cell, job: CompactionJob, lost: Lost) {
     match lost {
         Lost::All => {}
@@ -33,14 +33,14 @@ pub(crate) fn compact(cell: &mut Cell, job: CompactionJob, lost: Lost) {
     }
 }
 
-/// A snapshot of the checkpoint thread.
+/// Writes a snapshot as the checkpoint thread would.
 pub(crate) fn checkpoint(cell: &mut Cell, job: CheckpointJob, lost: Lost) {
     match lost {
         Lost::All | Lost::Files => {}
         Lost::Failed => cell.input.checkpoints.push(None),
         Lost::Nothing => {
             let dir = node::snapshots_dir(&disk(&cell.disk), &cell.dir);
-            let (_, writer) = cell.running.as_ref().expect("it made the checkpoint");
+            let (_, writer) = cell.running.as_ref().expect("the node is running");
             let dir = dir.with_reserve(writer.reserve());
             let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ());
             cell.input.checkpoints.push(written.ok());
@@ -49,7 +49,7 @@ pub(crate) fn checkpoint(cell: &mut Cell, job: CheckpointJob, lost: Lost) {
 }
 
 impl Cluster {
-    /// Damages the newest snapshot of a node that is down.
+    /// Corrupts a node's newest snapshot.
     pub(crate) fn damage_newest_snapshot(&mut self, node: usize) {
         let cell = &self.cells[node];
         let dir = cell.dir.join("snapshots");
@@ -80,7 +80,7 @@ impl Cluster {
         let membership = proto::decode(&meta.membership, "membership").unwrap();
         let at = SnapshotAt { index: meta.index, term: meta.term };
         let from_id = NodeId(from as u64 + 1);
-        let (source, _) = self.cells[from].running.as_ref().expect("it sends");
+        let (source, _) = self.cells[from].running.as_ref().expect("the sender is running");
         let data = source.core().data();
         let received = ReceivedSnapshot { from: from_id, data, term, at, membership, store };
         self.cells[target].input.snapshots_received.push(received);

@@ -1,4 +1,4 @@
-//! What time alone does for the store, while no write is accepted or nobody writes.
+//! Time-driven maintenance of a store that is full or idle.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -9,7 +9,7 @@ use crate::answers::Answer;
 use crate::cluster::Cluster;
 use crate::snapshots::Lost;
 
-/// Writes without a session leave nothing open that time would have to end, except for a minute.
+/// A sessionless write, which leaves no state behind after one minute.
 fn once(id: u64, op: Op<'_>) -> Command<'_> {
     Command::WriteOnce { id, born: u64::MAX >> 1, op }
 }
@@ -22,7 +22,7 @@ impl Cluster {
         }
     }
 
-    /// Puts values of so many bytes until the store refuses them. Returns the number of keys.
+    /// Puts values of this size until the store rejects them. Returns the number of keys.
     fn fill_store(
         &mut self,
         leader: usize,
@@ -40,12 +40,12 @@ impl Cluster {
             match self.wait(leader, asked) {
                 Answer::Outcome(Outcome::Written { .. }) => {}
                 Answer::Refused(Refusal::NoSpace) => return key,
-                // A snapshot is under way.
+                // A snapshot is in progress.
                 Answer::Refused(Refusal::Busy { .. }) => self.seconds_pass(1),
                 other => panic!("{other:?}"),
             }
         }
-        unreachable!("every store is full at some time");
+        unreachable!("every store fills up eventually");
     }
 
     /// The seconds until a put is accepted. Nothing else is written.
@@ -61,13 +61,13 @@ impl Cluster {
                 other => panic!("{other:?}"),
             }
         }
-        panic!("there is no room after two hours");
+        panic!("there is no space after two hours");
     }
 }
 
 #[test]
 fn a_full_store_takes_writes_soon_after_keys_were_removed() {
-    // All keys, half of them, and few, of long and of short values.
+    // Delete all, half or a few of the keys, with large and with small values.
     for (size, bytes, removed) in [(1, 20_000, 1), (3, 20_000, 2), (3, 200, 1), (1, 30, 20)] {
         let mut cluster = Cluster::with_limits(size, u64::MAX, 1 << 20);
         let leader = cluster.elect();
@@ -100,7 +100,7 @@ fn the_memory_of_ended_history_goes_back_without_further_writes() {
     }
     cluster.seconds_pass(40);
     let held = cluster.status(leader);
-    assert!(held.store_bytes > 6_000_000, "history that can be read stays");
+    assert!(held.store_bytes > 6_000_000, "readable history is retained");
     write(&mut cluster, 601, Op::Compact { revision: held.revision });
     cluster.seconds_pass(1);
     let left = cluster.status(leader).store_bytes;
@@ -175,7 +175,7 @@ fn a_quiet_cluster_forgets_in_time_and_then_writes_nothing() {
     cluster.seconds_pass(150);
     let forgotten = before.store_bytes - cluster.status(leader).store_bytes;
     assert!(forgotten >= 100 * 100, "outcomes of writes are kept: {forgotten} bytes were freed");
-    // An hour of history.
+    // History is retained for an hour.
     assert!(cluster.status(leader).oldest_revision < before.revision);
     cluster.now_ms += 3_600_000;
     cluster.seconds_pass(100);

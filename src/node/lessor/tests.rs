@@ -5,7 +5,7 @@ use crate::proto::command::{Op, Principal};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::Options;
 
-/// A cluster that commits at once. Its nodes share the store, and lead one after the other.
+/// A simulated cluster that commits immediately. Its successive leaders share one store.
 struct Cluster {
     store: Store,
     lessor: Lessor,
@@ -35,7 +35,7 @@ impl Cluster {
         self.apply(&Command::WriteOnce { id, born: id, op })
     }
 
-    /// A lease with so many keys.
+    /// Grants a lease and attaches `keys` keys to it.
     fn grant(&mut self, id: u64, ttl_s: u64, keys: u64) {
         let granted = self.write(Op::GrantLease { id: LeaseId(id), ttl_s });
         assert!(matches!(granted, Outcome::LeaseGranted { .. }), "{granted:?}");
@@ -61,14 +61,14 @@ impl Cluster {
         self.turn()
     }
 
-    /// Another node leads, which knows only the log. Its clock shows another time.
+    /// Elects a new leader after `gap_ms`, which knows only what is in the log.
     fn elect(&mut self, gap_ms: u64) {
         self.now_ms += gap_ms;
         self.lessor = Lessor::default();
         self.turn();
     }
 
-    /// A sign of life. Returns whether the lease has its whole time from now on.
+    /// Sends a keep-alive. Returns whether the lease was renewed.
     fn renew(&mut self, id: u64) -> bool {
         match self.lessor.renew(LeaseId(id), &self.store) {
             Renewal::Done { .. } => true,
@@ -86,20 +86,20 @@ fn a_lease_ends_right_after_its_time_with_all_its_keys() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 3);
     let before = cluster.store.revision();
-    assert!(cluster.pass(5000).is_empty(), "clocks round down, so some of this may be left");
+    assert!(cluster.pass(5000).is_empty(), "clocks round down, so time may remain");
     assert!(cluster.renew(1) && cluster.pass(5000).is_empty());
     assert_eq!(cluster.lessor.left_ms(LeaseId(1)), Some(0));
     cluster.pass(1);
     assert_eq!((cluster.store.leases(), cluster.store.keys()), (0, 0));
-    assert_eq!(cluster.store.revision(), before.next(), "all keys end in one revision");
+    assert_eq!(cluster.store.revision(), before.next(), "all keys are deleted in one revision");
     assert!(!cluster.renew(1));
     assert!(cluster.lessor.leases.is_empty() && cluster.lessor.looks.is_empty());
 }
 
-/// What the holder of a lease knows, and how late its end may be.
+/// A lease holder's view of its lease, and how late the expiry may be.
 struct Holder {
     ttl_ms: u64,
-    /// The last sign of life that was answered.
+    /// The time of the last acknowledged keep-alive.
     alive_ms: u64,
     late_ms: u64,
 }
@@ -144,7 +144,7 @@ fn no_lease_ends_early_and_all_end_in_time_whoever_leads() {
         holders.retain(|&id, Holder { ttl_ms, alive_ms, late_ms }| {
             let (silent_ms, is_there) =
                 (now_ms - *alive_ms, cluster.store.lease(LeaseId(id)).is_some());
-            assert!(is_there || silent_ms > *ttl_ms, "{id} ended after {silent_ms} of {ttl_ms} ms");
+            assert!(is_there || silent_ms > *ttl_ms, "{id} expired at {silent_ms} of {ttl_ms} ms");
             let last_ms = *ttl_ms + *late_ms;
             assert!(!is_there || silent_ms <= last_ms, "{id} is there after {silent_ms} ms");
             ended += u64::from(!is_there);
@@ -152,7 +152,7 @@ fn no_lease_ends_early_and_all_end_in_time_whoever_leads() {
         });
         assert_eq!(cluster.lessor.looks.len(), cluster.lessor.leases.len());
     }
-    assert!(ended > 1000 && logged > 50, "{ended} ended, {logged} renewals in the log");
+    assert!(ended > 1000 && logged > 50, "{ended} expired, {logged} renewals in the log");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn the_time_that_is_left_outlives_every_leader() {
         }
         cluster.elect(0);
         passed_ms += 300_000;
-        assert!(passed_ms <= 2 * 3_600_000, "each leader gives it all its time");
+        assert!(passed_ms <= 2 * 3_600_000, "each leader restarts the full TTL");
     }
     assert!(passed_ms >= 3_600_000);
 }
@@ -183,7 +183,7 @@ fn leases_end_in_lots() {
     });
     assert!(sizes.eq([1000, 1000, 500]));
     assert!(cluster.turn().is_empty() && cluster.store.leases() == 0);
-    // Many keys make the lots shorter.
+    // Leases with many keys make the batches smaller.
     (1..=3).for_each(|id| cluster.grant(id, 5, LOT_KEYS as u64 / 2));
     cluster.pass(5001);
     assert_eq!(cluster.store.leases(), 1);
@@ -203,8 +203,8 @@ fn a_command_that_was_not_taken_comes_again() {
     }
 }
 
-/// The first lease was revoked, and its id is given to another one. Both are in the log, and not
-/// yet applied.
+/// The first lease was revoked and its ID granted again. Both entries are in the log but not yet
+/// applied.
 #[test]
 fn the_end_of_a_lease_does_not_meet_a_new_one_of_the_same_id() {
     let mut cluster = Cluster::new();
@@ -215,7 +215,7 @@ fn the_end_of_a_lease_does_not_meet_a_new_one_of_the_same_id() {
     cluster.write(Op::RevokeLease { id: LeaseId(1) });
     cluster.grant(1, 5, 0);
     cluster.now_ms += 5001;
-    assert!(cluster.pass(4999).is_empty(), "it has all its time");
+    assert!(cluster.pass(4999).is_empty(), "the new lease has its full TTL");
     assert_eq!(cluster.pass(2).len(), 1);
 }
 

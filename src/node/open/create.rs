@@ -1,7 +1,7 @@
 //! Creates a data directory: for a new cluster, from a snapshot, or for a node that joins.
 //!
-//! **Always:** the log is written last. Without a log the directory counts as empty, and its
-//! creation can be repeated.
+//! The WAL is written last. A directory without one counts as empty, so an interrupted creation can
+//! be retried.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,14 +19,14 @@ use crate::raft::{
 use crate::store::snapshot::{self, SnapshotMeta};
 use crate::wal::{self, BatchBuilder};
 
-/// Creates the data directory of a new cluster's node. Its log begins with the founding.
+/// Creates the data directory of an initial member. Its first entry is the bootstrap membership.
 ///
 /// # Errors
-/// [`Error::NotEmpty`] if the directory holds a node already; otherwise errors of the disk.
+/// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
 pub fn init(options: &OpenOptions, founding: Founding) -> Result<(), Error> {
     let membership = Membership::founded_with(founding);
     let wal::Opened { mut log, mut writer, recovered } = open_fresh(options)?;
-    // An earlier, interrupted try left a blank log, which may be used.
+    // A blank WAL left by an interrupted attempt may be reused.
     if !is_blank(&recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
     }
@@ -41,14 +41,14 @@ pub fn init(options: &OpenOptions, founding: Founding) -> Result<(), Error> {
     Ok(())
 }
 
-/// Creates the data directory of a new cluster's node from a snapshot of another cluster. The state
-/// is the snapshot's, the members are `members`, and log and revisions go on `skipped` places
-/// later. Returns the revision.
+/// Creates the data directory of a new cluster's node from another cluster's snapshot. The new
+/// cluster has the snapshot's state and the given `members`, and its log index and revision are
+/// advanced by `skipped`. Returns the resulting revision.
 ///
 /// # Errors
-/// [`Error::NotEmpty`] if the directory holds a node already. [`Error::SameCluster`] if the
-/// snapshot is of the same cluster. [`Error::TooManySkipped`], and errors of the snapshot and the
-/// disk. Until it succeeds the directory counts as empty, and it can be repeated.
+/// [`Error::NotEmpty`] if the directory already holds a node's data, [`Error::SameCluster`] if the
+/// snapshot is from the same cluster, [`Error::TooManySkipped`], and snapshot and I/O errors. After
+/// a failure the directory counts as empty, so the restore can be retried.
 pub fn restore(
     options: &OpenOptions,
     members: BTreeMap<NodeId, String>,
@@ -82,15 +82,14 @@ pub fn restore(
         ..meta
     })?;
     let (index, term) = (written.index, written.term);
-    // The log last: without it the directory counts as empty.
+    // Write the WAL last: without it the directory counts as empty.
     log.reset(index, term);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: index });
     writer.write_and_sync(log.take_pending())?;
     Ok(written.revision)
 }
 
-/// Creates the data directory of a node that joins a cluster. Its log is empty, and the node waits
-/// for the leader.
+/// Creates the data directory of a joining node, with an empty log that the leader will fill.
 ///
 /// # Errors
 /// As [`init`].
@@ -100,27 +99,27 @@ pub fn init_learner(options: &OpenOptions) -> Result<(), Error> {
         return Err(Error::NotEmpty(options.dir.clone()));
     }
     snapshots_dir(&options.disk, &options.dir).create()?;
-    // No election takes place in the term of the first membership, so no vote of it is forgotten
-    // here.
+    // No election is held in term 1, the term of the bootstrap membership, so starting in it cannot
+    // lose a vote.
     let term = Term(1);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: Index(0) });
     writer.write_and_sync(log.take_pending())?;
     Ok(())
 }
 
-/// The origin of a cluster. Nodes that begin with other snapshots, or skip another number of
-/// revisions, belong to other clusters.
+/// The origin of a restored cluster. Nodes that were restored from different snapshots, or skipped
+/// a different number of revisions, belong to different clusters.
 fn origin(digest: [u8; 16], skipped: u64) -> [u8; 16] {
     let digest = u128::from_le_bytes(digest).wrapping_add(u128::from(skipped));
-    // Zeros mark clusters that began empty.
+    // Zero is reserved for clusters that started empty.
     digest.max(1).to_le_bytes()
 }
 
 /// Checks that the data directory exists and belongs to this node, without opening it.
 ///
 /// # Errors
-/// [`Error::Empty`]; [`wal::Error::Locked`] while a node runs on it; [`wal::Error::Foreign`];
-/// [`Error::LevelTooHigh`]; errors of the disk.
+/// [`Error::Empty`], [`wal::Error::Locked`] while a node is using the directory,
+/// [`wal::Error::Foreign`], [`Error::LevelTooHigh`], and I/O errors.
 pub fn check(options: &OpenOptions) -> Result<(), Error> {
     if !holds_data(&*options.disk, &options.dir)? {
         return Err(Error::Empty(options.dir.clone()));
@@ -131,7 +130,7 @@ pub fn check(options: &OpenOptions) -> Result<(), Error> {
     wal::Identity { data: found.data, ..options.identity }.check(&log, found)?;
     options.disk.lock(&log.join("LOCK")).map_err(wal::Error::from)?;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
-    // What is damaged can be mended.
+    // Ignore corruption, which can be repaired later.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());
     match newest.map(|(_, path)| snapshots.level(&path)) {
         Some(Ok(level)) => check_level(options, level, &options.dir, "data directory"),
@@ -140,7 +139,7 @@ pub fn check(options: &OpenOptions) -> Result<(), Error> {
     }
 }
 
-/// The members as the log of this directory has them; `None` if the log is damaged.
+/// The membership recorded in this directory; `None` if the directory needs repair.
 ///
 /// # Errors
 /// As [`open`].
@@ -151,15 +150,15 @@ pub fn admission_of(options: OpenOptions) -> Result<Option<Admission>, Error> {
     })
 }
 
-/// Whether the node of this directory has no place in its cluster and never had one that counts.
-/// Either it was made as a founder and no cluster was founded with it, or another data directory
-/// acts for it, or it was removed.
+/// Whether this directory is not bound to a member of a running cluster: it was created for a
+/// bootstrap that never completed with it, its member ID is bound to another directory, or the
+/// member was removed.
 ///
 /// # Errors
 /// As [`open`].
 pub fn is_unseated(options: OpenOptions) -> Result<bool, Error> {
     let opening = match open(options) {
-        // Its creation was interrupted, and nothing was ever logged.
+        // The directory's creation was interrupted before anything was logged.
         Err(Error::Empty(_)) => return Ok(true),
         opened => opened?,
     };
@@ -173,7 +172,7 @@ pub fn is_unseated(options: OpenOptions) -> Result<bool, Error> {
     }
 }
 
-/// The log of a directory where no node ran yet.
+/// Opens the WAL of a directory that no node has used yet.
 fn open_fresh(options: &OpenOptions) -> Result<wal::Opened, Error> {
     match open_log(options, identity(options)?, Index(0))? {
         wal::Opening::Whole(opened) => Ok(*opened),
@@ -181,8 +180,8 @@ fn open_fresh(options: &OpenOptions) -> Result<wal::Opened, Error> {
     }
 }
 
-/// Whether nothing was ever logged. Then no node ran here, and none has voted or confirmed
-/// anything.
+/// Whether the WAL has never been written to, so that no node has voted or acknowledged entries
+/// with it.
 pub(super) fn is_blank(recovered: &wal::Recovered) -> bool {
     let has_term = recovered.hard_state.term > Term(0);
     recovered.entries.is_empty() && recovered.base.0 == Index(0) && !has_term

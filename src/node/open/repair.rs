@@ -1,13 +1,13 @@
-//! A node whose log or snapshot is damaged, until that is whole again.
+//! Repairs a corrupt WAL or snapshot with data fetched from peers.
 //!
-//! **In and out:** [`Repair::ask`] names the missing entries or keys, and the nodes to ask for
-//! them. [`Repair::answered`] and [`Repair::answered_keys`] take the answers. In the end there is
-//! an [`Outcome`]: [`Repair::mend`] can mend the damage, or no node has what is missing.
+//! [`Repair::next_request`] returns the missing entries or keys and the peer to request them from.
+//! [`Repair::on_entries`] and [`Repair::on_keys`] take the responses. The final [`Outcome`] is
+//! either that [`Repair::finish`] can complete the repair, or that no peer has the missing data.
 //!
-//! **Always:** the node does not vote, confirms nothing and serves no reads. So a vote or a
-//! confirmation that it has forgotten does no harm. It only answers other nodes that repair their
-//! logs ([`Repair::fetch`]), and only with entries that are certain in its own. If an entry cannot
-//! be restored for certain, a new member takes the node's place.
+//! During repair the node does not vote, acknowledge entries or serve reads, so a lost vote or
+//! acknowledgment does no harm. It serves only peers that are repairing their own WAL
+//! ([`Repair::fetch`]), and only with entries that are verified locally. If an entry cannot be
+//! restored with certainty, the node must rejoin as a new member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,35 +22,35 @@ use crate::raft::{Contact, Founding, Membership, NodeId, Payload};
 use crate::store::Mending;
 use crate::wal::{self, Batch, Damaged};
 
-/// A node in repair; nothing on its disk was changed.
+/// A repair in progress. Nothing on disk is changed until it finishes.
 pub struct Repair {
     options: OpenOptions,
-    /// `None` if the log is sound, but the state before it is not.
+    /// The corrupt WAL; `None` if the WAL is intact and the snapshot is corrupt.
     log: Option<Damaged>,
-    /// That state, if only some parts of its keys are damaged.
+    /// The corrupt snapshot, if only some of its shards are affected.
     snapshot: Option<Mending>,
-    /// Why the log cannot be repaired, if that is known already.
+    /// Why repair is impossible, if that is already known.
     lost: Option<String>,
-    /// The members, from a sound log, or else the newest snapshot, or else the configuration.
+    /// The membership from the WAL if intact, else the newest snapshot, else the configuration.
     membership: Membership,
     /// The members' addresses.
     contacts: BTreeMap<NodeId, Contact>,
-    /// Nodes that do not have what is wanted now.
+    /// Peers that do not have the data currently being requested.
     lacking: BTreeSet<NodeId>,
-    /// Nodes that were asked for them, with or without an answer.
+    /// Peers that were sent the current request, whether or not they responded.
     tried: BTreeSet<NodeId>,
-    /// The last node that was asked.
+    /// The peer that was sent the last request.
     asked: NodeId,
-    /// The entries or parts that have arrived.
+    /// The number of entries or shards received.
     fetched: u64,
 }
 
-/// What a node in repair asks another one for.
+/// The data that a repairing node requests from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
-    /// Entries of the log.
+    /// Log entries.
     Entries(Want),
-    /// A part of a snapshot.
+    /// The keys of one snapshot shard.
     Keys(WantKeys),
 }
 
@@ -59,16 +59,16 @@ pub enum Wanted {
 pub enum Outcome {
     /// Some entries or keys are still missing.
     Wanting,
-    /// Everything is there.
+    /// All missing data has been received.
     Mendable,
-    /// Why it is unknown which entries are lost: a new member must take this node's place.
+    /// Repair is impossible for this reason, so the node must rejoin as a new member.
     Lost(String),
 }
 
-/// Decides how a damaged log can be repaired.
+/// Decides how to repair a corrupt WAL.
 ///
 /// # Errors
-/// [`Error::Damaged`] if no other node can supply the entries; errors of the disk.
+/// [`Error::Corrupt`] if no other node can supply the entries, and I/O errors.
 pub(super) fn begin(
     mut log: Damaged,
     options: OpenOptions,
@@ -83,26 +83,25 @@ pub(super) fn begin(
     let is_mendable = log.is_mendable();
     if is_mendable && log.wanted().is_empty() {
         notes.extend(log.damages().iter().map(|damage| {
-            format!("{damage}; nothing that counts was lost, the log is written anew")
+            format!("{damage}; no needed data was lost, and the WAL is being rewritten")
         }));
         drop(found);
         return mend(log, options, notes);
     }
-    // The only founder of a cluster may have been joined by others.
+    // Check the membership too: other nodes may have joined a single-node cluster.
     if !options.has_others && membership.members().len() <= 1 {
         let damage = log.damages()[0].clone();
         return Err(Error::Damaged { damage, dir: options.dir });
     }
     let lost =
-        (!is_mendable).then(|| format!("{}; what else was lost, nobody can say", log.damages()[0]));
+        (!is_mendable).then(|| format!("{}; the extent of the loss is unknown", log.damages()[0]));
     Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
 }
 
-/// Decides how a node is repaired whose log is sound, if no sound snapshot reaches the log's
-/// beginning.
+/// Decides how to repair a node whose WAL is intact, but whose start no valid snapshot reaches.
 ///
 /// # Errors
-/// The `gap`, if no other node can help; errors of the disk.
+/// `gap` if no other node can help, and I/O errors.
 pub(super) fn begin_snapshot(
     options: OpenOptions,
     opened: &wal::Opened,
@@ -110,7 +109,7 @@ pub(super) fn begin_snapshot(
 ) -> Result<Opening, Error> {
     let (dir, log_base) = (snapshots_dir(&options.disk, &options.dir), opened.recovered.base.0);
     let logged = memberships(&options.dir, &opened.log, &opened.recovered)?.pop_last();
-    // A directory that cannot be listed was refused before, unless it is missing.
+    // Listing can fail here only if the directory is missing: other errors were reported earlier.
     let all = dir.list().unwrap_or_default();
     for (_, path) in all.iter().filter(|(index, _)| *index >= log_base) {
         let snapshot = match Mending::open(&dir, path, options.store) {
@@ -133,13 +132,13 @@ pub(super) fn begin_snapshot(
     Ok(Opening::Repair(Box::new(repair)))
 }
 
-/// Writes the log anew, and opens the node.
+/// Rewrites the WAL and opens the node.
 fn mend(log: Damaged, options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
     log.mend()?;
     open_with(options, notes)
 }
 
-/// Opens the node, and tells it these notes before its own.
+/// Opens the node, and prepends `notes` to its recovery messages.
 fn open_with(options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
     let mut opening = open(options)?;
     if let Opening::Ready(opened) = &mut opening {
@@ -156,7 +155,7 @@ impl Repair {
         membership: &Membership,
     ) -> Repair {
         let membership = match membership.members().is_empty() {
-            // Data directories are not known here, only ids and names.
+            // The configuration has only IDs and names, not data directories.
             true => Membership::founded_with(Founding::of(options.founders.clone())),
             false => membership.clone(),
         };
@@ -184,7 +183,7 @@ impl Repair {
         self.options.raft.id
     }
 
-    /// The other nodes that are known here.
+    /// The other known members.
     pub fn others(&self) -> impl Iterator<Item = (NodeId, &Contact)> {
         let own = self.id();
         self.contacts.iter().map(|(&id, contact)| (id, contact)).filter(move |&(id, _)| id != own)
@@ -200,47 +199,47 @@ impl Repair {
         self.others().map(peer).collect()
     }
 
-    /// Which connections it accepts.
+    /// The admission rules for peer connections during repair.
     pub fn admission(&self) -> Admission {
         Admission::of_members(self.id(), self.options.identity.data, &self.membership)
     }
 
-    /// The damages, in words.
+    /// Human-readable descriptions of the corruption.
     pub fn damages(&self) -> Vec<String> {
         let damages = self.log.iter().flat_map(Damaged::damages);
         let parts = self.snapshot.iter().map(|snapshot| {
             let ((damaged, all), index) = (snapshot.parts(), snapshot.meta().index);
-            format!("{damaged} of {all} parts of the snapshot at index {index} are damaged")
+            format!("{damaged} of {all} shards of the snapshot at index {index} are corrupt")
         });
         let all = self.lost.clone().into_iter().chain(parts);
         all.chain(damages.map(ToString::to_string)).collect()
     }
 
-    /// The other nodes do not recognise this one: a new member must take its place.
+    /// Abandons the repair because the peers do not recognize this node, which must rejoin.
     pub fn lose(&mut self, why: String) {
         self.lost.get_or_insert(why);
     }
 
-    /// How many entries are still wanted.
+    /// The number of entries that are still missing.
     pub fn wanted_entries(&self) -> u64 {
         let gaps = self.log.iter().flat_map(Damaged::wanted);
         gaps.map(|gap| gap.last.0 - gap.first.0 + 1).sum()
     }
 
-    /// Whether parts of a snapshot are repaired, and not the log.
+    /// Whether snapshot shards are being repaired, rather than the WAL.
     pub fn is_of_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
 
-    /// How many parts of a snapshot are still wanted.
+    /// The number of snapshot shards that are still missing.
     pub fn wanted_parts(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.parts().0)
     }
 
-    /// Whether a majority does not have the missing entries, and no other node is left to ask.
-    /// Nodes without an answer may be gone for ever. A majority that goes on without this node has
-    /// every committed entry. For keys one answer is enough, since history ends at about the same
-    /// time on all nodes.
+    /// Whether every peer has been tried and a majority lacks the missing entries. Silent peers may
+    /// be gone permanently, and a majority that runs without this node has every committed entry.
+    /// For keys one negative response is enough, since all nodes compact their history at about the
+    /// same time.
     fn is_given_up(&self) -> bool {
         let (others, members) = (self.others().count(), self.others().count() + 1);
         let enough = if self.snapshot.is_some() { 1 } else { members / 2 + 1 };
@@ -248,13 +247,13 @@ impl Repair {
             && self.others().all(|(id, _)| self.tried.contains(&id))
     }
 
-    /// The present progress.
+    /// The current state of the repair.
     pub fn outcome(&self) -> Outcome {
         if let Some(why) = &self.lost {
             return Outcome::Lost(why.clone());
         }
         if self.wanted_parts() > 0 {
-            let why = "the history of other nodes does not reach back to the damaged snapshot";
+            let why = "the other nodes' history does not reach back to the corrupt snapshot";
             return if self.is_given_up() {
                 Outcome::Lost(why.to_owned())
             } else {
@@ -267,16 +266,18 @@ impl Repair {
                 let all = format!("entries {} to {}", gap.first, gap.last);
                 Outcome::Lost(match self.others().next() {
                     Some(_) => {
-                        format!("other nodes do not have {all} any more, which are lost here")
+                        format!("{all} are lost here, and the other nodes no longer have them")
                     }
-                    None => format!("{all} are lost here, and no whole snapshot names the members"),
+                    None => {
+                        format!("{all} are lost here, and no intact snapshot lists the members")
+                    }
                 })
             }
             Some(_) => Outcome::Wanting,
         }
     }
 
-    /// The next node to ask, and what to ask for.
+    /// The next peer to query, and the data to request from it.
     pub fn ask(&mut self) -> Option<(NodeId, Wanted)> {
         if self.outcome() != Outcome::Wanting {
             return None;
@@ -297,11 +298,11 @@ impl Repair {
         Some((next, wanted))
     }
 
-    /// Takes a node's answer: entries, or that it does not have them.
+    /// Handles a peer's response: the entries, or `None` if it does not have them.
     pub fn answered(&mut self, from: NodeId, want: Want, answer: Option<Batch>) {
         let Some(log) = &mut self.log else { return };
         if log.wanted().first().is_none_or(|gap| gap.first != want.first) {
-            // Another node answered meanwhile.
+            // Another peer has supplied these entries in the meantime.
             return;
         }
         let count = answer.as_ref().map_or(0, |batch| batch.len() as u64);
@@ -315,13 +316,13 @@ impl Repair {
         }
     }
 
-    /// Takes the next message of the last asked node's answer about keys. False if the rest of that
-    /// answer is of no use.
+    /// Handles the next message of a peer's response with keys. Returns false if the rest of that
+    /// response should be discarded.
     pub fn answered_keys(&mut self, from: NodeId, fetched: &FetchedKeys<'_>) -> bool {
         let Some(snapshot) = &mut self.snapshot else { return false };
         let is_taken = snapshot.supply(fetched).is_ok();
         if !is_taken {
-            // A silent node may have been behind, so the others are asked once more.
+            // A silent peer may only have been lagging, so try the other peers once more.
             if self.lacking.is_empty() {
                 self.tried.clear();
             }
@@ -335,17 +336,16 @@ impl Repair {
         is_taken
     }
 
-    /// The entries that are certain in this node's log and missing in another one.
+    /// The entries that a peer requested, if they are verified in this node's corrupt WAL.
     pub fn fetch(&self, want: &Want) -> Option<Batch> {
         self.log.as_ref()?.read(want.anchor, (want.first, want.last), FETCH_BYTES_MAX)
     }
 
-    /// Writes the log or the snapshot anew, and opens the node; to be called when the outcome is
-    /// [`Outcome::Mendable`].
+    /// Rewrites the WAL or the snapshot and opens the node. Call this once the outcome is
+    /// [`Outcome::Repairable`].
     ///
     /// # Errors
-    /// [`crate::wal::Error::NoSpace`] and other errors of the disk. The damaged files are
-    /// then unchanged.
+    /// [`crate::wal::Error::NoSpace`] and other I/O errors. The corrupt files are then unchanged.
     ///
     /// # Panics
     /// If entries are still missing.
@@ -354,17 +354,17 @@ impl Repair {
             let (index, all) = (snapshot.meta().index, snapshot.parts().1);
             snapshot.write(&snapshots_dir(&self.options.disk, &self.options.dir))?;
             let note = format!(
-                "the snapshot at index {index} was mended: {} of its {all} parts came from other \
-                 nodes",
+                "the snapshot at index {index} was repaired: {} of its {all} shards were fetched \
+                 from other nodes",
                 self.fetched
             );
             return open_with(self.options, vec![note]);
         }
-        let log = self.log.expect("what is mendable has a log");
+        let log = self.log.expect("a repair has a snapshot or a WAL");
         let mut notes: Vec<String> = log.damages().iter().map(ToString::to_string).collect();
         notes.push(format!(
-            "the log was mended: {} entries came from other nodes; the damaged files are kept \
-             beside it as *.damaged",
+            "the WAL was repaired: {} entries were fetched from other nodes; the corrupt files \
+             are kept next to it as *.damaged",
             self.fetched
         ));
         mend(log, self.options, notes)
@@ -375,7 +375,7 @@ impl Repair {
         status::blank(&self.options.settings, self.id())
     }
 
-    /// The members, so that clients can ask another node.
+    /// The members, so that clients can try another node.
     pub fn member_infos(&self) -> Vec<MemberInfo> {
         let member = |(id, contact): (&NodeId, &Contact)| {
             let Contact { name, peer_address, client_address } = contact.clone();

@@ -1,11 +1,8 @@
-//! Reads all that a stopped node has, also what may not be committed.
+//! Rebuilds the store from a stopped node's data directory, including uncommitted entries.
 //!
-//! If a majority is lost for good, nobody can say which of the last entries of the others were
-//! committed. They may hold acknowledged writes. So whoever begins a new cluster takes them all.
-//!
-//! **In and out:** a data directory goes in, and is not changed. A store comes out.
-//!
-//! **Left out:** the entries after a lost one.
+//! If the quorum is permanently lost, it is unknown which of a surviving node's last entries were
+//! committed. They may contain acknowledged writes, so a new cluster must include all of them.
+//! Entries after a lost entry are omitted. The directory is not modified.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,26 +17,26 @@ use crate::raft::{DataId, Index, Term};
 use crate::store::{self, Store};
 use crate::wal::{self, Damage};
 
-/// The content of a data directory.
+/// The state recovered from a data directory.
 pub struct Salvaged {
     /// The state after the last entry.
     pub store: Store,
-    /// The last entry, and its term. Of several nodes, the one with the highest term, and then with
-    /// the highest index, has all that any of them has.
+    /// The index and term of the last entry. Among several nodes, the one with the highest term and
+    /// then the highest index is the most up to date.
     pub last: (Index, Term),
     /// The last entry that the node knows to be committed.
     pub committed: Index,
-    /// The revision after that entry.
+    /// The revision after applying the entry at `committed`.
     pub committed_revision: Revision,
-    /// The first damage of the log. What comes after the first lost entry is not in the store.
+    /// The first corruption in the WAL. Entries after the first lost entry are not applied.
     pub damage: Option<Damage>,
 }
 
-/// Reads a data directory.
+/// Replays a data directory into a new store.
 ///
 /// # Errors
-/// [`wal::Error::Locked`] while the node runs. [`Error::Gap`] if the beginning is lost.
-/// [`Error::LevelTooHigh`], [`Error::Contradiction`], and errors of the disk.
+/// [`wal::Error::Locked`] while the node is running, [`Error::Gap`] if the start of the log is
+/// lost, [`Error::LevelTooHigh`], [`Error::Inconsistent`], and I/O errors.
 pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     if wal::identity(&**disk, &dir.join("wal"))?.data == DataId(0) {
         return Err(Error::Older(dir.to_owned()));
@@ -68,7 +65,7 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
                 });
             }
             Meaning::Unknown => {
-                let reason = format!("entry {index} holds no command that this quicraft knows");
+                let reason = format!("entry {index} holds a command unknown to this quicraft");
                 return Err(Error::Contradiction { dir: dir.to_owned(), reason });
             }
         }
@@ -88,5 +85,5 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     })
 }
 
-/// Address space for the largest store.
+/// Options that reserve enough address space for the largest store.
 const STORE: store::Options = store::Options::new(u64::MAX, 0);

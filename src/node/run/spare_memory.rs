@@ -1,59 +1,57 @@
-//! Memory for the next compaction.
+//! Reuses memory between consecutive compactions.
 //!
-//! While writes are heavy, one compaction follows the other. The arena that the store has left then
-//! becomes the memory of the next one, without a return to the system. Fresh memory is the largest
-//! part of a compaction's cost where a hypervisor must provide it.
+//! Under heavy writes, compactions run back to back. The arena that one compaction replaces is then
+//! reused for the next instead of being returned to the OS, because faulting in fresh memory
+//! dominates the cost of a compaction under a hypervisor.
 //!
-//! **Always:** at most the size of the next part is kept, and only between compactions that follow
-//! each other within [`SPARE_KEPT`].
+//! At most one shard's worth of memory is kept, and only between compactions that are less than
+//! [`SPARE_RETENTION`] apart.
 
 use std::time::{Duration, Instant};
 
 use crate::node::CompactionJob;
 use crate::store::{Compacted, Unread};
 
-/// The memory of an arena that the store has left, kept for the next compaction while they follow
-/// each other closely.
+/// A retired arena that is kept for the next compaction.
 #[derive(Default)]
 pub(super) struct SpareMemory {
     memory: Option<Unread>,
-    /// When the last part was compacted, and its size.
+    /// When the last shard was compacted, and its size.
     last: Option<(Instant, u64)>,
-    /// Whether another one will be soon: this compaction is for growth, and was begun soon after
-    /// the one before it.
+    /// Whether another compaction is expected soon: the current one was triggered by growth,
+    /// shortly after the previous one.
     is_wanted: bool,
 }
 
 impl SpareMemory {
-    /// Whether another compaction will come soon.
+    /// Whether another compaction is expected soon.
     pub(super) fn is_wanted(&self) -> bool {
         self.is_wanted
     }
 
-    /// Nothing was compacted for so long that nothing will be soon: the memory goes back to the
-    /// system.
+    /// Returns the memory to the OS after a period without compactions.
     pub(super) fn give_back(&mut self) {
         *self = SpareMemory::default();
     }
 
-    /// A compaction begins and may use the kept memory.
+    /// Gives the retained memory to a compaction that is starting.
     pub(super) fn lend(&mut self, job: &mut CompactionJob) {
         self.is_wanted =
             job.is_for_growth && self.last.is_some_and(|(at, _)| at.elapsed() < SPARE_KEPT);
         self.memory.take().into_iter().for_each(|memory| job.compaction.reuse(memory));
     }
 
-    /// The part is compacted.
+    /// Records the time and size of a finished compaction.
     pub(super) fn on_compacted(&mut self, part: &Compacted) {
         self.last = Some((Instant::now(), part.bytes()));
     }
 
-    /// It has grown.
+    /// Records the new size of a compacted shard that has caught up with later writes.
     pub(super) fn on_caught_up(&mut self, part: &Compacted) {
         self.last = self.last.map(|(at, _)| (at, part.bytes()));
     }
 
-    /// Keeps as much memory as the next compaction will take, if there will be one soon.
+    /// Retains enough of the freed memory for the next compaction, if one is expected soon.
     pub(super) fn on_unread(&mut self, mut unread: Vec<Unread>) {
         let last = self.last.filter(|_| self.is_wanted);
         if let (Some((_, bytes)), Some(mut memory)) = (last, unread.pop()) {
@@ -72,7 +70,7 @@ mod tests {
     use crate::proto::command::{Command, Op, Principal};
     use crate::store::{Adoption, Options, Pace, Store};
 
-    /// A compaction of the whole store, and its move.
+    /// Fills the store with dead versions, compacts it, and adopts the result.
     fn compact(store: &mut Store, spare: &mut SpareMemory, is_for_growth: bool) {
         for _ in 0..1000 {
             let next = store.applied_index().next();
@@ -84,7 +82,7 @@ mod tests {
         let compaction = store.next_compaction(false, false, u64::MAX).expect("much is dead");
         let mut job = CompactionJob { compaction, is_for_growth };
         spare.lend(&mut job);
-        let compacted = job.compaction.run(&Pace::default()).expect("there is room");
+        let compacted = job.compaction.run(&Pace::default()).expect("there is enough memory");
         spare.on_compacted(&compacted);
         assert!(matches!(store.adopt(compacted), Adoption::Adopted));
         spare.on_unread(store.take_unread());
@@ -102,7 +100,7 @@ mod tests {
         }
         spare.last = spare.last.and_then(|(at, bytes)| Some((at.checked_sub(SPARE_KEPT)?, bytes)));
         compact(&mut store, &mut spare, true);
-        assert!(spare.memory.is_none(), "the one before was long ago");
+        assert!(spare.memory.is_none(), "the previous compaction was long ago");
         compact(&mut store, &mut spare, true);
         spare.give_back();
         assert!(spare.memory.is_none());
