@@ -56,8 +56,8 @@ impl Authority {
     /// Generates an intermediate CA under this CA, and returns its certificate and key as PEM.
     pub(super) fn make_signer(&self) -> Result<[String; 2], Error> {
         if !self.allows_signer {
-            let reason = "this CA was created by an older version and cannot sign an intermediate CA: pass \
-                 an empty directory with --certs";
+            let reason = "this CA was created by an older version and cannot sign an intermediate \
+                 CA: pass an empty directory with --certs";
             return Err(Error::Make(reason.to_owned()));
         }
         let (key, title) = (new_key()?, format!("{} signer", self.cluster()));

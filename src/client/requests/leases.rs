@@ -203,8 +203,8 @@ fn revision_then(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision
         LeaseReply::Then { now_ms, .. }
             if is_by_clock && now_ms.abs_diff(since_1970_ms(SystemTime::now())) > DRIFT_MS_MAX =>
         {
-            let reason = "cluster time differs from this machine's clock because the cluster was down for \
-                 a while: specify a relative time, such as 10m";
+            let reason = "cluster time differs from this machine's clock because the cluster was \
+                 down for a while: specify a relative time, such as 10m";
             Err(Error::Invalid { reason: reason.to_owned() })
         }
         LeaseReply::Then { revision: Some(revision), .. } => Ok(revision),
