@@ -1,12 +1,12 @@
-//! Runs the commands of documents word for word against the built binary.
+//! Runs the commands in the documentation, verbatim, against the built binary.
 //!
-//! A `console` block is a transcript: after `$ ` a command, below it the whole output. Further
-//! lines of a command begin with `> `. Numbers may differ from the document, because revisions
-//! depend on earlier writes, and `…` stands for anything. A command without output in the document
-//! may print.
+//! A `console` block is a transcript: each command follows `$ `, continues on lines that start with
+//! `> `, and is followed by its complete output. Numbers may differ from the document, because
+//! revisions depend on earlier writes, and `…` matches any text. If the document shows no output,
+//! any output is accepted.
 //!
-//! A `console sample` block shows the output of a cluster in trouble. Its commands are run on one
-//! that is well, and only the first line of each output must have the words of the document.
+//! A `console sample` block shows the output of an unhealthy cluster. Its commands run against a
+//! healthy cluster, and only the first line of each output must match.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -30,7 +30,7 @@ pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
     blocks
 }
 
-/// A supervisor that stops gracefully when the test ends, however it ends.
+/// A `quicraft cluster` process, which is shut down gracefully on drop.
 pub struct Supervisor(Child);
 
 impl Supervisor {
@@ -39,7 +39,7 @@ impl Supervisor {
         Self::spawn(dir, Some(base_port()))
     }
 
-    /// Starts it again with the data in its directory.
+    /// Restarts the cluster with the existing data in `dir`.
     pub fn start_again(dir: &Path) -> Self {
         Self::spawn(dir, None)
     }
@@ -72,9 +72,9 @@ impl Drop for Supervisor {
     }
 }
 
-/// A port with all the other ports free that a cluster takes.
+/// A base port for which all of a cluster's client and peer ports are free.
 fn base_port() -> u16 {
-    // Apart from those of other tests.
+    // This range does not overlap the ports of other tests.
     for base in (13_000 + (std::process::id() as u16 % 5) * 300..14_800).step_by(300) {
         let ports = (0..NODES).flat_map(|i| [base + i, base + 100 + i]);
         let taken: Result<Vec<_>, _> =
@@ -86,7 +86,7 @@ fn base_port() -> u16 {
     panic!("no free ports");
 }
 
-/// A command that finds `quicraft` by its name, in a directory.
+/// A shell command that runs in `dir` with the built `quicraft` on its `PATH`.
 pub fn shell(dir: &Path, line: &str) -> Command {
     let bin = Path::new(QUICRAFT).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
@@ -98,26 +98,26 @@ pub fn shell(dir: &Path, line: &str) -> Command {
 
 /// Runs a line of a document. Returns whether it succeeded, and its output.
 pub fn run(dir: &Path, line: &str) -> (bool, String) {
-    // Messages come between the results, as on a terminal.
+    // Interleave standard error with standard output, as on a terminal.
     let output = shell(dir, &format!("exec 2>&1\n{line}")).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Runs a line until it succeeds, and returns its output.
 pub fn run_until(dir: &Path, line: &str, fits: impl Fn(&str) -> bool) -> String {
-    // Several events may be needed, and each has its own time limit.
+    // Success may depend on several events, each with its own timeout.
     let deadline = Instant::now() + 2 * PATIENCE;
     loop {
         let (done, output) = run(dir, line);
         if done && fits(&output) {
             return output;
         }
-        assert!(Instant::now() < deadline, "{line}: not in time: {output}");
+        assert!(Instant::now() < deadline, "{line}: timed out: {output}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// The line with `#` for each number. Digits of a name, such as `n1`, are no number.
+/// Replaces each number with `#`. Digits in a name, such as `n1`, are kept.
 pub fn without_numbers(line: &str) -> String {
     let mut text = String::new();
     let mut last = ' ';
@@ -139,14 +139,14 @@ pub fn without_numbers(line: &str) -> String {
     text
 }
 
-/// Whether a line of output is the one that a document shows.
+/// Whether an output line matches the line in a document.
 fn is_like(is: &str, shown: &str) -> bool {
     let (is, shown) = (without_numbers(is), without_numbers(shown));
     let Some((begin, end)) = shown.split_once('…') else { return is == shown };
     is.len() >= begin.len() + end.len() && is.starts_with(begin) && is.ends_with(end)
 }
 
-/// A command of a transcript, and the lines below it.
+/// A command in a transcript, with its expected output.
 struct Step<'a> {
     command: String,
     shown: Vec<&'a str>,
@@ -163,7 +163,7 @@ fn steps<'a>(transcript: &[&'a str]) -> Vec<Step<'a>> {
                 Some(more) if step.shown.is_empty() => step.command += &format!("\n{more}"),
                 _ => step.shown.push(line),
             },
-            (None, None) => panic!("a transcript begins with a command, not with {line}"),
+            (None, None) => panic!("a transcript starts with a command, not with {line}"),
         }
     }
     steps
@@ -182,7 +182,7 @@ pub fn follow(dir: &Path, transcript: &[&str]) {
     }
 }
 
-/// Runs one transcript of a cluster in trouble.
+/// Runs a `console sample` transcript, comparing only the first line of each output.
 pub fn follow_sample(dir: &Path, transcript: &[&str]) {
     for Step { command, shown } in steps(transcript) {
         let (_, output) = run(dir, &command);
@@ -190,6 +190,6 @@ pub fn follow_sample(dir: &Path, transcript: &[&str]) {
             line.unwrap_or_default().split_whitespace().map(without_numbers).collect()
         };
         let (is, said) = (words(output.lines().next()), words(shown.first().copied()));
-        assert_eq!(is, said, "{command}: the first line in the document is another one: {output}");
+        assert_eq!(is, said, "{command}: the first line differs from the document: {output}");
     }
 }

@@ -1,4 +1,4 @@
-//! The README, and the pages of the book that need one machine, run as `documents` says.
+//! Runs the transcripts of the README and of the manual pages that need only a local cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,25 +8,25 @@ use crate::harness::documents::{
 };
 
 const README: &str = include_str!("../../README.md");
-/// Pages whose transcripts need several machines, or clients of etcd.
-const ELSEWHERE: &[&str] = &["docs/machines.md", "docs/operate.md", "docs/etcd.md"];
+/// Pages whose transcripts need several machines or an etcd client.
+const ELSEWHERE: &[&str] = &["docs/operate.md", "docs/etcd.md"];
 
-/// The pages of the book, each with its path.
+/// The path and text of each page, in execution order: the quick start, then all other pages.
 fn pages() -> Vec<(PathBuf, String)> {
-    let folders = ["docs", "docs/alerts", "docs/exit-codes"];
-    let files = folders.into_iter().flat_map(|folder| fs::read_dir(folder).unwrap());
+    let dirs = ["docs", "docs/alerts"];
+    let files = dirs.into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
     let mut pages: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     pages.retain(|path| ELSEWHERE.iter().all(|other| path != Path::new(other)));
-    pages.sort();
+    pages.sort_by_key(|path| (!path.ends_with("start.md"), path.clone()));
     pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
 
 #[test]
-fn the_readme_and_the_book_tell_the_truth() {
+fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     assert_eq!(blocks(README, "sh")[0], [START, "cargo test"]);
     let transcripts = blocks(README, "console");
-    assert_eq!(transcripts.len(), 2, "first steps and failover");
+    assert_eq!(transcripts.len(), 1, "the quick start");
 
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
@@ -44,7 +44,7 @@ fn the_readme_and_the_book_tell_the_truth() {
     }
     assert_eq!(supervisor.stop(), Some(0));
 
-    // The next start continues the same cluster with the same data.
+    // A restart resumes the same cluster with the same data.
     let mut supervisor = Supervisor::start_again(dir.path());
     assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text\n");
     assert_eq!(supervisor.stop(), Some(0));

@@ -1,4 +1,4 @@
-//! Alerts and the dashboard ask only for metrics that exist, and each alert has its page.
+//! Alerts and the dashboard query only metrics that exist, and each alert has a runbook.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +17,7 @@ fn documented() -> BTreeSet<String> {
     rows.map(|(name, _)| name.to_owned()).collect()
 }
 
-/// The metrics of Quicraft that a file names. A word that ends with `_` is the begin of several.
+/// The Quicraft metrics that a file mentions. Prefixes, which end with `_`, are skipped.
 fn named(path: &str) -> BTreeSet<String> {
     let text = fs::read_to_string(path).unwrap();
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
@@ -27,7 +27,7 @@ fn named(path: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn alerts_their_pages_and_the_dashboard_ask_only_for_metrics_that_exist() {
+fn alerts_runbooks_and_the_dashboard_query_only_existing_metrics() {
     let documented = documented();
     let pages = files(Path::new("docs/alerts"), "md");
     let mut wrong = Vec::new();
@@ -42,15 +42,20 @@ fn alerts_their_pages_and_the_dashboard_ask_only_for_metrics_that_exist() {
             }
         }
     }
-    none("docs/metrics.md lists every metric that is asked for", wrong);
+    none("docs/metrics.md lists every metric that is queried", wrong);
 }
 
-/// The parts of an alert's page, in this order.
-const PARTS: [&str; 5] =
-    ["\n**Urgent:** ", "\n## Look\n", "\n## Causes\n", "\n## Verify\n", "\n## Prevent\n"];
+/// The sections of a runbook, in order.
+const PARTS: [&str; 5] = [
+    "\n**Respond:** ",
+    "\n## Diagnosis\n",
+    "\n## Causes\n",
+    "\n## Verification\n",
+    "\n## Prevention\n",
+];
 
 #[test]
-fn each_alert_has_its_page_in_one_form() {
+fn each_alert_has_a_runbook_with_the_standard_sections() {
     let rules = fs::read_to_string(RULES).unwrap();
     let list = fs::read_to_string("docs/alerts.md").unwrap();
     let value = |name: &str| -> Vec<&str> {
@@ -62,12 +67,12 @@ fn each_alert_has_its_page_in_one_form() {
     for (alert, link) in alerts.iter().zip(links) {
         let path = format!("docs/alerts/{alert}.md");
         let page = fs::read_to_string(&path).unwrap_or_default();
-        let places: Vec<_> = PARTS.iter().map(|part| page.find(part)).collect();
-        if !page.starts_with(&format!("# {alert}\n")) || places.contains(&None) {
-            wrong.push(format!("{path} has its title, and these parts: {PARTS:?}"));
+        let offsets: Vec<_> = PARTS.iter().map(|part| page.find(part)).collect();
+        if !page.starts_with(&format!("# {alert}\n")) || offsets.contains(&None) {
+            wrong.push(format!("{path} has its title and these sections: {PARTS:?}"));
         }
-        if !places.is_sorted() {
-            wrong.push(format!("{path} has its parts in this order: {PARTS:?}"));
+        if !offsets.is_sorted() {
+            wrong.push(format!("{path} has its sections in this order: {PARTS:?}"));
         }
         if !list.contains(&format!("\n| [{alert}](alerts/{alert}.md) | ")) {
             wrong.push(format!("docs/alerts.md lists {alert}"));
@@ -77,6 +82,6 @@ fn each_alert_has_its_page_in_one_form() {
         }
     }
     let named: BTreeSet<&str> = alerts.into_iter().collect();
-    assert_eq!(files(Path::new("docs/alerts"), "md").len(), named.len(), "pages and alerts");
-    none("an alert has its page", wrong);
+    assert_eq!(files(Path::new("docs/alerts"), "md").len(), named.len(), "runbooks and alerts");
+    none("each alert has a runbook", wrong);
 }

@@ -1,5 +1,5 @@
-//! The book in `docs`: its contents, its links, and the pages that belong to something in the
-//! program.
+//! Checks the manual in `docs`: its table of contents, its links, and the pages that must match the
+//! code.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::files::files;
 use crate::none;
 
-/// Each page with its path below `docs`.
+/// The path, relative to `docs`, and the text of each page.
 fn pages() -> Vec<(String, String)> {
     let page = |path: PathBuf| {
         let name = path.strip_prefix("docs").unwrap().to_str().unwrap().to_owned();
@@ -17,14 +17,14 @@ fn pages() -> Vec<(String, String)> {
     files(Path::new("docs"), "md").into_iter().map(page).collect()
 }
 
-/// The targets of links in the text outside of code.
+/// The targets of all links outside code blocks.
 fn links(page: &str) -> Vec<&str> {
     let text = page.split("\n```").step_by(2);
     let parts = text.flat_map(|part| part.split("](").skip(1));
     parts.filter_map(|rest| rest.split(')').next()).collect()
 }
 
-/// The names by which links find the headings of a page.
+/// The anchors of a page's headings.
 fn anchors(page: &str) -> BTreeSet<String> {
     let text = page.split("\n```").step_by(2).flat_map(str::lines);
     let titles = text.filter(|line| line.starts_with('#')).map(|line| line.trim_start_matches('#'));
@@ -36,7 +36,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_contents_of_the_book_have_each_page_once() {
+fn the_table_of_contents_lists_each_page_once() {
     let summary = fs::read_to_string("docs/SUMMARY.md").unwrap();
     let mut listed: Vec<&str> = links(&summary);
     listed.sort_unstable();
@@ -46,19 +46,19 @@ fn the_contents_of_the_book_have_each_page_once() {
     assert_eq!(listed, all, "docs/SUMMARY.md and the pages in docs");
 }
 
-/// Links to other files of the project would be dead in the book that mdBook makes.
+/// Links to files outside `docs` would be broken on the website that mdBook builds.
 #[test]
-fn links_stay_in_the_book_and_find_their_headings() {
+fn links_resolve_within_the_manual() {
     let pages = pages();
     let mut wrong = Vec::new();
     for (name, page) in &pages {
         for link in links(page).into_iter().filter(|link| !link.contains("://")) {
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let folder = Path::new(name).parent().unwrap();
+            let dir = Path::new(name).parent().unwrap();
             let target = match (file, file.strip_prefix("../")) {
                 ("", _) => PathBuf::from(name),
-                (_, Some(above)) if folder != Path::new("") => PathBuf::from(above),
-                _ => folder.join(file),
+                (_, Some(above)) if dir != Path::new("") => PathBuf::from(above),
+                _ => dir.join(file),
             };
             let found = pages.iter().find(|(name, _)| Path::new(name) == target);
             let has_heading = found.is_some_and(|(_, page)| anchors(page).contains(anchor));
@@ -69,29 +69,40 @@ fn links_stay_in_the_book_and_find_their_headings() {
             }
         }
     }
-    none("a link leads to a page or a picture of the book, and to a heading there", wrong);
+    none("each link resolves to a page, heading or picture of the manual", wrong);
 }
 
 #[test]
-fn each_exit_code_has_its_page() {
-    let table = fs::read_to_string("docs/exit-codes.md").unwrap();
-    let linked: BTreeSet<&str> = links(&table).into_iter().collect();
-    let pages = files(Path::new("docs/exit-codes"), "md");
-    let pages: Vec<&str> =
-        pages.iter().map(|path| path.strip_prefix("docs").unwrap().to_str().unwrap()).collect();
-    assert_eq!(linked, pages.iter().copied().collect());
-    for path in pages {
-        let code = Path::new(path).file_stem().unwrap().to_str().unwrap();
-        let page = fs::read_to_string(Path::new("docs").join(path)).unwrap();
-        assert!(page.starts_with(&format!("# Exit code {code}: ")), "{path}");
-        assert!(table.contains(&format!("\n| [{code}]({path}) | ")), "{path}");
-    }
+fn each_nonzero_exit_code_has_a_section() {
+    let page = fs::read_to_string("docs/exit-codes.md").unwrap();
+    let codes_after = |prefix: &str, separator: char| -> Vec<u8> {
+        let rests = page.lines().filter_map(|line| line.strip_prefix(prefix));
+        let codes = rests.filter_map(|rest| rest.split_once(separator)?.0.parse().ok());
+        codes.filter(|code: &u8| *code != 0).collect()
+    };
+    let listed = codes_after("| ", ' ');
+    assert!(listed.len() > 10, "{listed:?}");
+    assert_eq!(listed, codes_after("## Exit code ", ':'));
 }
 
-/// `…` in a heading stands for what differs from time to time.
 #[test]
-fn explained_messages_are_those_of_the_program() {
-    // A text may go on in the next line.
+fn the_configuration_page_lists_each_setting_with_its_default() {
+    let page = fs::read_to_string("docs/settings.md").unwrap();
+    let file = fs::read_to_string("node.toml").unwrap();
+    let lines = file.lines().take_while(|line| *line != "[[members]]");
+    let lines = lines.filter(|line| !line.starts_with('#'));
+    let settings = lines.filter_map(|line| line.split_once(" = "));
+    let rows = settings.map(|(name, default)| format!("| `{name}` | `{default}` |"));
+    none(
+        "docs/settings.md has this row",
+        rows.filter(|row| !page.contains(row.as_str())).collect(),
+    );
+}
+
+/// `…` in a heading matches the variable part of a message.
+#[test]
+fn documented_messages_exist_in_the_source() {
+    // Join string literals that continue on the next line.
     let parts = files(Path::new("src"), "rs").into_iter().flat_map(|path| {
         let text = fs::read_to_string(path).unwrap();
         text.split("\\\n").map(|part| part.trim_start().to_owned()).collect::<Vec<_>>()
@@ -103,5 +114,8 @@ fn explained_messages_are_those_of_the_program() {
     assert!(headings.len() > 20, "{headings:?}");
     let is_known = |heading: &&str| heading.split('…').all(|part| source.contains(part));
     let unknown = headings.iter().filter(|heading| !is_known(heading));
-    none("the program has such a message", unknown.map(|heading| (*heading).to_owned()).collect());
+    none(
+        "the source contains this message",
+        unknown.map(|heading| (*heading).to_owned()).collect(),
+    );
 }
