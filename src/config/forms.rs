@@ -1,7 +1,7 @@
 //! Text formats of configuration values and command-line arguments: bounded numbers, keywords and
 //! addresses.
 //!
-//! A format either parses a value, or describes the valid values with [`Format::allowed`].
+//! A format either parses a value, or describes the valid values with [`ValueFormat::allowed`].
 //! Out-of-range numbers are rejected here, so later arithmetic on them cannot overflow.
 
 use std::ffi::OsStr;
@@ -23,7 +23,7 @@ pub trait Form: Sync {
     /// Parses `text`, or returns `None` if it is invalid.
     fn read(&self, text: &str) -> Option<Self::Value>;
 
-    /// Formats a value so that [`Format::read`] can parse it back.
+    /// Formats a value so that [`ValueFormat::read`] can parse it back.
     fn show(&self, value: &Self::Value) -> String;
 
     /// Describes the valid values, as a phrase that completes "expected …".
@@ -116,9 +116,9 @@ impl<T: PartialOrd + Clone + Send + Sync + 'static> TypedValueParser for Bounds<
 pub(super) struct Words<T> {
     /// Describes the valid values, as a phrase that completes "expected …".
     pub allowed: &'static str,
-    /// See [`Format::read`].
+    /// See [`ValueFormat::read`].
     pub read: fn(&str) -> Option<T>,
-    /// See [`Format::show`].
+    /// See [`ValueFormat::show`].
     pub show: fn(&T) -> String,
 }
 

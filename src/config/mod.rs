@@ -104,7 +104,7 @@ impl Config {
         config.finish(Machine::look())
     }
 
-    /// Reads the members from a file in `node0ip=…` / `node0port=…` format, each with its source.
+    /// Reads the members, with their sources, from a `node0ip=…` / `node0port=…` file.
     ///
     /// # Errors
     /// The first error in the file.

@@ -67,7 +67,7 @@ impl Requests {
 
 /// Label values, in the order of [`Op`].
 const OPS: [&str; 7] = ["get", "scan", "write", "transaction", "watch", "snapshot", "status"];
-/// Label values, in the order of [`Outcome`].
+/// Label values, in the order of [`RequestResult`].
 const ENDS: [&str; 10] = [
     "ok",
     "not_leader",

@@ -114,14 +114,18 @@ impl Line {
     fn log(&self) {
         match self {
             Line::Begins(Finding { name, text, .. }) => {
-                tracing::warn!(target: TARGET, finding = %name, "{text}")
+                tracing::warn!(target: TARGET, finding = %name, "{text}");
             }
             Line::Ends { name, members, after_s } => {
                 let mut what = name.replace('_', " ");
                 if !members.is_empty() {
                     what += &format!(" ({})", members.join(", "));
                 }
-                tracing::info!(target: TARGET, finding = %name, "resolved after {after_s} s: {what}");
+                tracing::info!(
+                    target: TARGET,
+                    finding = %name,
+                    "resolved after {after_s} s: {what}"
+                );
             }
         }
     }
