@@ -32,6 +32,7 @@ use crate::client::{Client, Error, Txn};
 use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::task;
+use crate::task::LocalBoxed;
 use crate::text;
 
 /// A parsed input line of the shell.
@@ -80,40 +81,46 @@ pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
     })
 }
 
-async fn piped(args: ShellArgs, client: &Client, output: &Output) -> Result<u8> {
-    let mut definition = definition();
-    let mut code = 0;
-    let mut last = 0;
-    loop {
-        let line = next_line(&mut last).await?;
-        let number = last;
-        let line = match line.as_slice() {
-            [] => break,
-            [0xEF, 0xBB, 0xBF, line @ ..] if number == 1 => line,
-            line => line,
-        };
-        let result = match parse(line, &mut definition) {
-            Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
-            Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                run_command(command, &mut last, client, &of_line(output, format)).await
+fn piped<'a>(
+    args: ShellArgs,
+    client: &'a Client,
+    output: &'a Output,
+) -> LocalBoxed<'a, Result<u8>> {
+    Box::pin(async move {
+        let mut definition = definition();
+        let mut code = 0;
+        let mut last = 0;
+        loop {
+            let line = next_line(&mut last).await?;
+            let number = last;
+            let line = match line.as_slice() {
+                [] => break,
+                [0xEF, 0xBB, 0xBF, line @ ..] if number == 1 => line,
+                line => line,
+            };
+            let result = match parse(line, &mut definition) {
+                Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
+                Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
+                    run_command(command, &mut last, client, &of_line(output, format)).await
+                }
+                Ok(None) => Ok(()),
+                Err(failure) => Err(failure),
+            };
+            if let Err(failure) = result {
+                if matches!(failure, Failure::OutputClosed) {
+                    return Err(failure);
+                }
+                if args.stop || ends_script(&failure) {
+                    let (place, cause) = (format!("line {number}"), Box::new(failure));
+                    let rest = "the remaining lines were not run".to_owned();
+                    return Err(Failure::At { place, cause, rest });
+                }
+                say(format_args!("line {number}: {failure}"));
+                code = code.max(failure.code());
             }
-            Ok(None) => Ok(()),
-            Err(failure) => Err(failure),
-        };
-        if let Err(failure) = result {
-            if matches!(failure, Failure::OutputClosed) {
-                return Err(failure);
-            }
-            if args.stop || ends_script(&failure) {
-                let (place, cause) = (format!("line {number}"), Box::new(failure));
-                let rest = "the remaining lines were not run".to_owned();
-                return Err(Failure::At { place, cause, rest });
-            }
-            say(format_args!("line {number}: {failure}"));
-            code = code.max(failure.code());
         }
-    }
-    Ok(code)
+        Ok(code)
+    })
 }
 
 /// Reads the next script line, including its newline, and increments the line counter `last`.
@@ -192,55 +199,57 @@ fn ends_script(failure: &Failure) -> bool {
     }
 }
 
-async fn interactive(client: &Client, output: &Output) -> Result {
-    let mut editor: Editor<Commands, FileHistory> = Editor::new().map_err(terminal_failure)?;
-    let mut definition = definition();
-    editor.set_helper(Some(Commands(definition.clone())));
-    let history = history_path();
-    if let Some(path) = &history {
-        // The history file does not exist on first use.
-        let _ = editor.load_history(path);
-    }
-    let editor = Arc::new(Mutex::new(editor));
-    say(concat!(
-        "quicraft ",
-        env!("QUICRAFT_VERSION"),
-        ": type `help` for commands, Ctrl-D to exit"
-    ));
-    loop {
-        let line = match ask(&editor, "quicraft> ").await {
-            Ok(line) => line,
-            Err(ReadlineError::Interrupted) => continue,
-            Err(ReadlineError::Eof) => break,
-            Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                say("invalid UTF-8: type raw bytes as escapes, such as \"\\xff\"");
-                continue;
-            }
-            Err(error) => return Err(terminal_failure(error)),
-        };
-        // Adding to the history can fail on a full disk. Run the line anyway.
-        let _ = editor.lock().add_history_entry(&line);
-        match parse(line.as_bytes(), &mut definition) {
-            Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
-            Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                let command = match command {
-                    DataCommand::Txn(args) if args.is_typed() => {
-                        typed(&editor).await.map(|txn| DataCommand::Txn(args.typed(txn)))
-                    }
-                    other => Some(other),
-                };
-                if let Some(command) = command {
-                    timed(command, client, &of_line(output, format)).await;
-                }
-            }
-            Ok(None) => {}
-            Err(failure) => say(text::line(&failure.to_string())),
+fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
+    Box::pin(async move {
+        let mut editor: Editor<Commands, FileHistory> = Editor::new().map_err(terminal_failure)?;
+        let mut definition = definition();
+        editor.set_helper(Some(Commands(definition.clone())));
+        let history = history_path();
+        if let Some(path) = &history {
+            // The history file does not exist on first use.
+            let _ = editor.load_history(path);
         }
-    }
-    if let Some(path) = &history {
-        let _ = editor.lock().save_history(path);
-    }
-    Ok(())
+        let editor = Arc::new(Mutex::new(editor));
+        say(concat!(
+            "quicraft ",
+            env!("QUICRAFT_VERSION"),
+            ": type `help` for commands, Ctrl-D to exit"
+        ));
+        loop {
+            let line = match ask(&editor, "quicraft> ").await {
+                Ok(line) => line,
+                Err(ReadlineError::Interrupted) => continue,
+                Err(ReadlineError::Eof) => break,
+                Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
+                    say("invalid UTF-8: type raw bytes as escapes, such as \"\\xff\"");
+                    continue;
+                }
+                Err(error) => return Err(terminal_failure(error)),
+            };
+            // Adding to the history can fail on a full disk. Run the line anyway.
+            let _ = editor.lock().add_history_entry(&line);
+            match parse(line.as_bytes(), &mut definition) {
+                Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
+                Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
+                    let command = match command {
+                        DataCommand::Txn(args) if args.is_typed() => {
+                            typed(&editor).await.map(|txn| DataCommand::Txn(args.typed(txn)))
+                        }
+                        other => Some(other),
+                    };
+                    if let Some(command) = command {
+                        timed(command, client, &of_line(output, format)).await;
+                    }
+                }
+                Ok(None) => {}
+                Err(failure) => say(text::line(&failure.to_string())),
+            }
+        }
+        if let Some(path) = &history {
+            let _ = editor.lock().save_history(path);
+        }
+        Ok(())
+    })
 }
 
 type Terminal = Arc<Mutex<Editor<Commands, FileHistory>>>;

@@ -26,6 +26,7 @@ use crate::cli::tools::{
 };
 use crate::client::{Client, Error, Lock};
 use crate::config::LEASE_TIME;
+use crate::task::LocalBoxed;
 
 /// Arguments of `quicraft lock`.
 #[derive(Clone, Debug, Args)]
@@ -88,38 +89,40 @@ pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
 
 /// Campaigns for leadership, holds it, and then resigns. While waiting, reports the current holder.
 /// If `now` is set, fails instead of waiting.
-async fn lead(
-    name: &OsString,
-    value: &[u8],
+fn lead<'a>(
+    name: &'a OsString,
+    value: &'a [u8],
     now: bool,
-    under: &UnderArgs,
-    client: &Client,
-    output: &Output,
-) -> Result<u8> {
-    let client = client.with_lock_ttl(under.ttl);
-    let mut signals = Signals::new()?;
-    let bytes = name.as_bytes();
-    let taken = async {
-        match now {
-            true => client.try_elect(bytes, value).await,
-            false => client.elect(bytes, value).await.map(Some),
+    under: &'a UnderArgs,
+    client: &'a Client,
+    output: &'a Output,
+) -> LocalBoxed<'a, Result<u8>> {
+    Box::pin(async move {
+        let client = client.with_lock_ttl(under.ttl);
+        let mut signals = Signals::new()?;
+        let bytes = name.as_bytes();
+        let taken = async {
+            match now {
+                true => client.try_elect(bytes, value).await,
+                false => client.elect(bytes, value).await.map(Some),
+            }
+        };
+        let taken = tokio::select! {
+            taken = taken => taken?,
+            () = signals.next() => return Err(Failure::interrupted()),
+            never = holder::tell(&client, bytes) => match never {},
+        };
+        let Some(lock) = taken else {
+            return Err(Failure::new(8, holder::refusal(&client, bytes).await));
+        };
+        let done = hold(&lock, (name, under), &mut signals, output).await;
+        if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
+            say(format_args!(
+                "cannot release the lock, so it stays held until its TTL expires: {error}"
+            ));
         }
-    };
-    let taken = tokio::select! {
-        taken = taken => taken?,
-        () = signals.next() => return Err(Failure::interrupted()),
-        never = holder::tell(&client, bytes) => match never {},
-    };
-    let Some(lock) = taken else {
-        return Err(Failure::new(8, holder::refusal(&client, bytes).await));
-    };
-    let done = hold(&lock, (name, under), &mut signals, output).await;
-    if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
-        say(format_args!(
-            "cannot release the lock, so it stays held until its TTL expires: {error}"
-        ));
-    }
-    done
+        done
+    })
 }
 
 async fn observe(election: &OsString, client: &Client, output: &Output) -> Result<u8> {

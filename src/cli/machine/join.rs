@@ -17,49 +17,56 @@ use crate::node;
 use crate::proto::address::check_address;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
 use crate::server::{self, Admitted, Asked, Known, Member, Overview, Phase, Settings, Waiting};
+use crate::task::LocalBoxed;
 
 /// Joins the cluster through `via` and creates the data directory, unless already a member.
-pub(crate) async fn join(settings: &Settings, via: Option<String>, rejoins: bool) -> Result {
-    let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
-    let is_foreign = has_foreign_data(settings, &endpoints).await?;
-    if is_foreign && !rejoins {
-        let at = endpoints.concat();
-        let text = format!(
-            "{} contains data that does not belong to the cluster at {at}: it is from another \
+pub(crate) fn join(
+    settings: &Settings,
+    via: Option<String>,
+    rejoins: bool,
+) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
+        let is_foreign = has_foreign_data(settings, &endpoints).await?;
+        if is_foreign && !rejoins {
+            let at = endpoints.concat();
+            let text = format!(
+                "{} contains data that does not belong to the cluster at {at}: it is from another \
              cluster or from a former membership of this node. To join and move that data aside, \
              run `quicraft node --join {at} --rejoin`. If clients wrote to it, save their keys \
              first with `quicraft export`",
-            settings.data.display()
-        );
-        return Err(Failure::new(EXIT_NO_PLACE, text));
-    }
-    let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
-        info!("{} is already a member; starting with its existing data", settings.name);
-        return Ok(());
-    };
-    if endpoints.is_empty() {
-        return Err(Failure::usage(
-            "--rejoin requires --join HOST:PORT, or the other members listed in [[members]]",
-        ));
-    }
-    for own in settings.members.iter().filter(|member| member.name == settings.name) {
-        for address in [&own.peer_address, &own.client_address] {
-            if check_address(address).is_err() {
-                return Err(Failure::usage(format!(
-                    "cannot join with the address {address}, which other nodes cannot connect to: \
-                     set a reachable address in this node's [[members]] entry"
-                )));
-            }
+                settings.data.display()
+            );
+            return Err(Failure::new(EXIT_NO_PLACE, text));
         }
-        try_addresses(settings, own, &endpoints).await?;
-    }
-    let give_up = Instant::now() + PATIENCE;
-    let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
-    let admitted = admitted.map_err(refused)?;
-    let id = admitted.id;
-    server::init_joined(settings, &node, admitted)?;
-    info!("joined the cluster as member {id}");
-    Ok(())
+        let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
+            info!("{} is already a member; starting with its existing data", settings.name);
+            return Ok(());
+        };
+        if endpoints.is_empty() {
+            return Err(Failure::usage(
+                "--rejoin requires --join HOST:PORT, or the other members listed in [[members]]",
+            ));
+        }
+        for own in settings.members.iter().filter(|member| member.name == settings.name) {
+            for address in [&own.peer_address, &own.client_address] {
+                if check_address(address).is_err() {
+                    return Err(Failure::usage(format!(
+                        "cannot join with the address {address}, which other nodes cannot connect to: \
+                     set a reachable address in this node's [[members]] entry"
+                    )));
+                }
+            }
+            try_addresses(settings, own, &endpoints).await?;
+        }
+        let give_up = Instant::now() + PATIENCE;
+        let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
+        let admitted = admitted.map_err(refused)?;
+        let id = admitted.id;
+        server::init_joined(settings, &node, admitted)?;
+        info!("joined the cluster as member {id}");
+        Ok(())
+    })
 }
 
 fn refused(error: ClientError) -> Failure {
@@ -158,45 +165,47 @@ pub(crate) async fn check_single(settings: &Settings) -> Result {
 
 /// Checks that the configured members do not already form a running cluster. Bootstrapping a second
 /// one would split the clients' writes between two clusters.
-pub(crate) async fn may_found(settings: &Settings) -> Result {
-    if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
-        // The node already has data, so nothing will be bootstrapped.
-        return Ok(());
-    }
-    check_alone(settings)?;
-    let others = others(settings);
-    if others.is_empty() {
-        return Ok(());
-    }
-    let client = match look(settings, others).await {
-        Ok(client) => client,
-        Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
-        Err(_) => return Ok(()),
-    };
-    let (members, leader) = (client.members(), client.leader());
-    let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
-    client.close().await;
-    let others = members.iter().filter(|member| member.name != settings.name);
-    match others.max_by_key(|member| leader == Some(member.id)) {
-        Some(member) if is_founded => {
-            let at = &member.client_address;
-            let is_member = members.iter().any(|member| member.name == settings.name);
-            let next = match is_member {
-                true => format!(
-                    "it already has a member named {}; if that is this node and it has lost its \
-                     data, start it with `quicraft node --rejoin`",
-                    settings.name
-                ),
-                false => format!("to join it, run `quicraft node --join {at}`"),
-            };
-            Err(Failure::refused(format!(
-                "refusing to bootstrap a new cluster, because {} at {at} is a member of a running \
-                 one: {next}",
-                member.name
-            )))
+pub(crate) fn may_found(settings: &Settings) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+            // The node already has data, so nothing will be bootstrapped.
+            return Ok(());
         }
-        Some(_) | None => Ok(()),
-    }
+        check_alone(settings)?;
+        let others = others(settings);
+        if others.is_empty() {
+            return Ok(());
+        }
+        let client = match look(settings, others).await {
+            Ok(client) => client,
+            Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
+            Err(_) => return Ok(()),
+        };
+        let (members, leader) = (client.members(), client.leader());
+        let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
+        client.close().await;
+        let others = members.iter().filter(|member| member.name != settings.name);
+        match others.max_by_key(|member| leader == Some(member.id)) {
+            Some(member) if is_founded => {
+                let at = &member.client_address;
+                let is_member = members.iter().any(|member| member.name == settings.name);
+                let next = match is_member {
+                    true => format!(
+                        "it already has a member named {}; if that is this node and it has lost its \
+                     data, start it with `quicraft node --rejoin`",
+                        settings.name
+                    ),
+                    false => format!("to join it, run `quicraft node --join {at}`"),
+                };
+                Err(Failure::refused(format!(
+                    "refusing to bootstrap a new cluster, because {} at {at} is a member of a running \
+                 one: {next}",
+                    member.name
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    })
 }
 
 /// Only the node with ID 1 may bootstrap alone. Any other node would create a second cluster.
@@ -214,24 +223,26 @@ fn check_alone(settings: &Settings) -> Result {
 /// Initializes a node that has no data: joins if another configured node has a leader, and
 /// bootstraps otherwise. If the other nodes have meanwhile bootstrapped without it, they reject it,
 /// and [`join_late`] makes it a member.
-pub(crate) async fn init_or_join(settings: &Settings) -> Result {
-    if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
-        return Ok(());
-    }
-    check_alone(settings)?;
-    if has_leader(settings).await {
-        return join(settings, None, true).await;
-    }
-    match server::init(settings) {
-        // An earlier join is unfinished, and that cluster may return soon, so do not bootstrap.
-        Err(server::Error::Joining(_)) => return join(settings, None, true).await,
-        made => made?,
-    }
-    info!(
-        "no node has a leader; {} is bootstrapping a new cluster as an initial member",
-        settings.name
-    );
-    Ok(())
+pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+            return Ok(());
+        }
+        check_alone(settings)?;
+        if has_leader(settings).await {
+            return join(settings, None, true).await;
+        }
+        match server::init(settings) {
+            // An earlier join is unfinished, and that cluster may return soon, so do not bootstrap.
+            Err(server::Error::Joining(_)) => return join(settings, None, true).await,
+            made => made?,
+        }
+        info!(
+            "no node has a leader; {} is bootstrapping a new cluster as an initial member",
+            settings.name
+        );
+        Ok(())
+    })
 }
 
 /// Recovers an `--init-or-join` node that the other nodes rejected, or whose interrupted start left

@@ -30,6 +30,7 @@ use crate::config::Config;
 use crate::disk::{BUS_ERROR, explain_bus_errors};
 use crate::server::{self, Ended, Overview, Phase, Settings};
 use crate::task;
+use crate::task::LocalBoxed;
 use crate::{api, diagnostics};
 
 /// Run a single node
@@ -190,15 +191,21 @@ fn about(config: &Config) -> diagnostics::About {
 
 /// Bootstraps or joins as the flags request, then checks that this member is not already running
 /// elsewhere.
-async fn make_data(settings: &Settings, args: &NodeArgs, overview: &Overview) -> Result {
-    if args.init_or_join {
-        overview.activity().enter(Phase::Joining);
-        join::init_or_join(settings).await?;
-    } else if args.join.is_some() || args.rejoin {
-        overview.activity().enter(Phase::Joining);
-        join::join(settings, args.join.clone(), args.rejoin).await?;
-    }
-    join::check_single(settings).await
+fn make_data<'a>(
+    settings: &'a Settings,
+    args: &'a NodeArgs,
+    overview: &'a Overview,
+) -> LocalBoxed<'a, Result> {
+    Box::pin(async move {
+        if args.init_or_join {
+            overview.activity().enter(Phase::Joining);
+            join::init_or_join(settings).await?;
+        } else if args.join.is_some() || args.rejoin {
+            overview.activity().enter(Phase::Joining);
+            join::join(settings, args.join.clone(), args.rejoin).await?;
+        }
+        join::check_single(settings).await
+    })
 }
 
 /// Joins the cluster if requested, then runs the node, restarting it after each repair.

@@ -16,6 +16,7 @@ use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
 use crate::proto::greeting::Hello;
 use crate::proto::inspect::Inspect;
+use crate::task::Boxed;
 
 impl Client {
     /// Fetches the member list from the leader. [`Client::members`] may be stale.
@@ -47,21 +48,27 @@ impl Client {
     /// the certificate lacks the `admin` role. [`Error::Unknown`] or [`Error::Timeout`] if the
     /// change may or may not have been applied.
     pub async fn manage(&self, manage: &Manage) -> Result<u64, Error> {
-        let deadline = Instant::now() + self.timeout;
-        let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
-        let request =
-            Request { kind: FrameKind::Manage, to: To::Leader, bytes: 0, encode: &encode };
-        let mut attempts = Attempts::default();
-        let asked = retry::ask(&self.inner.routes, &request, &mut attempts);
-        match timeout_at(deadline, asked).await {
-            Ok(Ok(answered)) => match answered.first {
-                Answer::Managed(id) => Ok(id),
-                _ => Err(unexpected(answered.node_id, "a membership change")),
-            },
-            Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(attempts.timeout()),
-        }
+        self.send_change(manage).await
+    }
+
+    fn send_change<'a>(&'a self, manage: &'a Manage) -> Boxed<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.timeout;
+            let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
+            let request =
+                Request { kind: FrameKind::Manage, to: To::Leader, bytes: 0, encode: &encode };
+            let mut attempts = Attempts::default();
+            let asked = retry::ask(&self.inner.routes, &request, &mut attempts);
+            match timeout_at(deadline, asked).await {
+                Ok(Ok(answered)) => match answered.first {
+                    Answer::Managed(id) => Ok(id),
+                    _ => Err(unexpected(answered.node_id, "a membership change")),
+                },
+                Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
+                Ok(Err(error)) => Err(error),
+                Err(_) => Err(attempts.timeout()),
+            }
+        })
     }
 
     /// Overrides a node's log level for the duration `time`, either for all log targets or for

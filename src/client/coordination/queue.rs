@@ -22,6 +22,7 @@ use crate::client::{
     key, range,
 };
 use crate::proto::queue::Queue;
+use crate::task::Boxed;
 
 /// One client's entry in a wait queue.
 #[derive(Debug)]
@@ -40,45 +41,49 @@ pub(in crate::client) struct Place {
 impl Place {
     /// Joins a queue and waits to reach its head. Fails only if the client cannot join initially,
     /// or if an error is permanent.
-    pub(in crate::client) async fn wait(
-        client: &Client,
-        name: &[u8],
-        value: &[u8],
-    ) -> Result<Place, Error> {
-        let mut has_waited = false;
-        loop {
-            let error = match Place::take(client, name, value).await {
-                Ok(place) => match place.turn().await {
-                    Ok(()) => return Ok(place),
-                    Err(error) => {
-                        has_waited = true;
-                        // Remove the old entry first, or the new entry would wait behind it.
-                        place.lease.close_for_certain().await;
-                        error
-                    }
-                },
-                Err(error) => error,
-            };
-            let may_pass = error.is_retryable() || !error.outcome_known();
-            if error != Error::Lost && !(has_waited && may_pass) {
-                return Err(error);
+    pub(in crate::client) fn wait<'a>(
+        client: &'a Client,
+        name: &'a [u8],
+        value: &'a [u8],
+    ) -> Boxed<'a, Result<Place, Error>> {
+        Box::pin(async move {
+            let mut has_waited = false;
+            loop {
+                let error = match Place::take(client, name, value).await {
+                    Ok(place) => match place.turn().await {
+                        Ok(()) => return Ok(place),
+                        Err(error) => {
+                            has_waited = true;
+                            // Remove the old entry first, or the new entry would wait behind it.
+                            place.lease.close_for_certain().await;
+                            error
+                        }
+                    },
+                    Err(error) => error,
+                };
+                let may_pass = error.is_retryable() || !error.outcome_known();
+                if error != Error::Lost && !(has_waited && may_pass) {
+                    return Err(error);
+                }
+                sleep(RETRY).await;
             }
-            sleep(RETRY).await;
-        }
+        })
     }
 
     /// Joins a queue only if the new entry would be at its head.
-    pub(in crate::client) async fn take_first(
-        client: &Client,
-        name: &[u8],
-        value: &[u8],
-    ) -> Result<Option<Place>, Error> {
-        let place = Place::take(client, name, value).await?;
-        if place.before().await?.0.is_none() {
-            return Ok(Some(place));
-        }
-        place.lease.close().await?;
-        Ok(None)
+    pub(in crate::client) fn take_first<'a>(
+        client: &'a Client,
+        name: &'a [u8],
+        value: &'a [u8],
+    ) -> Boxed<'a, Result<Option<Place>, Error>> {
+        Box::pin(async move {
+            let place = Place::take(client, name, value).await?;
+            if place.before().await?.0.is_none() {
+                return Ok(Some(place));
+            }
+            place.lease.close().await?;
+            Ok(None)
+        })
     }
 
     /// Appends an entry to a queue.
@@ -132,25 +137,27 @@ impl Place {
     }
 
     /// Completes when this entry's key is deleted or its lease is lost.
-    pub(in crate::client) async fn lost(&self) {
-        let own = key(&*self.key);
-        let has_lease = own.lease(Relation::Equal, self.lease.id());
-        let look = Txn::new().when(self.condition()).when(has_lease).then(own.get());
-        let removed = async {
-            loop {
-                match self.client.transact(&look).await {
-                    Ok(found) if found.succeeded => {
-                        change(&self.client, &own, found.revision).await;
+    pub(in crate::client) fn lost(&self) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            let own = key(&*self.key);
+            let has_lease = own.lease(Relation::Equal, self.lease.id());
+            let look = Txn::new().when(self.condition()).when(has_lease).then(own.get());
+            let removed = async {
+                loop {
+                    match self.client.transact(&look).await {
+                        Ok(found) if found.succeeded => {
+                            change(&self.client, &own, found.revision).await;
+                        }
+                        Err(error) if error.is_retryable() => sleep(RETRY).await,
+                        Ok(_) | Err(_) => return,
                     }
-                    Err(error) if error.is_retryable() => sleep(RETRY).await,
-                    Ok(_) | Err(_) => return,
                 }
+            };
+            tokio::select! {
+                () = removed => {}
+                () = self.lease.lost() => {}
             }
-        };
-        tokio::select! {
-            () = removed => {}
-            () = self.lease.lost() => {}
-        }
+        })
     }
 
     /// A transaction condition that holds while this entry exists.
@@ -160,20 +167,22 @@ impl Place {
 }
 
 /// Returns the entry at the head of a queue, and the revision at which the queue was read.
-pub(in crate::client) async fn holder(
-    client: &Client,
-    name: &[u8],
-) -> Result<(Option<Row>, Revision), Error> {
-    let queue = Queue::of(name);
-    let done = client.txn().then(first(&queue)).commit().await?;
-    match done.rows(0).first() {
-        Some(row) if !is_place(&queue, row) => {}
-        first => return Ok((first.cloned(), done.revision)),
-    }
-    let (places, at) = places(client, &queue).await?;
-    let Some(first) = places.first() else { return Ok((None, at)) };
-    let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
-    Ok((done.rows(0).first().cloned(), at))
+pub(in crate::client) fn holder<'a>(
+    client: &'a Client,
+    name: &'a [u8],
+) -> Boxed<'a, Result<(Option<Row>, Revision), Error>> {
+    Box::pin(async move {
+        let queue = Queue::of(name);
+        let done = client.txn().then(first(&queue)).commit().await?;
+        match done.rows(0).first() {
+            Some(row) if !is_place(&queue, row) => {}
+            first => return Ok((first.cloned(), done.revision)),
+        }
+        let (places, at) = places(client, &queue).await?;
+        let Some(first) = places.first() else { return Ok((None, at)) };
+        let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
+        Ok((done.rows(0).first().cloned(), at))
+    })
 }
 
 /// Returns all entries in queue order, without values, and the revision at which they were read.
@@ -206,13 +215,19 @@ pub(in crate::client) fn all_keys(queue: &Queue) -> Keys {
 
 /// Waits for a change to `keys` after a revision. May return spuriously, so the caller must
 /// recheck.
-pub(in crate::client) async fn change(client: &Client, keys: &Keys, after: Revision) {
-    let hasty = client.with_timeout(client.timeout().min(PATIENCE));
-    match hasty.watch(keys.clone()).since(after + 1).start().await {
-        // Treat an error like a change: the caller rechecks.
-        Ok(mut changes) => drop(changes.next().await),
-        Err(_) => sleep(POLL).await,
-    }
+pub(in crate::client) fn change<'a>(
+    client: &'a Client,
+    keys: &'a Keys,
+    after: Revision,
+) -> Boxed<'a, ()> {
+    Box::pin(async move {
+        let hasty = client.with_timeout(client.timeout().min(PATIENCE));
+        match hasty.watch(keys.clone()).since(after + 1).start().await {
+            // Treat an error like a change: the caller rechecks.
+            Ok(mut changes) => drop(changes.next().await),
+            Err(_) => sleep(POLL).await,
+        }
+    })
 }
 
 /// The delay between retries while the cluster is unavailable.

@@ -15,6 +15,7 @@ use crate::client::{Client, Error, LeaseId, LeaseInfo, Revision};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
 use crate::proto::lease::{LeaseReply, LeaseRequest};
+use crate::task::Boxed;
 
 /// The low-level lease API, returned by [`Client::leases`].
 #[derive(Clone, Copy, Debug)]
@@ -43,17 +44,19 @@ impl Client {
         self.revision_of(ago, false).await
     }
 
-    async fn revision_of(&self, ago: Duration, is_by_clock: bool) -> Result<Revision, Error> {
-        let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-        let take = |reply| revision_then(reply, is_by_clock);
-        match self.leases().look(LeaseRequest::Ago { ms }, take).await {
-            // Older nodes do not support `Ago`, so fall back to the less accurate `RevisionAt`.
-            Err(Error::Invalid { .. }) => {
-                let time_ms = since_1970_ms(SystemTime::now()).saturating_sub(ms);
-                self.leases().look(LeaseRequest::RevisionAt { time_ms }, take).await?
+    fn revision_of(&self, ago: Duration, is_by_clock: bool) -> Boxed<'_, Result<Revision, Error>> {
+        Box::pin(async move {
+            let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
+            let take = |reply| revision_then(reply, is_by_clock);
+            match self.leases().look(LeaseRequest::Ago { ms }, take).await {
+                // Older nodes do not support `Ago`, so fall back to the less accurate `RevisionAt`.
+                Err(Error::Invalid { .. }) => {
+                    let time_ms = since_1970_ms(SystemTime::now()).saturating_sub(ms);
+                    self.leases().look(LeaseRequest::RevisionAt { time_ms }, take).await?
+                }
+                answered => answered?,
             }
-            answered => answered?,
-        }
+        })
     }
 
     /// Returns the low-level lease API. For automatic keep-alives, use [`Client::lease`].

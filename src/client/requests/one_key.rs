@@ -21,6 +21,7 @@ use crate::client::data::rows::{Row, Value};
 use crate::client::data::steps::{Action, Put, Txn, attached, own};
 use crate::client::{Client, Condition, Error, Keys, LeaseId, Revision, check_key, key};
 use crate::proto::txn::NewLease;
+use crate::task::Boxed;
 
 /// A builder for a single-key write, created by [`Client::write`].
 #[derive(Clone, Debug)]
@@ -75,7 +76,7 @@ impl Client {
     }
 }
 
-impl Write<'_> {
+impl<'a> Write<'a> {
     /// Writes only if the key does not exist.
     pub fn if_absent(self) -> Self {
         self.when(Keys::is_missing)
@@ -171,20 +172,22 @@ impl Write<'_> {
     }
 
     /// Executes the action in a transaction that is guarded by the conditions.
-    async fn commit(self, action: Action) -> Result<(Transacted, Vec<LeaseId>), Error> {
-        check_key(&self.key)?;
-        let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
-        if !txn.conditions.is_empty() {
-            txn = txn.otherwise(key(self.key).get());
-        }
-        let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
-        match done.succeeded {
-            true => Ok((done, leases)),
-            false => {
-                let found = done.rows(0).first().cloned().map(Value::from);
-                Err(Error::ConditionFailed { found })
+    fn commit(self, action: Action) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
+        Box::pin(async move {
+            check_key(&self.key)?;
+            let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
+            if !txn.conditions.is_empty() {
+                txn = txn.otherwise(key(self.key).get());
             }
-        }
+            let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
+            match done.succeeded {
+                true => Ok((done, leases)),
+                false => {
+                    let found = done.rows(0).first().cloned().map(Value::from);
+                    Err(Error::ConditionFailed { found })
+                }
+            }
+        })
     }
 }
 

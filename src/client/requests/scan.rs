@@ -23,6 +23,7 @@ use crate::client::{Client, Error, Row, prefix_end};
 use crate::proto::client::{Consistency, Scan, ScanMode};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::txn::{Filter, Sort};
+use crate::task::Boxed;
 
 /// The range and options of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,15 +117,17 @@ impl Client {
     }
 
     /// Starts a scan in key order.
-    async fn begin_scan(&self, request: ScanRequest) -> Result<ScanStream, Error> {
-        let mut source = Source::begin(self.clone(), request).await?;
-        let (rows, end) = (std::mem::take(&mut source.rows), source.end);
-        Ok(ScanStream {
-            rows,
-            end,
-            reading: Source::reading(source),
-            is_given_up: false,
-            is_over: false,
+    fn begin_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
+        Box::pin(async move {
+            let mut source = Source::begin(self.clone(), request).await?;
+            let (rows, end) = (std::mem::take(&mut source.rows), source.end);
+            Ok(ScanStream {
+                rows,
+                end,
+                reading: Source::reading(source),
+                is_given_up: false,
+                is_over: false,
+            })
         })
     }
 }

@@ -15,6 +15,7 @@ use crate::client::Error;
 use crate::client::connections::answer::Answer;
 use crate::client::connections::replies::Replies;
 use crate::client::connections::retry::Answered;
+use crate::task::Boxed;
 
 /// A stream of the bytes of a snapshot file. Dropping it cancels the transfer.
 #[derive(Debug)]
@@ -71,16 +72,18 @@ impl SnapshotStream {
         }
     }
 
-    async fn answer(&mut self) -> Result<Answer, Error> {
-        if let Some(first) = self.first.take() {
-            return Ok(first);
-        }
-        match timeout(self.patience, self.rest.next()).await {
-            Ok(Ok(Some(answer))) => Ok(answer),
-            Ok(Ok(None)) => Err(broken("the snapshot was truncated")),
-            Ok(Err(failure)) => Err(broken(&failure.to_string())),
-            Err(_) => Err(broken("timed out waiting for the rest of the snapshot")),
-        }
+    fn answer(&mut self) -> Boxed<'_, Result<Answer, Error>> {
+        Box::pin(async move {
+            if let Some(first) = self.first.take() {
+                return Ok(first);
+            }
+            match timeout(self.patience, self.rest.next()).await {
+                Ok(Ok(Some(answer))) => Ok(answer),
+                Ok(Ok(None)) => Err(broken("the snapshot was truncated")),
+                Ok(Err(failure)) => Err(broken(&failure.to_string())),
+                Err(_) => Err(broken("timed out waiting for the rest of the snapshot")),
+            }
+        })
     }
 
     fn unexpected(&self, answer: &Answer) -> Error {

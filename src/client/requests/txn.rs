@@ -35,6 +35,7 @@ use crate::proto::client::{Consistency, Query};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
 use crate::proto::txn::{self, NewLease, Step};
+use crate::task::Boxed;
 
 /// A transaction builder, created by [`Client::txn`].
 #[derive(Clone, Debug)]
@@ -60,20 +61,22 @@ impl Client {
     }
 
     /// Commits a transaction. Also returns the IDs of its per-key TTL leases, in step order.
-    pub(in crate::client) async fn transact_at(
-        &self,
-        txn: &Txn,
+    pub(in crate::client) fn transact_at<'a>(
+        &'a self,
+        txn: &'a Txn,
         to: To,
-    ) -> Result<(Transacted, Vec<LeaseId>), Error> {
-        txn.check()?;
-        if txn.wire().is_read_only() {
-            return Ok((self.query(txn, to).await?, Vec::new()));
-        }
-        if to != To::Leader {
-            let reason = "a local transaction cannot write".to_owned();
-            return Err(Error::Invalid { reason });
-        }
-        self.transact_making(txn).await
+    ) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
+        Box::pin(async move {
+            txn.check()?;
+            if txn.wire().is_read_only() {
+                return Ok((self.query(txn, to).await?, Vec::new()));
+            }
+            if to != To::Leader {
+                let reason = "a local transaction cannot write".to_owned();
+                return Err(Error::Invalid { reason });
+            }
+            self.transact_making(txn).await
+        })
     }
 
     /// Commits a transaction that writes. Also returns the IDs of its per-key TTL leases, in step

@@ -7,31 +7,35 @@ use std::collections::VecDeque;
 
 use super::{ScanEnd, ScanRequest, ScanStream, broken};
 use crate::client::{Client, Error, Row, ScanMode, Sort};
+use crate::task::Boxed;
 
 /// Reads all rows, and returns a stream that yields them in the requested order.
-pub(super) async fn scan(client: &Client, request: ScanRequest) -> Result<ScanStream, Error> {
-    let ScanRequest { limit, reverse, sort, mode, .. } = request;
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let needs_values = sort == Sort::Value;
-    let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
-    let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
-    let mut stream = client.begin_scan(all).await?;
-    let (mut rows, mut count) = (Vec::new(), 0);
-    while let Some(row) = stream.next().await? {
-        rows.push(row);
-        count += 1;
-        if rows.len() >= limit.saturating_mul(2).max(ROWS_MIN) {
-            arrange(&mut rows, sort, reverse, limit);
+pub(super) fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
+    Box::pin(async move {
+        let ScanRequest { limit, reverse, sort, mode, .. } = request;
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let needs_values = sort == Sort::Value;
+        let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
+        let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
+        let mut stream = client.begin_scan(all).await?;
+        let (mut rows, mut count) = (Vec::new(), 0);
+        while let Some(row) = stream.next().await? {
+            rows.push(row);
+            count += 1;
+            if rows.len() >= limit.saturating_mul(2).max(ROWS_MIN) {
+                arrange(&mut rows, sort, reverse, limit);
+            }
         }
-    }
-    arrange(&mut rows, sort, reverse, limit);
-    if needs_values && mode == ScanMode::Keys {
-        rows.iter_mut().for_each(|row| row.value.clear());
-    }
-    let ScanEnd { revision, .. } = stream.end.ok_or_else(|| broken("the end marker is missing"))?;
-    stream.end = Some(ScanEnd { rows: rows.len() as u64, revision, more: count > rows.len() });
-    stream.rows = VecDeque::from(rows);
-    Ok(stream)
+        arrange(&mut rows, sort, reverse, limit);
+        if needs_values && mode == ScanMode::Keys {
+            rows.iter_mut().for_each(|row| row.value.clear());
+        }
+        let ScanEnd { revision, .. } =
+            stream.end.ok_or_else(|| broken("the end marker is missing"))?;
+        stream.end = Some(ScanEnd { rows: rows.len() as u64, revision, more: count > rows.len() });
+        stream.rows = VecDeque::from(rows);
+        Ok(stream)
+    })
 }
 
 /// Sorts the rows, breaking ties by key, and truncates them to `limit`.

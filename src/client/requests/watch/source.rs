@@ -16,6 +16,7 @@ use crate::client::data::rows::Change;
 use crate::client::{Error, Revision, unexpected};
 use crate::proto::client::Watch as WireWatch;
 use crate::proto::frame::FrameKind;
+use crate::task::Boxed;
 
 /// The state of a resumable watch.
 #[derive(Debug)]
@@ -47,33 +48,35 @@ impl Source {
     ///
     /// # Errors
     /// If no node accepts the watch within the client's timeout.
-    pub(super) async fn begin(watch: Watch) -> Result<Source, Error> {
-        let span = debug_span!("quicraft_watch", since = watch.since);
-        let mut source = Source {
-            next: watch.since.unwrap_or_default(),
-            told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
-            watch,
-            arrived: 0,
-            again: 0,
-            replies: None,
-            found: None,
-            failed: None,
-            gap: None,
-            backoff: Backoff::default(),
-            is_told: false,
-            span: span.clone(),
-        };
-        let begun = async {
-            if source.watch.has_present {
-                source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
+    pub(super) fn begin(watch: Watch) -> Boxed<'static, Result<Source, Error>> {
+        Box::pin(async move {
+            let span = debug_span!("quicraft_watch", since = watch.since);
+            let mut source = Source {
+                next: watch.since.unwrap_or_default(),
+                told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
+                watch,
+                arrived: 0,
+                again: 0,
+                replies: None,
+                found: None,
+                failed: None,
+                gap: None,
+                backoff: Backoff::default(),
+                is_told: false,
+                span: span.clone(),
+            };
+            let begun = async {
+                if source.watch.has_present {
+                    source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
+                }
+                source.ask().await
+            };
+            match begun.instrument(span).await {
+                Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
+                begun => begun?,
             }
-            source.ask().await
-        };
-        match begun.instrument(span).await {
-            Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
-            begun => begun?,
-        }
-        Ok(source)
+            Ok(source)
+        })
     }
 
     /// The revision to resume from. All changes before it have been received.
