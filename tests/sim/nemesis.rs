@@ -2,7 +2,7 @@
 //!
 //! Corruption that a node cannot recover from locally is injected into fewer than half of the
 //! nodes, and only into records that later ones attest to be durable, because a corrupt last write
-//! before a crash is indistinguishable from a torn one (`docs/promises.md`).
+//! before a crash is indistinguishable from a torn one (`docs/guarantees.md`).
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

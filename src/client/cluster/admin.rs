@@ -123,4 +123,4 @@ impl Client {
 const LEADER_POLL: Duration = Duration::from_millis(20);
 /// Points to the recovery guide, because no leader is ever elected if a majority of disks is lost.
 const LEADERLESS: &str = "no leader. If a majority cannot be restored, bootstrap a new cluster: \
-     docs/recover.md#the-disks-of-a-majority-are-lost";
+     docs/recover.md#permanent-loss-of-quorum";
