@@ -97,6 +97,8 @@ pub mod server;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod store;
 mod task;
+#[cfg(all(test, feature = "server"))]
+mod test_size;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod text;
 #[cfg_attr(not(interior), doc(hidden))]

@@ -7,6 +7,7 @@ use super::{Client, OPTIONS, Random};
 use crate::proto::command::Op;
 use crate::store::image::snapshot::Dir;
 use crate::store::{Checkpoint, Error, Pace, Store};
+use crate::test_size::test_size;
 
 /// Returns a multi-shard store of a few megabytes, its model, a checkpoint, and the snapshot bytes
 /// that the checkpoint must produce.
@@ -53,7 +54,7 @@ fn disturb(client: &mut Client, model: &mut Model, random: &mut Random, count: u
 
 #[test]
 fn a_file_holds_what_the_store_was_however_that_goes_on() {
-    for seed in 1..=5 {
+    for seed in 1..=test_size(1, 5) {
         let (mut random, dir) = (Random(seed), dir());
         let (mut client, mut model, checkpoint, expected) = begin(&mut random);
         let then = model.clone();

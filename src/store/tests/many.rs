@@ -11,14 +11,12 @@ use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::raft::Term;
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Adoption, Options, Pace, Range, Reader};
+use crate::test_size::test_size;
 
 /// Maps each key to its expected value and revision.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
 
-const OPERATIONS: u64 = 2_000_000;
 const KEYS: u64 = 20_000;
-/// The number of operations between memory compactions.
-const SWAP_EVERY: u64 = 150_000;
 
 fn key(random: &mut Random) -> Vec<u8> {
     // Some keys are much hotter than others.
@@ -120,6 +118,8 @@ fn swap(client: &mut Client, dir: &Dir) {
 
 #[test]
 fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside() {
+    let operations = test_size(200_000, 2_000_000_u64);
+    let compaction_interval = test_size(50_000, 150_000);
     let options = Options { part_bytes: 1 << 20, ..Options::new(128 << 20, 4) };
     let mut client = Client::of(super::newest(options));
     let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
@@ -140,9 +140,9 @@ fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside()
             });
         }
         let _ends = Ends(&done);
-        for count in 1..=OPERATIONS {
+        for count in 1..=operations {
             step(&mut client, &mut model, &mut random);
-            if count.is_multiple_of(SWAP_EVERY) {
+            if count.is_multiple_of(compaction_interval) {
                 swap(&mut client, &dir);
                 parts = parts.max(client.store.parts());
                 *current.lock().unwrap() = client.store.reader();
@@ -155,5 +155,5 @@ fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside()
     });
     assert!(parts > 4, "{parts} shards");
     assert_eq!(client.store.keys(), model.len() as u64);
-    assert!(followed.into_inner() > OPERATIONS / 100);
+    assert!(followed.into_inner() > operations / 100);
 }

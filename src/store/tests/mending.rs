@@ -10,6 +10,7 @@ use crate::proto::command::Revision;
 use crate::proto::peer::{FetchedKeys, KeyVersion};
 use crate::proto::{self, Malformed};
 use crate::store::{Mending, Store};
+use crate::test_size::test_size;
 
 /// Returns two stores with the same history, and the only snapshot of the sharded store.
 fn saved(random: &mut Random) -> (Twins, Place, PathBuf) {
@@ -67,7 +68,7 @@ fn mend(place: &Place, path: &Path, other: &Store, random: &mut Random) -> Store
 
 #[test]
 fn a_mended_store_tells_the_same_at_every_revision() {
-    for seed in 1..=8 {
+    for seed in 1..=test_size(2, 8) {
         let mut random = Random(seed);
         let (mut twins, place, path) = saved(&mut random);
         // The peer is ahead of the snapshot.

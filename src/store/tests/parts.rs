@@ -8,6 +8,7 @@ use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::{Change, Options, Range, Reader, Store};
+use crate::test_size::test_size;
 
 /// A sharded and an unsharded store that receive the same writes.
 pub(super) struct Twins {
@@ -37,7 +38,7 @@ impl Twins {
         let readers = [&self.divided, &self.whole].map(|it| it.store.reader());
         let (oldest, latest) = (readers[0].oldest(), readers[0].latest());
         assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
-        for _ in 0..10 {
+        for _ in 0..test_size(1, 10) {
             let at = oldest.plus(random.below(latest.0 - oldest.0 + 1));
             let (from, to) = (key(random), key(random));
             for range in ranges(&from, &to) {

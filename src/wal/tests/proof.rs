@@ -10,6 +10,7 @@ mod table;
 use self::table::{Row, Table};
 use super::*;
 use crate::disk::Fate;
+use crate::test_size::test_size;
 
 /// Whether a fault may have affected acknowledged records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +127,7 @@ impl Subject {
 fn flips(half: usize) -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
     for place in 0..subject.files.len() {
-        for at in (half..subject.bytes(place).len()).step_by(2) {
+        for at in (half..subject.bytes(place).len()).step_by(test_size(46, 2)) {
             let flip = if at % 3 == 0 { 0xff } else { 1 << (at % 8) };
             let touched = subject.touches(place, at..at + 1);
             let path = &subject.files[place].0;
@@ -142,7 +143,7 @@ fn flips(half: usize) -> Table {
 fn prefixes(half: usize) -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
     for (place, (path, written)) in subject.files.iter().enumerate() {
-        for length in (half..subject.bytes(place).len()).step_by(2) {
+        for length in (half..subject.bytes(place).len()).step_by(test_size(46, 2)) {
             let is_mark = path.ends_with("wal.mark");
             let touched =
                 if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };

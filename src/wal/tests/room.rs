@@ -4,6 +4,7 @@ use std::io;
 
 use super::*;
 use crate::disk::Fate;
+use crate::test_size::test_size;
 
 /// Limits the disk's capacity so that `bytes` remain free.
 fn leave(disk: &MemDisk, bytes: u64) {
@@ -269,7 +270,7 @@ impl Life {
 
 #[test]
 fn nothing_that_was_reported_is_lost_on_disks_that_are_full_now_and_then() {
-    for seed in 0..400 {
+    for seed in 0..test_size(80, 400) {
         let io = if seed % 2 == 0 { LogIo::Write } else { LogIo::Map };
         let (disk, rig) = Rig::memory(io);
         if seed % 4 < 2 {

@@ -19,9 +19,8 @@ use crate::proto::lease::LeaseId;
 use crate::proto::txn::Txn;
 use crate::store::snapshot::Dir;
 use crate::store::{Options, Range, Reader, Row, StepResult, Store, Transacted, Versioned};
+use crate::test_size::test_size;
 
-/// The default number of commands. The environment variable `MODEL_COMMANDS` overrides it.
-const COMMANDS: u64 = if cfg!(debug_assertions) { 40_000 } else { 1_000_000 };
 /// The number of commands between restarts.
 const RESTART_EVERY: u64 = 20_000;
 /// The number of commands between full comparisons with the model.
@@ -54,7 +53,8 @@ struct Run<'a> {
 #[test]
 fn millions_of_commands_of_every_kind_are_like_plain_maps() {
     let asked = std::env::var("MODEL_COMMANDS").ok();
-    let commands = asked.map_or(COMMANDS, |count| count.parse().expect("a number"));
+    let commands =
+        asked.map_or(test_size(40_000, 1_000_000), |count| count.parse().expect("a number"));
     let matter = Matter::new();
     let mut chance = Chance::new(31, &matter);
     let options = Options { part_bytes: 4 << 10, ..OPTIONS };

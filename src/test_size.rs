@@ -1,0 +1,8 @@
+//! The size of randomized and exhaustive unit tests.
+//!
+//! `.ci/run` repeats the tests that use this module with `FULL_TESTS=1`.
+
+/// Returns `full` in an optimized build or if `FULL_TESTS` is set, and `quick` otherwise.
+pub(crate) fn test_size<T>(quick: T, full: T) -> T {
+    if !cfg!(debug_assertions) || std::env::var_os("FULL_TESTS").is_some() { full } else { quick }
+}
