@@ -1,12 +1,12 @@
-//! Names the commit that a program is built from: `QUICRAFT_VERSION` is `0.1.0 (27ed185)`, and
-//! `0.1.0 (27ed185, changed)` if the source has changed since. Without a known commit it is `0.1.0`.
+//! Sets `QUICRAFT_VERSION` to the version and commit of the build: `0.1.0 (27ed185)`, or
+//! `0.1.0 (27ed185, changed)` with uncommitted changes, or `0.1.0` if the commit is unknown.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 fn main() {
-    // A new commit alone builds nothing again: the program is the same.
+    // Watch only the sources: a new commit alone does not change the binary, so it is not rebuilt.
     for path in SOURCE.iter().chain(&["build.rs"]) {
         watch(Path::new(path));
     }
@@ -15,7 +15,7 @@ fn main() {
     println!("cargo::rustc-env=QUICRAFT_VERSION={version}{}", commit.unwrap_or_default());
 }
 
-/// Lets Cargo run this again when a file changes, but for those of tests.
+/// Makes Cargo rerun this script when a file under `path` changes, except for test files.
 fn watch(path: &Path) {
     if path.ends_with("tests") || path.ends_with("tests.rs") {
         return;
@@ -26,7 +26,7 @@ fn watch(path: &Path) {
     }
 }
 
-/// `cargo package` writes it down.
+/// Reads the commit that `cargo package` recorded.
 fn packaged() -> Option<String> {
     let told = fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let (_, rest) = told.split_once("\"sha1\": \"")?;
@@ -34,16 +34,16 @@ fn packaged() -> Option<String> {
 }
 
 fn checked_out() -> Option<String> {
-    // Otherwise the commit would be one of a project around this.
+    // Without its own `.git`, the commit would belong to an enclosing repository.
     Path::new(".git").exists().then_some(())?;
     let commit = git(&["rev-parse", &format!("--short={DIGITS}"), "HEAD"])?;
     let changed = git(&[&["status", "--porcelain", "--"], SOURCE].concat())?;
     Some(if changed.is_empty() { commit } else { format!("{commit}, changed") })
 }
 
-/// What git prints; `None` if it is not there or fails.
+/// Runs git and returns its output; `None` if git is not installed or fails.
 fn git(args: &[&str]) -> Option<String> {
-    // Another git may be at work.
+    // Do not take optional locks, because another git process may be running.
     let mut git = Command::new("git");
     let output = git.env("GIT_OPTIONAL_LOCKS", "0").args(args).output().ok()?;
     if !output.status.success() {
@@ -52,6 +52,6 @@ fn git(args: &[&str]) -> Option<String> {
     String::from_utf8(output.stdout).ok().map(|text| text.trim().to_owned())
 }
 
-/// What the program is made of.
+/// The files and directories from which the binary is built.
 const SOURCE: &[&str] = &["src", "docs/metrics.md", "node.toml", "Cargo.toml", "Cargo.lock"];
 const DIGITS: usize = 7;

@@ -19,7 +19,7 @@ use super::{PATIENCE, QUICRAFT, without_variables};
 pub const START: &str = "cargo run --release -- cluster";
 const NODES: u16 = 3;
 
-/// The contents of all fenced blocks of a language.
+/// Returns the lines of every fenced code block tagged with `language`.
 pub fn blocks<'a>(document: &'a str, language: &str) -> Vec<Vec<&'a str>> {
     let mut blocks = Vec::new();
     let mut lines = document.lines();
@@ -96,14 +96,14 @@ pub fn shell(dir: &Path, line: &str) -> Command {
     command
 }
 
-/// Runs a line of a document. Returns whether it succeeded, and its output.
+/// Runs a command line from a document. Returns whether it succeeded, and its output.
 pub fn run(dir: &Path, line: &str) -> (bool, String) {
     // Interleave standard error with standard output, as on a terminal.
     let output = shell(dir, &format!("exec 2>&1\n{line}")).output().unwrap();
     (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Runs a line until it succeeds, and returns its output.
+/// Retries a command line until it succeeds and its output is accepted, then returns the output.
 pub fn run_until(dir: &Path, line: &str, fits: impl Fn(&str) -> bool) -> String {
     // Success may depend on several events, each with its own timeout.
     let deadline = Instant::now() + 2 * PATIENCE;
@@ -169,7 +169,7 @@ fn steps<'a>(transcript: &[&'a str]) -> Vec<Step<'a>> {
     steps
 }
 
-/// Runs one transcript.
+/// Runs a transcript and checks that each command succeeds with the documented output.
 pub fn follow(dir: &Path, transcript: &[&str]) {
     for Step { command, shown } in steps(transcript) {
         let (done, output) = run(dir, &command);
@@ -177,7 +177,7 @@ pub fn follow(dir: &Path, transcript: &[&str]) {
         if !shown.is_empty() {
             let same = output.lines().count() == shown.len()
                 && output.lines().zip(&shown).all(|(is, shown)| is_like(is, shown));
-            assert!(same, "{command}: the document shows {shown:?}, but it is {output:?}");
+            assert!(same, "{command}: the document shows {shown:?}, but got {output:?}");
         }
     }
 }

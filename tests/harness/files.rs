@@ -1,9 +1,9 @@
-//! The files of a folder, and the modules in them.
+//! Lists source files and maps them to module paths.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Every file below `folder` with this extension, sorted.
+/// Returns every file under `dir` that has the given extension, recursively and sorted.
 pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{folder:?}: {error}"));
@@ -19,7 +19,7 @@ pub(crate) fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The path of the module in a file: `node/open.rs` is `node::open`, `node/mod.rs` is `node`.
+/// Returns the module path of a file: `node/open.rs` is `node::open`, `node/mod.rs` is `node`.
 pub(crate) fn module(name: &str) -> Vec<String> {
     let mut parts: Vec<String> =
         name.trim_end_matches(".rs").split('/').map(str::to_owned).collect();

@@ -1,5 +1,5 @@
-//! Clients that flood a node: they read no answers, and complete no request or handshake. Each has
-//! a certificate that may only read, or none at all.
+//! Clients that flood a node: they never read responses, or never complete their requests or
+//! handshakes. Each client has a read-only certificate or no certificate.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 use super::Cluster;
 
-/// A client with a certificate that may only read.
+/// A misbehaving client with a read-only certificate.
 pub struct Hostile {
     credentials: Credentials,
     endpoint: Endpoint,
@@ -24,11 +24,11 @@ pub struct Hostile {
     name: String,
 }
 
-/// A stream that is kept open.
+/// Both halves of a QUIC stream, held to keep the stream open.
 pub type Stream = (SendStream, RecvStream);
 
 impl Hostile {
-    /// A new principal that attacks node `i`.
+    /// Issues a certificate for a new principal, and creates a client that targets node `i`.
     pub fn new(cluster: &Cluster, principal: &str, i: usize) -> Hostile {
         let certs = cluster.path("certs");
         let authority = Authority::load(&certs).unwrap();
@@ -41,15 +41,15 @@ impl Hostile {
         }
     }
 
-    /// One more connection.
+    /// Opens another connection to the node.
     pub async fn connect(&self) -> Result<Connection, quicraft::quic::Error> {
         let (endpoint, credentials) = (&self.endpoint, &self.credentials);
         dial(endpoint, self.address, &self.name, credentials, PortKind::Client).await
     }
 
-    /// Sends questions on so many streams of so many connections, and reads no answer. The first
-    /// stream of a connection shares requests, so long values use the others. A node that no longer
-    /// reads takes no more bytes, so this returns at once.
+    /// Sends `requests` on each stream of each connection, and never reads a response. Large values
+    /// use the later streams, because the first stream of a connection is shared between requests.
+    /// Writes run in the background, because they block once the node stops reading.
     pub async fn ask(&self, connections: usize, streams: usize, questions: &[u8]) -> Flood {
         let (mut flood, questions) = (Flood::default(), Arc::<[u8]>::from(questions));
         for _ in 0..connections {
@@ -58,7 +58,7 @@ impl Hostile {
                 let (mut send, receive) = connection.open_bi().await.unwrap();
                 let questions = Arc::clone(&questions);
                 flood.streams.push(tokio::spawn(async move {
-                    // Fails when the flood is over.
+                    // The write fails when the flood is dropped.
                     let _ = send.write_all(&questions).await;
                     (send, receive)
                 }));
@@ -69,7 +69,7 @@ impl Hostile {
     }
 }
 
-/// The streams of a flood. It ends when this is dropped.
+/// The connections and streams of a flood. Dropping it closes the connections.
 #[derive(Default)]
 pub struct Flood {
     pub connections: Vec<Connection>,
@@ -84,7 +84,7 @@ impl Drop for Flood {
     }
 }
 
-/// The same get, so many times.
+/// Encodes `times` get requests for the same key.
 pub fn gets(key: &[u8], times: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     for id in 0..times {
@@ -95,7 +95,7 @@ pub fn gets(key: &[u8], times: u64) -> Vec<u8> {
     bytes
 }
 
-/// A scan of everything.
+/// Encodes a scan request for all keys.
 pub fn scan() -> Vec<u8> {
     let scan = Scan {
         from: b"",
@@ -112,14 +112,14 @@ pub fn scan() -> Vec<u8> {
     bytes
 }
 
-/// A frame of so many bytes without its last one.
+/// Encodes a frame that declares a body of `bytes` bytes but lacks the last byte.
 pub fn half_frame(bytes: usize) -> Vec<u8> {
     let mut frame = encode_header(FrameKind::Get, 1, bytes).to_vec();
     frame.resize(frame.len() + bytes - 1, 1);
     frame
 }
 
-/// First packets of so many different handshakes.
+/// Captures the QUIC Initial packets of `count` different handshakes.
 pub async fn first_packets(hostile: &Hostile, count: usize) -> Vec<Vec<u8>> {
     let trap = UdpSocket::bind("127.0.0.1:0").unwrap();
     trap.set_nonblocking(true).unwrap();
@@ -133,15 +133,15 @@ pub async fn first_packets(hostile: &Hostile, count: usize) -> Vec<Vec<u8>> {
         let received = async {
             loop {
                 let received = trap.recv(&mut packet).await.unwrap();
-                // Dialling also sends a byte that tests the port, and the dial before sends its
-                // goodbye.
+                // Skip the one-byte port probe that dialing also sends, and the close packet of the
+                // previous dial.
                 if received >= 1200 && packet[CONNECTION_ID] != last[..] {
                     return received;
                 }
             }
         };
         let received = tokio::select! {
-            _ = dialled => panic!("nobody answers"),
+            _ = dialled => panic!("the dial finished, although no server is listening"),
             received = received => received,
         };
         packet.truncate(received);
@@ -151,8 +151,7 @@ pub async fn first_packets(hostile: &Hostile, count: usize) -> Vec<Vec<u8>> {
     packets
 }
 
-/// Sends these datagrams to a port, again and again, as fast as one thread can, until it is
-/// dropped.
+/// A thread that sends datagrams to a port in a tight loop until this value is dropped.
 pub struct Datagrams {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<u64>>,
@@ -171,7 +170,7 @@ impl Datagrams {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    // Fails if the node's socket is full. That equals a lost datagram.
+                    // A send fails if the node's socket buffer is full, which is like packet loss.
                     sent += u64::from(socket.send(datagram).is_ok());
                 }
                 sent
@@ -180,7 +179,7 @@ impl Datagrams {
         Datagrams { stop, thread: Some(thread) }
     }
 
-    /// Ends it, and returns the number of sent datagrams.
+    /// Stops the thread and returns the number of datagrams sent.
     pub fn end(mut self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap()
@@ -193,7 +192,7 @@ impl Drop for Datagrams {
     }
 }
 
-/// Random datagrams. Some look like first packets, and some like those of a connection.
+/// Generates random datagrams. Some resemble QUIC Initial packets, and some 1-RTT packets.
 pub fn garbage(count: u64) -> Vec<Vec<u8>> {
     let mut state = 1_u64;
     let mut byte = || {
@@ -204,7 +203,7 @@ pub fn garbage(count: u64) -> Vec<Vec<u8>> {
         .map(|number| {
             let mut datagram: Vec<u8> = (0..1200).map(|_| byte()).collect();
             match number % 3 {
-                // A long header of version 1, a connection id of 8 bytes.
+                // A long header with QUIC version 1 and an 8-byte connection ID.
                 0 => datagram[..6].copy_from_slice(&[0xC0, 0, 0, 0, 1, 8]),
                 // A short header.
                 1 => datagram[0] = 0x40 | datagram[0] & 0x3F,
@@ -215,11 +214,11 @@ pub fn garbage(count: u64) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// The place in a first packet of the connection id that the client drew for the node (RFC 9000,
-/// 17.2.2). Ids of 8 bytes only.
+/// Byte range of the client-chosen destination connection ID in an Initial packet (RFC 9000,
+/// 17.2.2). Valid only for 8-byte IDs.
 const CONNECTION_ID: std::ops::Range<usize> = 6..14;
 
-/// Memory of a node that it shares with no other process, in bytes.
+/// Returns the anonymous resident memory (`RssAnon`) of node `i`, in bytes.
 pub fn memory(cluster: &Cluster, i: usize) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(i))).unwrap();
     let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();

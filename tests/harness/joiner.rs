@@ -1,4 +1,4 @@
-//! A node that joins a cluster of the harness.
+//! An additional node that joins a test cluster.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Output, Stdio};
@@ -8,30 +8,30 @@ use quicraft::pki::{Authority, Issue};
 
 use super::{Cluster, PATIENCE, POLL, QUICRAFT, free_ports, until, without_variables};
 
-/// The output of a node that should end by itself. One that runs on is ended, so that its test
-/// fails and does not hang.
+/// Runs a node that is expected to exit, and returns its output. A node that is still running after
+/// the timeout is killed, so that the test fails instead of hanging.
 pub fn output_in_time(command: &mut Command) -> Output {
     let mut node = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let end = Instant::now() + 2 * PATIENCE;
     while node.try_wait().unwrap().is_none() && Instant::now() < end {
         std::thread::sleep(POLL);
     }
-    // Does nothing to a node that has ended.
+    // Has no effect if the node has already exited.
     node.kill().unwrap();
     node.wait_with_output().unwrap()
 }
 
-/// A node beside those of the harness.
+/// A node process that is not one of the initial members of its [`Cluster`].
 pub struct Joiner<'a> {
     cluster: &'a Cluster,
     name: &'static str,
     child: Option<Child>,
-    /// Its ports for clients and nodes.
+    /// The node's client port and peer port.
     pub ports: (u16, u16),
 }
 
 impl<'a> Joiner<'a> {
-    /// Makes its certificate and a configuration that knows only itself.
+    /// Issues the node's certificate and writes a configuration without a member list.
     pub fn prepare(cluster: &'a Cluster, name: &'static str) -> Joiner<'a> {
         let authority = Authority::load(&cluster.path("certs")).unwrap();
         authority.issue_node(name, &["127.0.0.1".to_owned()], Issue::default()).unwrap();
@@ -40,7 +40,7 @@ impl<'a> Joiner<'a> {
         joiner
     }
 
-    /// Writes its configuration, with these ports for clients and nodes.
+    /// Writes the node's configuration with the given client and peer ports.
     pub fn configure(&mut self, (client, peer): (u16, u16)) {
         let name = self.name;
         let text = format!(
@@ -51,7 +51,7 @@ impl<'a> Joiner<'a> {
         self.ports = (client, peer);
     }
 
-    /// The command that runs it.
+    /// Builds the `quicraft node` command for this node.
     pub fn command(&self, flags: &[&str]) -> Command {
         let mut command = Command::new(QUICRAFT);
         without_variables(&mut command);
@@ -60,24 +60,24 @@ impl<'a> Joiner<'a> {
         command
     }
 
-    /// Starts it.
+    /// Starts the node, appending its standard error to its log file.
     pub fn spawn(&mut self, flags: &[&str]) {
         let log = self.cluster.path(&format!("{}.log", self.name));
         let log = File::options().create(true).append(true).open(log).unwrap();
         self.child = Some(self.command(flags).stderr(log).spawn().unwrap());
     }
 
-    /// Ends it with signal 9.
+    /// Kills the node with SIGKILL.
     pub fn kill9(&mut self) {
         let mut child = self.child.take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Waits until it ends by itself. Returns its exit code and its output.
+    /// Waits for the node to exit. Returns its exit code and its logs.
     pub async fn end(&mut self) -> (Option<i32>, String) {
         let child = self.child.as_mut().unwrap();
-        let status = until("the node ends", async || child.try_wait().unwrap()).await;
+        let status = until("the node's exit", async || child.try_wait().unwrap()).await;
         self.child = None;
         let log = self.cluster.path(&format!("{}.log", self.name));
         (status.code(), fs::read_to_string(log).unwrap())

@@ -1,9 +1,9 @@
-//! A cluster of real node processes for tests, on free ports in a temporary directory.
+//! A test cluster of real node processes, on free ports in a temporary directory.
 //!
-//! Tests wait for conditions with a deadline, never for a time. A test that fails shows the last
-//! lines of each node.
+//! Tests wait for a condition with a deadline, never for a fixed time. A failing test prints the
+//! last log lines of each node.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses another part")]
+#![allow(dead_code, unreachable_pub, reason = "each test binary uses a different subset")]
 
 pub mod documents;
 pub mod floods;
@@ -36,21 +36,21 @@ pub const QUICRAFT: &str = match option_env!("TEST_BINARY") {
     Some(path) => path,
     None => env!("CARGO_BIN_EXE_quicraft"),
 };
-/// The time limit for every expected event, also on a slow and busy machine.
+/// The timeout for any expected event, long enough for a slow and busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
-/// Another process may take a free port before the node does.
+/// Attempts to start a cluster. Another process may bind a free port before the node does.
 pub const START_TRIES: usize = 3;
 
-/// A cluster. All its processes end when it is dropped. Nodes count from 0 here; node 0 is called
-/// `n1` and has id 1.
+/// A test cluster. Dropping it kills all its processes. Node indexes start at 0: node 0 is named
+/// `n1` and has member ID 1.
 pub struct Cluster {
     dir: TempDir,
     extra: String,
     ports: Vec<(u16, u16)>,
     children: Vec<Option<Child>>,
     monitor: Option<Client>,
-    /// Between the nodes, if there is one.
+    /// The relay that carries the traffic between the nodes, if the test uses one.
     pub relay: Option<Relay>,
 }
 
@@ -60,7 +60,7 @@ impl Cluster {
         Self::start_with(n, "").await
     }
 
-    /// Starts `n` nodes with `extra` keys in each configuration and waits for a leader.
+    /// Starts `n` nodes with `extra` settings in each configuration and waits for a leader.
     pub async fn start_with(n: usize, extra: &str) -> Self {
         for _ in 0..START_TRIES {
             let mut cluster = Self::prepare(n, extra);
@@ -69,10 +69,10 @@ impl Cluster {
                 return cluster;
             }
         }
-        panic!("no cluster started in {START_TRIES} tries");
+        panic!("the cluster failed to start in {START_TRIES} attempts");
     }
 
-    /// Starts `n` nodes whose packets to each other go through a relay, and waits for a leader.
+    /// Starts `n` nodes whose peer traffic passes through a relay, and waits for a leader.
     pub async fn start_behind_relay(n: usize, extra: &str, delay: Duration) -> Self {
         let mut cluster = Self::prepare_empty(n, extra);
         let peer_ports: Vec<_> = cluster.ports.iter().map(|&(_, peer)| peer).collect();
@@ -86,7 +86,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes certificates, configurations and data directories, and starts no node.
+    /// Creates certificates, configurations and data directories, but does not start the nodes.
     pub fn prepare(n: usize, extra: &str) -> Self {
         let cluster = Self::prepare_empty(n, extra);
         for i in 0..n {
@@ -95,7 +95,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes certificates and configurations only.
+    /// Creates certificates and configurations, but does not initialize the data directories.
     pub fn prepare_empty(n: usize, extra: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let certs = dir.path().join("certs");
@@ -108,7 +108,7 @@ impl Cluster {
         cluster
     }
 
-    /// Writes each node's configuration with its present ports.
+    /// Writes each node's configuration with its current ports.
     pub fn write_configs(&self) {
         let mut members = String::new();
         for (i, (client, peer)) in self.ports.iter().enumerate() {
@@ -120,7 +120,7 @@ impl Cluster {
             ));
         }
         for (i, (client, peer)) in self.ports.iter().enumerate() {
-            // Small files: preallocation of the default takes long on a slow disk.
+            // Use small WAL segments: preallocating the default size is slow on some disks.
             let segment =
                 if self.extra.contains("segment =") { "" } else { "segment = \"4MiB\"\n" };
             let text = format!(
@@ -139,8 +139,8 @@ impl Cluster {
         fs::create_dir_all(self.path("data")).unwrap();
     }
 
-    /// Whether the cluster has a leader (true), or a node ended at its start because a port was
-    /// taken (false).
+    /// Waits for a leader and returns `true`. Returns `false` if a node exits during startup
+    /// because its port is in use.
     pub async fn leader_or_exit(&mut self) -> bool {
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {
@@ -151,7 +151,7 @@ impl Cluster {
                 let child = self.children[i].as_mut().unwrap();
                 if child.try_wait().unwrap().is_some() {
                     let log = self.log(i);
-                    assert!(log.contains("in use"), "n{} ended at its start: {log}", i + 1);
+                    assert!(log.contains("in use"), "n{} exited during startup: {log}", i + 1);
                     return false;
                 }
             }
@@ -164,22 +164,22 @@ impl Cluster {
         self.children.len()
     }
 
-    /// A path in the cluster's directory, which is the current directory of all its processes.
+    /// Resolves a path in the cluster's directory, the working directory of all its processes.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// The address of node `i` for clients.
+    /// The client address of node `i`.
     pub fn endpoint(&self, i: usize) -> String {
         format!("127.0.0.1:{}", self.ports[i].0)
     }
 
-    /// The address of node `i` for other nodes.
+    /// The peer address of node `i`.
     pub fn peer_endpoint(&self, i: usize) -> String {
         format!("127.0.0.1:{}", self.ports[i].1)
     }
 
-    /// The command that runs node `i`.
+    /// Builds the `quicraft node` command for node `i`.
     pub fn node_command(&self, i: usize) -> Command {
         let mut command = Command::new(QUICRAFT);
         command.arg("node").arg("--config").arg(format!("n{}.toml", i + 1));
@@ -188,12 +188,12 @@ impl Cluster {
         command
     }
 
-    /// The process of node `i`, which runs.
+    /// The process ID of node `i`, which must be running.
     pub fn pid(&self, i: usize) -> u32 {
-        self.children[i].as_ref().expect("the node runs").id()
+        self.children[i].as_ref().expect("the node is not running").id()
     }
 
-    /// Whether node `i` was started and has not ended.
+    /// Whether node `i` was started and has not exited.
     pub fn is_running(&mut self, i: usize) -> bool {
         let ended =
             self.children[i].as_mut().is_none_or(|child| child.try_wait().unwrap().is_some());
@@ -203,41 +203,41 @@ impl Cluster {
         !ended
     }
 
-    /// Starts node `i`, which must not run.
+    /// Starts node `i`, which must not be running.
     pub fn spawn(&mut self, i: usize) {
         self.spawn_with(i, &[]);
     }
 
-    /// The same with additional arguments.
+    /// Starts node `i` with additional command-line arguments.
     pub fn spawn_with(&mut self, i: usize, args: &[&str]) {
-        assert!(self.children[i].is_none(), "n{} runs already", i + 1);
+        assert!(self.children[i].is_none(), "n{} is already running", i + 1);
         let log = self.path(&format!("n{}.log", i + 1));
         let log = File::options().create(true).append(true).open(log).unwrap();
         self.children[i] = Some(self.node_command(i).args(args).stderr(log).spawn().unwrap());
     }
 
-    /// Takes over a process that somebody else has started as node `i`.
+    /// Takes ownership of a process that the caller started as node `i`.
     pub fn adopt(&mut self, i: usize, child: Child) {
-        assert!(self.children[i].is_none(), "n{} runs already", i + 1);
+        assert!(self.children[i].is_none(), "n{} is already running", i + 1);
         self.children[i] = Some(child);
     }
 
-    /// Ends node `i` with signal 9.
+    /// Kills node `i` with SIGKILL.
     pub fn kill9(&mut self, i: usize) {
-        let mut child = self.children[i].take().expect("the node runs");
+        let mut child = self.children[i].take().expect("the node is not running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// Stops node `i` gracefully.
+    /// Stops node `i` gracefully with SIGTERM, and waits for it to exit.
     pub async fn term(&mut self, i: usize) -> ExitStatus {
         self.signal(i, Signal::TERM);
         self.exit(i).await
     }
 
-    /// Waits until node `i` ends by itself.
+    /// Waits for node `i` to exit.
     pub async fn exit(&mut self, i: usize) -> ExitStatus {
-        let mut child = self.children[i].take().expect("the node runs");
+        let mut child = self.children[i].take().expect("the node is not running");
         let deadline = Instant::now() + PATIENCE;
         loop {
             if let Some(status) = child.try_wait().unwrap() {
@@ -245,42 +245,42 @@ impl Cluster {
             }
             if Instant::now() > deadline {
                 self.children[i] = Some(child);
-                panic!("n{} did not end within {PATIENCE:?}", i + 1);
+                panic!("n{} did not exit within {PATIENCE:?}", i + 1);
             }
             tokio::time::sleep(POLL).await;
         }
     }
 
     pub fn signal(&self, i: usize, signal: Signal) {
-        let child = self.children[i].as_ref().expect("the node runs");
+        let child = self.children[i].as_ref().expect("the node is not running");
         kill_process(Pid::from_child(child), signal).unwrap();
     }
 
-    /// Halts node `i`. It does nothing more once this returns.
+    /// Pauses node `i` with SIGSTOP, and waits until the process has stopped.
     pub async fn halt(&self, i: usize) {
         self.signal(i, Signal::STOP);
         let stat = format!("/proc/{}/stat", self.children[i].as_ref().unwrap().id());
         let halted = || fs::read_to_string(&stat).map_or(true, |text| text.contains(") T "));
-        until("a halted process", async || halted().then_some(())).await;
+        until("a paused process", async || halted().then_some(())).await;
     }
 
-    /// Lets a halted node go on.
+    /// Resumes a paused node with SIGCONT.
     pub fn resume(&self, i: usize) {
         self.signal(i, Signal::CONT);
     }
 
-    /// The whole standard error of node `i`.
+    /// Everything that node `i` has written to standard error.
     pub fn log(&self, i: usize) -> String {
         fs::read_to_string(self.path(&format!("n{}.log", i + 1))).unwrap_or_default()
     }
 
-    /// A client of the whole cluster.
+    /// Connects a client to the endpoints of all nodes.
     pub async fn client(&self) -> Client {
         let endpoints = (0..self.len()).map(|i| self.endpoint(i)).collect();
         self.client_of(endpoints, PATIENCE).await
     }
 
-    /// A client that starts with `endpoints`.
+    /// Connects a client with the given initial endpoints and request timeout.
     pub async fn client_of(&self, endpoints: Vec<String>, timeout: Duration) -> Client {
         self.builder(endpoints, timeout).connect().await.unwrap()
     }
@@ -290,7 +290,7 @@ impl Cluster {
         Client::builder().endpoints(endpoints).certs(certs, "client").timeout(timeout)
     }
 
-    /// The status of each node that answers.
+    /// Returns the status of each reachable node, sorted by member ID.
     pub async fn statuses(&mut self) -> Vec<Status> {
         if self.monitor.is_none() {
             let endpoints = (0..self.len()).map(|i| self.endpoint(i)).collect();
@@ -299,7 +299,7 @@ impl Cluster {
         }
         let Some(monitor) = &self.monitor else { return Vec::new() };
         let all = monitor.status_all().await;
-        // The members may have changed, and a new connection learns of that.
+        // Reconnect next time, because the membership may have changed.
         if all.iter().any(|node| node.status.is_err()) {
             self.monitor = None;
         }
@@ -309,7 +309,7 @@ impl Cluster {
         statuses
     }
 
-    /// The leader that a majority follows, if there is one.
+    /// Returns the index of the leader that a majority currently follows, if any.
     pub async fn leader_now(&mut self) -> Option<usize> {
         let all = self.statuses().await;
         let leader = all.iter().filter(|s| s.role == RoleName::Leader).max_by_key(|s| s.term)?;
@@ -318,7 +318,7 @@ impl Cluster {
         (followed > self.len() / 2).then(|| leader.node_id as usize - 1)
     }
 
-    /// Waits for a leader and returns it.
+    /// Waits for a leader and returns its index.
     pub async fn leader(&mut self) -> usize {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -340,7 +340,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until all nodes have applied the same entries, and checks that their states are equal.
+    /// Waits until all nodes have the same applied index, and checks that their state hashes match.
     pub async fn converge(&mut self) -> Status {
         let deadline = Instant::now() + PATIENCE;
         loop {
@@ -354,12 +354,12 @@ impl Cluster {
             if all.len() == self.len() && all.iter().all(|s| Some(s.applied_index) == index) {
                 return all.into_iter().next().unwrap();
             }
-            assert!(Instant::now() < deadline, "no common index within {PATIENCE:?}: {all:#?}");
+            assert!(Instant::now() < deadline, "no convergence within {PATIENCE:?}: {all:#?}");
             tokio::time::sleep(POLL).await;
         }
     }
 
-    /// Runs a command in the cluster's directory, as a user does.
+    /// Runs a `quicraft` command in the cluster's directory, as a user would.
     pub fn cli(&self, args: &[&str]) -> Output {
         let mut command = Command::new(QUICRAFT);
         without_variables(&mut command);
@@ -384,7 +384,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Certificates for `n` nodes and a client, of a new authority.
+/// Creates a CA, and issues certificates for `n` nodes and one admin client.
 pub fn make_certs(certs: &Path, n: usize) {
     let authority = Authority::create(certs, "test").unwrap();
     for i in 1..=n {
@@ -394,19 +394,19 @@ pub fn make_certs(certs: &Path, n: usize) {
     authority.issue_client("client", Role::Admin, Issue::default()).unwrap();
 }
 
-/// Calls `probe` until it returns a value.
+/// Polls `probe` until it returns a value. On timeout, panics with `what` in the message.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
         if let Some(found) = probe().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: timed out after {PATIENCE:?}");
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// Variables of the tester's own environment must not reach the processes.
+/// Keeps the `QUICRAFT_*` environment variables of the test runner from reaching a child process.
 pub fn without_variables(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUICRAFT_") {

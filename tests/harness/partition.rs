@@ -16,7 +16,7 @@ pub async fn partition_follower(
 ) -> Duration {
     let node = (cluster.leader().await + 1) % 3;
     let client = cluster.client().await;
-    let relay = cluster.relay.as_ref().expect("the nodes are connected through a relay");
+    let relay = cluster.relay.as_ref().expect("the cluster has no relay");
     relay.isolate(node, true);
     let end = Instant::now() + duration;
     while Instant::now() < end {

@@ -1,15 +1,15 @@
-//! The programs that Cargo knows as examples.
+//! Builds and runs the Cargo examples.
 
 use std::env::{current_exe, var_os, vars_os};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// A process that ends with the test.
+/// A child process that is killed on drop.
 pub struct Running(pub Child);
 
 impl Running {
-    /// Starts it, with its output as a pipe.
+    /// Spawns the command with its standard output piped.
     pub fn start(command: &mut Command) -> Running {
         let command = command.stdout(Stdio::piped()).stderr(Stdio::null());
         Running(command.spawn().unwrap())
@@ -23,22 +23,22 @@ impl Drop for Running {
     }
 }
 
-/// What a process has printed first.
+/// Reads the first line of a process's standard output.
 pub fn first_line(running: &mut Running) -> String {
     let output = BufReader::new(running.0.stdout.as_mut().unwrap());
     output.lines().next().unwrap().unwrap()
 }
 
-/// An example in `dir`. It is built first, since `cargo test --test NAME` leaves examples out.
+/// Builds an example (`cargo test --test NAME` does not), and returns a command to run it in `dir`.
 pub fn program(example: &str, dir: &Path) -> Command {
-    // This program is TARGET/PROFILE/deps/NAME-HASH.
+    // The path of the test binary is TARGET/PROFILE/deps/NAME-HASH.
     let own = current_exe().unwrap();
     let [profile, target] = [2, 3].map(|up| own.ancestors().nth(up).unwrap());
     let mut cargo = Command::new(var_os("CARGO").unwrap_or("cargo".into()));
     cargo.args(["build", "--quiet", "--example", example, "--target-dir"]).arg(target);
     cargo.args((!cfg!(debug_assertions)).then_some("--release"));
-    // With the variables of this test, build scripts of dependencies would run again, and then the
-    // whole library would be built.
+    // If Cargo inherited this test's package variables, it would rerun the build scripts of
+    // dependencies and then rebuild the whole library.
     for (name, _) in vars_os() {
         let name = name.to_string_lossy();
         let is_of_package = name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
@@ -46,7 +46,7 @@ pub fn program(example: &str, dir: &Path) -> Command {
             cargo.env_remove(&*name);
         }
     }
-    assert!(cargo.status().unwrap().success(), "{example} is not built");
+    assert!(cargo.status().unwrap().success(), "failed to build {example}");
 
     let mut command = Command::new(profile.join("examples").join(example));
     command.current_dir(dir);

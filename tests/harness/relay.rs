@@ -1,8 +1,7 @@
-//! A relay of UDP packets between the nodes of a cluster: the kernel's network, with distance and
-//! cuts.
+//! A UDP relay between the nodes of a cluster that injects latency, packet loss and partitions.
 //!
-//! Each node is known to the others by an address of the relay. A node sends from its own peer
-//! port, which identifies it to the relay. Answers go through a socket that stands for that pair of
+//! Each node is known to its peers by a relay address. A node sends from its own peer port, which
+//! identifies it to the relay. Replies return through a socket that is dedicated to that pair of
 //! nodes.
 
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -14,20 +13,20 @@ use std::time::{Duration, Instant};
 
 use rustix::net::sockopt;
 
-/// The relay. It ends when it is dropped.
+/// A running relay. Dropping it stops its threads.
 pub struct Relay {
     state: Arc<State>,
-    /// The address of each node at the relay.
+    /// For each node, the relay port at which its peers reach it.
     pub fronts: Vec<u16>,
     threads: Vec<JoinHandle<()>>,
 }
 
 struct State {
-    /// The port of each node.
+    /// The real peer port of each node.
     ports: Vec<u16>,
-    /// `cuts[from][to]`
+    /// Whether packets are dropped on each directed link, indexed as `cuts[from][to]`.
     cuts: Vec<Vec<AtomicBool>>,
-    /// So many of a hundred packets are lost.
+    /// The packet loss rate, in percent.
     losses: AtomicU64,
     packets: AtomicU64,
     delay: Duration,
@@ -35,7 +34,7 @@ struct State {
 }
 
 impl Relay {
-    /// A relay between the nodes with these peer ports. Each packet takes `delay` each way.
+    /// Starts a relay between the nodes with the given peer ports. `delay` is the one-way latency.
     pub fn start(ports: &[u16], delay: Duration) -> Relay {
         let n = ports.len();
         let cuts = (0..n).map(|_| (0..n).map(|_| AtomicBool::new(false)).collect()).collect();
@@ -70,7 +69,7 @@ impl Relay {
         Relay { state, fronts, threads }
     }
 
-    /// Whether packets between `node` and all others are dropped.
+    /// Partitions `node` from all other nodes in both directions, or heals that partition.
     pub fn isolate(&self, node: usize, cut: bool) {
         for other in 0..self.state.ports.len() {
             self.state.cuts[node][other].store(cut, Ordering::Relaxed);
@@ -78,12 +77,12 @@ impl Relay {
         }
     }
 
-    /// Whether packets from one node to another are dropped.
+    /// Cuts or restores the directed link from one node to another.
     pub fn cut(&self, from: usize, to: usize, cut: bool) {
         self.state.cuts[from][to].store(cut, Ordering::Relaxed);
     }
 
-    /// From now on so many of a hundred packets are lost.
+    /// Sets the packet loss rate of all links, in percent.
     pub fn lose(&self, percent: u64) {
         self.state.losses.store(percent, Ordering::Relaxed);
     }
@@ -99,11 +98,11 @@ impl Drop for Relay {
 }
 
 impl State {
-    /// Forwards packets until the end; `way` gives the sender and the line of each.
+    /// Forwards packets until shutdown. `route` maps a source port to sender, receiver and link.
     fn carry<'a>(&self, socket: &UdpSocket, way: impl Fn(u16) -> Option<(usize, usize, &'a Line)>) {
         let mut buffer = vec![0; 65_536];
         while !self.ends.load(Ordering::Relaxed) {
-            // A timeout, or a report that no process has the port.
+            // The error is a read timeout or an ICMP "port unreachable".
             let Ok((len, source)) = socket.recv_from(&mut buffer) else { continue };
             let Some((from, to, line)) = way(source.port()) else { continue };
             if !self.cuts[from][to].load(Ordering::Relaxed) && !self.loses_next() {
@@ -112,7 +111,7 @@ impl State {
         }
     }
 
-    /// Whether the next packet is lost. Lost ones follow no pattern.
+    /// Decides pseudo-randomly whether to drop the next packet.
     fn loses_next(&self) -> bool {
         let number = self.packets.fetch_add(1, Ordering::Relaxed);
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
@@ -121,10 +120,10 @@ impl State {
     }
 }
 
-/// A waiting packet, and the time from which it may be sent.
+/// The earliest time at which a queued packet may be sent, and its bytes.
 type Waiting = (Instant, Vec<u8>);
 
-/// The way to one node.
+/// A one-way link to a node, with a delay queue if the relay adds latency.
 struct Line {
     socket: Arc<UdpSocket>,
     to: SocketAddr,
@@ -136,7 +135,7 @@ impl Line {
     fn send(&self, packet: &[u8]) {
         match &self.queue {
             None => drop(self.socket.send_to(packet, self.to)),
-            // A packet that finds the queue full is lost, as in a router.
+            // Drop the packet if the queue is full, as a router does.
             Some(queue) => drop(queue.try_send((Instant::now() + self.delay, packet.to_vec()))),
         }
     }
@@ -163,7 +162,7 @@ fn delayed(waiting: &Receiver<Waiting>, socket: &UdpSocket, to: SocketAddr) {
 fn socket() -> UdpSocket {
     let socket = UdpSocket::bind(local(0)).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    // As much as the machine allows.
+    // The kernel caps the size at `net.core.rmem_max`.
     sockopt::set_socket_recv_buffer_size(&socket, 8 << 20).unwrap();
     socket
 }
@@ -172,5 +171,5 @@ fn local(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Packets on their way in one direction between two nodes.
+/// Maximum number of packets in flight on one link.
 const PACKETS_MAX: usize = 16_384;

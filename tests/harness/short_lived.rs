@@ -1,4 +1,4 @@
-//! Certificates that expire soon.
+//! Issues certificates that expire soon.
 
 use std::fs;
 use std::path::Path;
@@ -34,7 +34,7 @@ fn parse(pem: &str) -> Certificate {
     Certificate::parse(&CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()).unwrap()
 }
 
-/// As an operator's tool does it: a reader never sees half a file.
+/// Replaces a file atomically, as an operator's tool would, so that no reader sees a partial file.
 pub fn replace(path: &Path, content: &[u8]) {
     let fresh = path.with_extension("fresh");
     fs::write(&fresh, content).unwrap();

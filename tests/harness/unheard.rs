@@ -1,17 +1,17 @@
-//! A founder that is made while the others run already.
+//! Initializes an initial member while the other members are already running.
 
 use std::fs;
 
 use super::Cluster;
 
-/// Runs `quicraft node --init` for node `i` as if it could not hear the others, whose cluster it
-/// would notice otherwise.
+/// Runs `quicraft node --init` for node `i` with the other nodes unreachable, because the command
+/// would otherwise detect their running cluster.
 pub fn init_unheard(cluster: &Cluster, i: usize) {
     let path = cluster.path(&format!("n{}.toml", i + 1));
     let config = fs::read_to_string(&path).unwrap();
     let mut unheard = config.clone();
     for other in (0..cluster.len()).filter(|other| *other != i) {
-        // No process has these ports.
+        // Nothing listens on these ports.
         let nowhere = format!("\"127.0.0.1:{}\"", other + 1);
         unheard = unheard.replace(&format!("{:?}", cluster.endpoint(other)), &nowhere);
     }

@@ -1,4 +1,4 @@
-//! Requests over HTTP/1, each on a connection of its own.
+//! A minimal HTTP/1 client that opens one connection per request.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -6,33 +6,32 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use super::PATIENCE;
 use super::ports::free_port;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
-    /// Its status.
+    /// The status code.
     pub code: u16,
-    /// The lines of its headers.
+    /// The status line and the header lines.
     pub head: String,
-    /// Its content.
     pub body: String,
 }
 
-/// An address of this machine that was free for TCP a moment ago.
+/// Returns a loopback address whose TCP port is currently free.
 pub fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
 }
 
-/// Gets a path; `None` if nobody listens there, or the connection ends without an answer.
+/// Sends a GET request. Returns `None` if the connection fails or closes without a response.
 pub fn get(address: SocketAddr, path: &str) -> Option<Answer> {
     ask(address, &format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n"))
 }
 
-/// Sends the first lines of a request.
+/// Sends a request without a body, given its request line and headers.
 pub fn ask(address: SocketAddr, lines: &str) -> Option<Answer> {
     send(address, &format!("{lines}connection: close\r\n\r\n"))
 }
 
-/// Sends a whole request, which ends its connection.
+/// Sends a complete request, which must make the server close the connection after responding.
 pub fn send(address: SocketAddr, request: &str) -> Option<Answer> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -42,7 +41,7 @@ pub fn send(address: SocketAddr, request: &str) -> Option<Answer> {
     parse(&text)
 }
 
-/// The parts of an answer whose length is that of its connection.
+/// Parses a response whose body extends to the end of the connection.
 pub fn parse(text: &str) -> Option<Answer> {
     let (head, body) = text.split_once("\r\n\r\n")?;
     let code = head.split(' ').nth(1)?.parse().ok()?;

@@ -1,5 +1,5 @@
-//! Clients that write and record every acknowledged write, and the check that all of them are
-//! there.
+//! A write workload that records which writes were acknowledged, and a check that no acknowledged
+//! write was lost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use tokio::task::JoinHandle;
 
 use super::Cluster;
 
-/// After this many keys a client also appends a token.
+/// Each client appends a unique token to its own key once per this many puts.
 const APPEND_EVERY: u64 = 10;
 
-/// The writes of one client.
+/// The writes that one client attempted.
 #[derive(Default)]
 pub struct Record {
-    /// Keys with their values, and whether the put was acknowledged.
+    /// The key and value of each put, and whether the put was acknowledged.
     puts: Vec<(String, String, bool)>,
     /// Tokens that were appended to the client's own key, in order, and whether each was
     /// acknowledged.
     tokens: Vec<(String, bool)>,
 }
 
-/// Running clients.
+/// A set of clients that write in the background.
 pub struct Workload {
     tasks: Vec<JoinHandle<Record>>,
     stop: Arc<AtomicBool>,
@@ -32,8 +32,8 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Starts `clients` clients with a session and a connection each. Each writes `keys` distinct
-    /// keys.
+    /// Starts `clients` clients, each with its own session and connection. Each client writes
+    /// `keys` distinct keys.
     pub async fn start(cluster: &Cluster, clients: u64, keys: u64, timeout: Duration) -> Self {
         let mut all = Vec::new();
         for _ in 0..clients {
@@ -43,7 +43,7 @@ impl Workload {
         Self::of(all, keys)
     }
 
-    /// The same with these clients.
+    /// Starts the workload on existing clients.
     pub fn of(clients: Vec<Client>, keys: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
@@ -55,29 +55,29 @@ impl Workload {
         Self { tasks, stop, acknowledged }
     }
 
-    /// Waits until so many more puts were acknowledged.
+    /// Waits until `puts` more puts have been acknowledged.
     pub async fn go_on(&self, puts: u64) {
         self.reach(self.acknowledged.load(Ordering::Relaxed) + puts).await;
     }
 
-    /// Waits until so many puts were acknowledged, however long it takes while there is progress.
+    /// Waits until `puts` puts in total have been acknowledged. Times out only if progress stops.
     pub async fn reach(&self, puts: u64) {
         let mut seen = self.acknowledged.load(Ordering::Relaxed);
         while seen < puts {
             let before = seen;
-            seen = super::until("progress of the clients", async || {
+            seen = super::until("workload progress", async || {
                 Some(self.acknowledged.load(Ordering::Relaxed)).filter(|&now| now > before)
             })
             .await;
         }
     }
 
-    /// Stops the clients after their present operation.
+    /// Stops the clients after their current operation.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// The records of all clients, once they have ended.
+    /// Waits for all clients to finish, and returns their histories.
     pub async fn finish(self) -> Vec<Record> {
         let mut records = Vec::new();
         for task in self.tasks {
@@ -112,10 +112,9 @@ async fn write(
     record
 }
 
-/// Compares the content of the cluster with the acknowledged writes. Returns the number of
-/// acknowledged puts.
+/// Checks the cluster's data against the recorded writes. Returns the number of acknowledged puts.
 pub async fn check(cluster: &mut Cluster, records: &[Record]) -> usize {
-    // A node that was just started does not listen yet, and a new client gives up at once.
+    // A node that has just started is not listening yet, and a new client would fail immediately.
     cluster.leader().await;
     let client = cluster.client().await;
     let rows = rows(&client, "key/").await;
@@ -124,14 +123,14 @@ pub async fn check(cluster: &mut Cluster, records: &[Record]) -> usize {
     for (key, value, done) in records.iter().flat_map(|record| &record.puts) {
         match rows.get(key.as_bytes()) {
             Some(found) => {
-                assert_eq!(found, value.as_bytes(), "another value at {key}");
+                assert_eq!(found, value.as_bytes(), "wrong value for {key}");
                 known += 1;
             }
             None => assert!(!done, "acknowledged, but lost: {key}"),
         }
         acknowledged += usize::from(*done);
     }
-    assert_eq!(known, rows.len(), "there are keys that nobody wrote");
+    assert_eq!(known, rows.len(), "found keys that no client wrote");
     let tokens = self::rows(&client, "tokens/").await;
     for (c, record) in records.iter().enumerate() {
         let empty = Vec::new();
@@ -142,8 +141,8 @@ pub async fn check(cluster: &mut Cluster, records: &[Record]) -> usize {
     acknowledged
 }
 
-/// Acknowledged tokens are there exactly once, in the order of their appends. Others are there at
-/// most once.
+/// Checks that acknowledged tokens appear exactly once and in append order, and that unacknowledged
+/// tokens appear at most once.
 fn check_tokens(text: &str, tokens: &[(String, bool)]) {
     let mut found: Vec<String> = text.split_inclusive('>').map(str::to_owned).collect();
     for (token, done) in tokens {
@@ -156,7 +155,7 @@ fn check_tokens(text: &str, tokens: &[(String, bool)]) {
     assert!(found.iter().eq(acknowledged), "acknowledged tokens out of order in {text}");
 }
 
-/// All rows under a prefix.
+/// Reads all keys and values under a prefix.
 pub async fn rows(client: &Client, prefix: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut scan = client.scan(ScanRequest::prefix(prefix)).await.unwrap();
     let mut rows = BTreeMap::new();
