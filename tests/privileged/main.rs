@@ -1,8 +1,8 @@
-//! Faults of the real machine: kills under load, power cuts of a file system, a full disk, a device
-//! that fails behind the page cache. No acknowledged write may be lost.
+//! Tests with real machine faults: kills under load, file system power cuts, full disks, and
+//! writeback errors. No acknowledged write may be lost.
 //!
-//! File systems are made in files and mounted through loop devices, which needs root. A test whose
-//! file system cannot be mounted is reported as ignored.
+//! File systems are created in image files and mounted through loop devices, which requires root. A
+//! test whose file system cannot be mounted is reported as ignored.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -25,7 +25,7 @@ use mounts::{
 use quicraft::client::{Client, Error};
 use room::{filled_by_others, filled_by_the_log, large_blocks, without_room};
 
-/// Kills of nodes, and power cuts, for each way of writing the log.
+/// The number of node kills, and of power cuts, for each `log_io` mode.
 const KILLS: usize = 200;
 const POWER_CUTS: usize = 50;
 const LOG_IO: [(&str, &str); 2] =
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
 
 type Test = Pin<Box<dyn Future<Output = ()>>>;
 
-/// A test that is reported as ignored if the file system that it needs cannot be mounted.
+/// Creates a test that is reported as ignored if its required file system cannot be mounted.
 fn trial(
     name: String,
     needs: Option<&'static System>,
@@ -71,7 +71,7 @@ fn trial(
     })
 }
 
-/// Kills nodes under load, and starts them again.
+/// Kills and restarts nodes under load.
 async fn kills(way: &str) {
     for nodes in [1, 3] {
         let mut cluster = Cluster::start_with(
@@ -90,7 +90,7 @@ async fn kills(way: &str) {
     }
 }
 
-/// Cuts the power of the only node's file system under load.
+/// Simulates repeated power cuts on a single node's file system under load.
 async fn power_cuts(way: &str) {
     let mut cluster =
         Cluster::prepare(1, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"));
@@ -113,7 +113,7 @@ async fn power_cuts(way: &str) {
     cluster.kill9(0);
 }
 
-/// Fills the leader's disk, and frees it again.
+/// Fills the leader's disk, then all disks, and frees them again.
 async fn full_disk(way: &str) {
     let mut cluster = Cluster::prepare(3, &format!("segment = \"1MiB\"\n{way}"));
     let mut disks = Vec::new();
@@ -130,30 +130,30 @@ async fn full_disk(way: &str) {
         client.put(&key, vec![b'v'; 100_000]).await.map(|_| acknowledged.push(key))
     };
     put(&client).await.unwrap();
-    // The others go on when the leader's disk is full.
+    // The cluster stays available when the leader's disk is full.
     let other_file = |i: usize| disks[i].at.join("of-another-program");
     fill(&other_file(leader));
     for _ in 0..40 {
         put(&client).await.unwrap();
     }
-    assert_ne!(cluster.leader().await, leader, "a leader without room leads on");
-    // All disks are full: reads go on, growth is refused, and no node ends.
+    assert_ne!(cluster.leader().await, leader, "the leader with a full disk did not step down");
+    // With all disks full, reads succeed, writes that add data are rejected, and no node exits.
     (0..3).filter(|i| *i != leader).for_each(|i| fill(&other_file(i)));
-    // A snapshot may give one node some room back. If that one leads, writes wait for the others
-    // until they have used it up.
+    // A snapshot may free some space on one node. If that node is the leader, writes block on the
+    // followers and time out until they have used that space up.
     let endpoints = (0..3).map(|i| cluster.endpoint(i)).collect();
     let hasty = cluster.client_of(endpoints, Duration::from_millis(300)).await;
-    until("a refusal", async || match put(&hasty).await {
+    until("a rejected write", async || match put(&hasty).await {
         Ok(()) | Err(Error::Timeout { .. }) => None,
         Err(Error::NoSpace) => Some(()),
         Err(error) => panic!("{error}"),
     })
     .await;
     assert!(client.get("key1").await.unwrap().is_some());
-    assert!((0..3).all(|i| cluster.is_running(i)), "a full disk ended a node");
-    // There is room again, and the nodes go on by themselves.
+    assert!((0..3).all(|i| cluster.is_running(i)), "a full disk made a node exit");
+    // Once space is freed, the nodes resume automatically.
     (0..3).for_each(|i| fs::remove_file(other_file(i)).unwrap());
-    until("growth", async || client.put("after", "1").await.ok()).await;
+    until("a successful put", async || client.put("after", "1").await.ok()).await;
     for key in &acknowledged {
         assert!(client.get(key).await.unwrap().is_some(), "{key} is lost");
     }
@@ -162,7 +162,7 @@ async fn full_disk(way: &str) {
     drop(disks);
 }
 
-/// The device under the only node's file system fails behind the page cache.
+/// Makes the device under a single node's file system fail during page cache writeback.
 async fn writeback_errors(way: &str) {
     let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{way}"));
     let backing = cluster.path("backing");
@@ -172,9 +172,9 @@ async fn writeback_errors(way: &str) {
     };
     let _tmpfs = Mount::make(&TMPFS, &backing, &backing).unwrap();
     resize(24);
-    // The image is longer than the file system below it. At some point the device has no room for
-    // its promised blocks. Those of ext4's own structures get theirs now: ext4 may lose them
-    // without an error, and whole files with them.
+    // The sparse image is larger than the tmpfs that backs it, so device writes eventually fail.
+    // Preallocate the blocks of ext4's metadata, because ext4 may lose metadata, and whole files
+    // with it, without reporting an error.
     let image = backing.join("disk");
     let disk = Mount::with_image(&cluster, 0, &EXT4_PACKED, &image);
     run(Command::new("fallocate").args(["--length", EXT4_STRUCTURES]).arg(&image));
@@ -186,10 +186,10 @@ async fn writeback_errors(way: &str) {
         acknowledged += 1;
         assert!(acknowledged < 1000, "the device did not fail");
     }
-    // The file system may take the error for a lack of room, or for the end of the device.
+    // The file system may report the error either as a full disk or as a device failure.
     if cluster.is_running(0) {
         let is_told = async || cluster.log(0).contains("is full: ").then_some(());
-        until("a word about the full disk", is_told).await;
+        until("the full-disk log message", is_told).await;
         cluster.kill9(0);
     } else {
         assert!(cluster.log(0).contains("the log failed, the node stops"), "{}", cluster.log(0));
@@ -207,7 +207,7 @@ async fn writeback_errors(way: &str) {
     drop(disk);
 }
 
-/// Writes to the only node's disk hang for a third of each second. The log must name the cause.
+/// Freezes a single node's disk for 330 ms of every second. The logs must report the slow disk.
 async fn slow_disk(way: &str) {
     let mut cluster = Cluster::prepare(1, way);
     let disk = Mount::under(&cluster, 0, &EXT4);
@@ -217,7 +217,7 @@ async fn slow_disk(way: &str) {
     client.put("key", "0").await.unwrap();
     let mut slow = 0;
     while !cluster.log(0).contains("the disk of n1 is slow: syncs take up to") {
-        assert!(slow < 100, "no line about the disk");
+        assert!(slow < 100, "the slow disk was never logged");
         disk.freeze(true);
         let writer = client.clone();
         let put = tokio::spawn(async move { writer.put("key", "1").await });
@@ -228,11 +228,11 @@ async fn slow_disk(way: &str) {
         tokio::time::sleep(Duration::from_millis(670)).await;
     }
     let fine = "the disk of n1 is fine again after";
-    until("the end of it", async || cluster.log(0).contains(fine).then_some(())).await;
+    until("disk recovery", async || cluster.log(0).contains(fine).then_some(())).await;
     let log = cluster.log(0);
     let named = log.lines().filter(|line| line.contains("slow put"));
     let named = named.filter(|line| line.contains("cause=disk at=n1 ")).count();
-    assert!(named >= slow - 1, "{slow} slow writes, and {named} lines name the disk: {log}");
+    assert!(named >= slow - 1, "{slow} slow writes, but {named} lines blame the disk: {log}");
     cluster.kill9(0);
     drop(disk);
 }

@@ -1,4 +1,4 @@
-//! File systems in files, mounted through loop devices. That needs root.
+//! File systems in image files, mounted through loop devices. Mounting requires root.
 
 use std::fs;
 use std::os::fd::AsRawFd;
@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use crate::harness::{Cluster, PATIENCE};
 
-/// A kind of file system, and its size here.
+/// A file system type and the size with which the tests create it.
 pub(crate) struct System {
     pub(crate) name: &'static str,
-    /// The command that makes one in a device; none for tmpfs.
+    /// The `mkfs` command and its flags; empty for tmpfs.
     make: &'static [&'static str],
     mebibytes: u64,
-    /// The logical blocks of the device.
+    /// The logical block size of the loop device.
     block_bytes: u32,
 }
 
@@ -23,7 +23,7 @@ const fn system(name: &'static str, make: &'static [&'static str], mebibytes: u6
 }
 
 pub(crate) const EXT4: System = system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
-/// The same, with all structures of the file system in these first bytes of its device.
+/// An ext4 with all its metadata in the first `EXT4_METADATA_SIZE` bytes of the device.
 pub(crate) const EXT4_PACKED: System = system(
     "ext4",
     &[
@@ -41,7 +41,7 @@ pub(crate) const EXT4_STRUCTURES: &str = "8MiB";
 pub(crate) const XFS: System = system("XFS", &["mkfs.xfs", "-q"], 300);
 pub(crate) const BTRFS: System = system("btrfs", &["mkfs.btrfs", "-q"], 128);
 pub(crate) const TMPFS: System = system("tmpfs", &[], 48);
-/// The kernel mounts it since Linux 6.12, on devices that it has since 6.15.
+/// XFS with 16 KiB blocks. Mounting it requires Linux 6.12, and its loop device Linux 6.15.
 pub(crate) const LARGE_BLOCKS: System = System {
     block_bytes: 16 << 10,
     ..system("XFS", &["mkfs.xfs", "-q", "-b", "size=16384", "-s", "size=16384"], 300)
@@ -57,20 +57,20 @@ impl System {
     }
 }
 
-/// A file system that is mounted until this is dropped.
+/// A mounted file system. Dropping it unmounts the file system.
 pub(crate) struct Mount {
     pub(crate) at: PathBuf,
-    /// Its loop device, or the size of a tmpfs.
+    /// The path of the loop device (`Ok`), or the size of a tmpfs in MiB (`Err`).
     device: Result<String, u64>,
 }
 
 impl Mount {
-    /// Makes a file system and mounts it at a node's data directory, with the data that is there.
+    /// Creates a file system and mounts it on a node's data directory, preserving the data.
     pub(crate) fn under(cluster: &Cluster, node: usize, system: &System) -> Mount {
         Mount::with_image(cluster, node, system, &cluster.path(&format!("disk{node}")))
     }
 
-    /// The same in this file.
+    /// Like `under`, but stores the file system in the given image file.
     pub(crate) fn with_image(
         cluster: &Cluster,
         node: usize,
@@ -87,7 +87,7 @@ impl Mount {
         mount
     }
 
-    /// A new file system at an empty directory.
+    /// Creates a file system and mounts it on an empty directory.
     pub(crate) fn make(system: &System, image: &Path, at: &Path) -> Result<Mount, String> {
         let mount = match system.make {
             [] => Mount { at: at.to_owned(), device: Err(system.mebibytes) },
@@ -122,7 +122,7 @@ impl Mount {
         try_run(command.arg(&self.at)).map(drop)
     }
 
-    /// Unmounts it as soon as no process uses it.
+    /// Unmounts the file system, retrying while a process still uses it.
     pub(crate) fn unmount(&self) {
         let deadline = Instant::now() + PATIENCE;
         while let Err(why) = try_run(Command::new("umount").arg(&self.at)) {
@@ -131,25 +131,25 @@ impl Mount {
         }
     }
 
-    /// Lets no write through, or all that have waited.
+    /// Freezes the file system, which blocks all writes, or unfreezes it.
     pub(crate) fn freeze(&self, is_frozen: bool) {
         let how = if is_frozen { "--freeze" } else { "--unfreeze" };
         run(Command::new("fsfreeze").arg(how).arg(&self.at));
     }
 
-    /// Power cut: everything that the file system did not write to its device is lost, its own
-    /// journal included.
+    /// Simulates a power cut: everything that the file system has not written to its device is
+    /// lost, including unflushed journal entries.
     pub(crate) fn cut_power(&self) {
         let root = fs::File::open(&self.at).unwrap();
         let no_log_flush: u32 = 2;
-        // SAFETY: FS_IOC_SHUTDOWN reads a u32 behind the pointer, which lives on this stack.
+        // SAFETY: FS_IOC_SHUTDOWN reads one u32 through the pointer, which refers to a live local.
         let done =
             unsafe { libc::ioctl(root.as_raw_fd(), FS_IOC_SHUTDOWN, &raw const no_log_flush) };
         assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
     }
 }
 
-/// `_IOR('X', 125, __u32)` of linux/fs.h.
+/// `_IOR('X', 125, __u32)` from linux/fs.h.
 const FS_IOC_SHUTDOWN: libc::c_ulong = 0x8004_587d;
 
 impl Drop for Mount {
@@ -179,7 +179,7 @@ fn try_run(command: &mut Command) -> Result<String, String> {
     }
 }
 
-/// Writes to a file until its file system has no more room.
+/// Writes to a file until its file system is full.
 pub(crate) fn fill(path: &Path) {
     use std::io::Write as _;
     let mut file = fs::File::create(path).unwrap();

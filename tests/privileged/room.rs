@@ -1,5 +1,5 @@
-//! Disks without room: filled by other programs, by the log, or too full for a snapshot. No node
-//! may end, no acknowledged write may be lost, and all go on by themselves.
+//! Full disks: filled by another program, filled by the WAL, or too full for a snapshot. No node
+//! may exit, no acknowledged write may be lost, and all nodes must resume automatically.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,12 +11,12 @@ use quicraft::client::{Client, Error};
 use crate::harness::{Cluster, until};
 use crate::mounts::{BTRFS, EXT4, LARGE_BLOCKS, Mount, System, fill, run};
 
-/// One node on a file system of its own.
+/// A single-node cluster on a dedicated file system.
 struct Single {
     cluster: Cluster,
     disk: Mount,
     client: Client,
-    /// Keys that were acknowledged.
+    /// The keys whose puts were acknowledged.
     keys: Vec<String>,
 }
 
@@ -38,11 +38,11 @@ impl Single {
         Ok(())
     }
 
-    /// Writes until there is no room.
+    /// Writes until a put fails, and returns the error.
     async fn fill(&mut self) -> Error {
         loop {
             match self.put().await {
-                Ok(()) => assert!(self.keys.len() < 10_000, "the disk is never full"),
+                Ok(()) => assert!(self.keys.len() < 10_000, "the disk never filled up"),
                 Err(error) => return error,
             }
         }
@@ -52,7 +52,7 @@ impl Single {
         self.disk.at.join("of-another-program")
     }
 
-    /// The length of all files of the log.
+    /// The total size of the WAL segments.
     fn log_bytes(&self) -> u64 {
         let files = fs::read_dir(self.disk.at.join("wal")).unwrap().map(|entry| entry.unwrap());
         let segments = files.filter(|file| file.path().extension().is_some_and(|it| it == "wal"));
@@ -67,15 +67,15 @@ impl Single {
 
     async fn expect_all_keys(&self) {
         for key in &self.keys {
-            let found = until("an answer", async || self.client.get(key).await.ok()).await;
+            let found = until("a response", async || self.client.get(key).await.ok()).await;
             assert!(found.is_some(), "{key} is lost");
         }
     }
 }
 
-/// Fills a file system below a node, and frees it again.
+/// Fills a node's file system with another program's file, and frees it again.
 pub(crate) async fn filled_by_others(system: &System, way: &str) {
-    // A snapshot of the volume shares all blocks of the log, so each is copied once more.
+    // A btrfs snapshot shares all WAL blocks, so overwriting one needs space for a copy.
     let is_shared = [false, true].into_iter().filter(|it| !it || system.name == BTRFS.name);
     for is_shared in is_shared {
         let mut single = Single::start(system, way).await;
@@ -92,7 +92,7 @@ pub(crate) async fn filled_by_others(system: &System, way: &str) {
         assert!(single.cluster.is_running(0), "{}: {refused}", system.name);
         single.expect_all_keys().await;
         fs::remove_file(single.other_file()).unwrap();
-        until("growth", async || single.put().await.ok()).await;
+        until("a successful put", async || single.put().await.ok()).await;
         single.restart().await;
         single.expect_all_keys().await;
         single.cluster.kill9(0);
@@ -110,22 +110,22 @@ pub(crate) async fn filled_by_the_log(way: &str) {
         single.restart().await;
     }
     let grown = single.log_bytes().saturating_sub(used);
-    assert!(grown < 256 << 10, "ten restarts took {grown} bytes");
+    assert!(grown < 256 << 10, "ten restarts grew the WAL by {grown} bytes");
     single.expect_all_keys().await;
     let keys = std::mem::take(&mut single.keys);
     let mut last = None;
     for key in &keys {
         last = Some(until("a deletion", async || single.client.delete(key).await.ok()).await);
     }
-    let revision = last.expect("there were keys").revision;
+    let revision = last.expect("no keys were written").revision;
     until("a compaction", async || single.client.compact(revision).await.ok()).await;
-    until("growth", async || single.put().await.ok()).await;
+    until("a successful put", async || single.put().await.ok()).await;
     single.restart().await;
     single.expect_all_keys().await;
     single.cluster.kill9(0);
 }
 
-/// Lets a follower fall behind while another program fills its disk.
+/// Makes a follower fall behind while another program fills its disk, so that no snapshot fits.
 pub(crate) async fn without_room(way: &str) {
     let mut cluster =
         Cluster::prepare(3, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"));
@@ -144,18 +144,18 @@ pub(crate) async fn without_room(way: &str) {
     cluster.spawn(2);
     let lines =
         |cluster: &Cluster, node| cluster.log(node).matches("do not fit on the disk").count();
-    until("a refusal", async || (lines(&cluster, 2) > 0).then_some(())).await;
-    until("a reason", async || (lines(&cluster, leader) > 0).then_some(())).await;
-    // Several more tries.
+    until("the follower's log line", async || (lines(&cluster, 2) > 0).then_some(())).await;
+    until("the leader's log line", async || (lines(&cluster, leader) > 0).then_some(())).await;
+    // Allow several more transfer attempts, which must not be logged again.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!([2, leader].map(|node| lines(&cluster, node)), [1, 1], "each node tells it once");
+    assert_eq!([2, leader].map(|node| lines(&cluster, node)), [1, 1], "expected one line per node");
     fs::remove_file(other).unwrap();
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
     drop(disk);
 }
 
-/// Runs a node on a device that writes no blocks of 4 KiB.
+/// Runs a node on a device whose logical blocks are larger than 4 KiB.
 pub(crate) async fn large_blocks(way: &str) {
     let mut single = Single::start(&LARGE_BLOCKS, way).await;
     for _ in 0..100 {

@@ -1,4 +1,4 @@
-//! Certificates that end, and a clock that is wrong.
+//! Health findings for expiring certificates and for clock skew.
 
 use std::process::Command;
 use std::time::Duration;
@@ -15,23 +15,24 @@ async fn a_certificate_ends() {
     let certs = site.cluster.path("certs");
     shorten(&certs, "n3", DAY * 10);
     let soon = ["certificate_expiring: n3's certificate expires in … days", WELL.findings[0]];
-    let found = site.is(State { name: "a certificate ends soon", findings: &soon, ..WELL }).await;
+    let found =
+        site.is(State { name: "a certificate expires soon", findings: &soon, ..WELL }).await;
     site.type_next(&found[0]);
-    site.is(State { name: "it was renewed as the finding says", ..WELL }).await;
+    site.is(State { name: "renewed with the suggested command", ..WELL }).await;
 
     shorten(&certs, "n3", Duration::from_secs(15));
-    // No client trusts it then, so nobody can ask it. Its own log has the finding.
+    // Clients cannot query a node whose certificate has expired. Only its logs have the finding.
     site.leave_out(2);
     let over =
         ["?certificate_expired: n3's certificate has expired: new connections fail", NO_RESERVE];
     let found = site.is(State { name: "a certificate has expired", findings: &over, ..WELL }).await;
     site.type_next(&found[0]);
     site.ask_again(2);
-    site.is(State { name: "it was renewed, and the node is back", ..WELL }).await;
+    site.is(State { name: "renewed, and the node is back", ..WELL }).await;
     site.end();
 }
 
-/// A library that sets the clock of a process an hour ahead.
+/// C source of an `LD_PRELOAD` library that sets the wall clock of a process one hour ahead.
 const CLOCK: &str = "#define _GNU_SOURCE\n#include <dlfcn.h>\n#include <time.h>\n\
     int clock_gettime(clockid_t c, struct timespec *t) {\n\
     int r = ((int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, \"clock_gettime\"))(c, t);\n\

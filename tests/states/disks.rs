@@ -1,4 +1,4 @@
-//! Disks without room, and a follower that cannot take what it lacks.
+//! Health findings for full disks, and for a follower that has no space to catch up.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ async fn disks_fill_up() {
     site.is(State { name: "a follower's disk is full", findings: &full, ..WELL }).await;
 
     site.fill(1, 0);
-    // The logs have a reserve.
+    // Each WAL has some reserved space, so many writes are needed before one blocks.
     assert!(matches!(write(&client, 200).await, Err(Error::Timeout { .. })));
     let full = [
         "disk_full: 2 disks are full (n2, n3): new data waits",
@@ -44,7 +44,7 @@ async fn disks_fill_up() {
         "?snapshot_fails: n2's snapshots fail…: its log grows until its disk is full",
         "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
     ];
-    // A snapshot that fails gives its room back. These writes take it.
+    // A failed snapshot releases its disk space. These writes use that space up.
     let mut more = JoinSet::new();
     for _ in 0..4 {
         let client = client.clone();
@@ -56,15 +56,15 @@ async fn disks_fill_up() {
 
     (0..3).for_each(|i| site.free(i));
     site.settle().await;
-    site.is(State { name: "there is room again", ..WELL }).await;
+    site.is(State { name: "disk space is available again", ..WELL }).await;
 
-    // Another program takes what the logs free.
+    // Simulate another program that takes any space that the WALs free.
     let filler = site.keep_full();
     let (begun, mut refused) = (Instant::now(), 0);
     while refused < 3 {
-        assert!(begun.elapsed() < PATIENCE, "no write was refused for good");
+        assert!(begun.elapsed() < PATIENCE, "writes were never rejected consistently");
         refused = match write(&client, 200).await {
-            // A majority is full before the last one is.
+            // Writes time out while a majority of the disks is full but the last disk is not.
             Ok(()) | Err(Error::Timeout { .. }) => 0,
             Err(Error::NoSpace) => refused + 1,
             Err(error) => panic!("{error}"),
@@ -72,11 +72,11 @@ async fn disks_fill_up() {
         sleep(Duration::from_secs(1)).await;
     }
     let full = [
-        // Nothing fills the log of a follower any more.
+        // Once writes are rejected, a follower's WAL stops growing, so not every disk reports full.
         "disk_full: … full (…): new data is refused",
         "?disk_nearly_full: …'s disk has … MiB left: without room, writes wait",
         "?snapshot_fails: …'s snapshots fail…: its log grows until its disk is full",
-        // One log may lack the last entry, and wait for room.
+        // One follower may lack the last entry while its WAL waits for disk space.
         "?no_reserve: writes stop if one more voter fails",
     ];
     let state = State { name: "all disks are full", findings: &full, ..WELL };
@@ -96,7 +96,7 @@ async fn a_follower_has_no_room_for_the_snapshot() {
     write(&client, 1).await.unwrap();
     site.cluster.converge().await;
     site.cluster.kill9(2);
-    // More than the leader's log keeps for it.
+    // Write more than the leader retains in its Raft log for a lagging follower.
     for key in 0..200 {
         client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
     }
@@ -108,7 +108,8 @@ async fn a_follower_has_no_room_for_the_snapshot() {
         "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
         NO_RESERVE,
     ];
-    let found = site.is(State { name: "one can never catch up", findings: &never, ..WELL }).await;
+    let found =
+        site.is(State { name: "a follower cannot catch up", findings: &never, ..WELL }).await;
     let says_why = |it: &Finding| {
         it.name == "behind" && it.reasons.concat().contains("do not fit on the disk")
     };
@@ -121,19 +122,19 @@ async fn a_follower_has_no_room_for_the_snapshot() {
         "?disk_full: 1 disk is full (n3): new data waits",
         "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
     ];
-    let state = State { name: "and another one is down", findings: &never, ..WELL };
+    let state = State { name: "the other follower is down too", findings: &never, ..WELL };
     site.is(State { put: "wait", ..state }).await;
     site.free(2);
     site.run(1);
     site.settle().await;
-    site.is(State { name: "it has caught up", ..WELL }).await;
+    site.is(State { name: "the follower has caught up", ..WELL }).await;
     site.end();
 }
 
-/// How long three full disks may take to refuse all writes.
+/// How long a cluster with three full disks may take to start rejecting all writes.
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Writes the same few keys until an error.
+/// Overwrites the same three keys `puts` times, stopping at the first error.
 async fn write(client: &Client, puts: usize) -> Result<(), Error> {
     for i in 0..puts {
         client.put(format!("k{}", i % 3), vec![b'v'; 100_000]).await?;

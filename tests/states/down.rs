@@ -1,4 +1,4 @@
-//! Nodes that are down or frozen, and a leader that changes.
+//! Health findings for nodes that are down or paused, and after a leader change.
 
 use crate::site::Site;
 use crate::table::{NO_RESERVE, State, WELL};
@@ -24,10 +24,10 @@ async fn a_node_is_frozen_or_down() {
 
     site.cluster.kill9(2);
     let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_RESERVE];
-    let found = site.is(State { name: "one is down", findings: &down, ..WELL }).await;
+    let found = site.is(State { name: "one node is down", findings: &down, ..WELL }).await;
     site.start_as_told(&found);
     site.settle().await;
-    site.is(State { name: "it was started as the finding says", ..WELL }).await;
+    site.is(State { name: "restarted with the suggested command", ..WELL }).await;
     site.end();
 }
 
@@ -38,12 +38,12 @@ async fn a_majority_is_down() {
     site.cluster.kill9(2);
     site.cluster.kill9(1);
     let down = ["majority_down: 2 of 3 voters are down (n2, n3): writes wait"];
-    site.is(State { name: "two are down", findings: &down, ..waits }).await;
-    let asked = State { name: "the one that is left is asked", findings: &down, ..waits };
+    site.is(State { name: "two nodes are down", findings: &down, ..waits }).await;
+    let asked = State { name: "only the survivor is queried", findings: &down, ..waits };
     let found = site.is_for(&[0], asked).await;
     site.cluster.kill9(0);
-    // Nobody is left to tell who the members are.
-    site.is(State { name: "all are down", findings: &[], ..waits }).await;
+    // No node is left to report the membership, so there are no findings.
+    site.is(State { name: "all nodes are down", findings: &[], ..waits }).await;
     site.run(0);
     site.start_as_told(&found);
     let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_RESERVE];
@@ -51,6 +51,6 @@ async fn a_majority_is_down() {
     let found = site.is(State { name: "a majority is back", findings: &down, ..WELL }).await;
     site.start_as_told(&found);
     site.settle().await;
-    site.is(State { name: "all are back", ..WELL }).await;
+    site.is(State { name: "all nodes are back", ..WELL }).await;
     site.end();
 }

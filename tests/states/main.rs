@@ -1,12 +1,12 @@
-//! One judgement of health: states of real clusters, and what each place says of them.
+//! Checks that every source of health information reports the same findings for a real cluster.
 //!
-//! Each state is made for real: processes end or halt, a relay cuts the network, disks fill up,
-//! certificates expire. All places must then have the same findings, with the same sentences, and
-//! go on having them. What they say of a write is tried by a real put. Next commands are typed as
-//! they are printed.
+//! Each state is produced for real: processes are killed or paused, a relay partitions the network,
+//! disks fill up and certificates expire. All sources must then report the same findings with the
+//! same text, and keep reporting them. A real put verifies what they report about writes, and the
+//! commands that findings suggest are run exactly as printed.
 //!
-//! `cargo test --test states -- --nocapture` prints the time until all places agree, for each
-//! state.
+//! `cargo test --test states -- --nocapture` prints, for each state, how long the sources took to
+//! agree.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

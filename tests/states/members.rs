@@ -1,4 +1,4 @@
-//! Members that come and go, lag, and repair their logs.
+//! Health findings for membership changes, lagging followers and WAL repair.
 
 use std::fs;
 
@@ -14,9 +14,9 @@ async fn members_come_and_go() {
     site.settle().await;
     let two = State { name: "two nodes", findings: TWO, ..WELL };
     let found = site.is(two).await;
-    // It says how to add a third one.
+    // The finding suggests the command that adds a third node.
     site.start_as_told(&found);
-    site.is(State { name: "a third one joins", ..WELL }).await;
+    site.is(State { name: "a third node joins", ..WELL }).await;
 
     let dir = site.cluster.path("");
     let add = format!("quicraft member add n4 --learner --peer {}", site.cluster.peer_endpoint(3));
@@ -37,7 +37,7 @@ async fn members_come_and_go() {
 
 #[tokio::test]
 async fn a_follower_lags() {
-    // A snapshot travels so slowly that somebody can look.
+    // Throttle the snapshot transfer, so that the test can observe the follower catching up.
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"256KiB\"\ntransfer_rate = \"100KiB\"\n";
     let mut site = Site::start(3, extra).await;
     let client = site.cluster.client().await;
@@ -52,7 +52,7 @@ async fn a_follower_lags() {
         NO_RESERVE,
     ];
     site.is(State { name: "a follower catches up", findings: &late, ..WELL }).await;
-    site.is(State { name: "it has caught up", ..WELL }).await;
+    site.is(State { name: "the follower has caught up", ..WELL }).await;
     site.end();
 }
 
@@ -71,10 +71,10 @@ async fn a_log_is_repaired() {
     fs::remove_file(&segments[segments.len() / 2]).unwrap();
     site.run(0);
     let repairs = ["majority_down: 2 of 2 voters are down (n1 repairs its log, n2): writes wait"];
-    let state = State { name: "one repairs its log, and one is down", findings: &repairs, ..WELL };
+    let state = State { name: "one WAL in repair, one node down", findings: &repairs, ..WELL };
     site.is(State { put: "wait", ..state }).await;
     site.run(1);
     site.settle().await;
-    site.is(State { name: "the log is whole again", findings: TWO, ..WELL }).await;
+    site.is(State { name: "the WAL is repaired", findings: TWO, ..WELL }).await;
     site.end();
 }

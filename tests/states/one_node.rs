@@ -1,4 +1,4 @@
-//! One node: its store, its snapshots, its log.
+//! Health findings for a single node: failing snapshots and a full store.
 
 use std::fs;
 
@@ -18,7 +18,7 @@ async fn one_node_fills_up() {
     site.is(one).await;
     let client = site.cluster.client().await;
 
-    // A file in the place of their directory.
+    // Make snapshots fail by replacing their directory with a file.
     let snapshots = site.machine(0).join("data/snapshots");
     let aside = snapshots.with_extension("aside");
     write_log(&client).await;
@@ -50,7 +50,7 @@ async fn one_node_fills_up() {
     site.end();
 }
 
-/// Enough for a snapshot.
+/// Writes enough to the Raft log to trigger a snapshot.
 async fn write_log(client: &Client) {
     for _ in 0..200 {
         client.put("same", vec![b'v'; 1000]).await.unwrap();

@@ -1,4 +1,4 @@
-//! The places that speak of health, and what each of them says.
+//! Queries each source of health information: the CLI, status page, `/readyz`, metrics and logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use crate::harness::web::{ask, get};
 use crate::site::Site;
 
-/// A finding, as programs read it.
+/// A health finding, as it appears in JSON output.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(crate) struct Finding {
     pub(crate) name: String,
@@ -22,10 +22,10 @@ pub(crate) struct Finding {
     pub(crate) reasons: Vec<String>,
 }
 
-/// What a place says. It may tell less than others.
+/// The health report of one source. Some sources omit some of the information.
 #[derive(Debug, Default)]
 pub(crate) struct Said {
-    /// What becomes of a write, if the place tells that.
+    /// The predicted outcome of a write, if the source reports one.
     pub(crate) writes: Option<String>,
     pub(crate) findings: Vec<Finding>,
 }
@@ -36,20 +36,20 @@ impl Said {
         Said { writes: json["writes"].as_str().map(str::to_owned), findings }
     }
 
-    /// `name: sentence` of each finding, in order.
+    /// Formats each finding as `name: text`, in order.
     pub(crate) fn lines(&self) -> Vec<String> {
         self.findings.iter().map(|it| format!("{}: {}", it.name, it.text)).collect()
     }
 }
 
-/// `quicraft status -o json` of these nodes.
+/// Runs `quicraft status -o json` against the given endpoints.
 pub(crate) fn status(site: &Site, endpoints: &str) -> (Said, Json) {
     let line = format!("quicraft status -o json --endpoints {endpoints}");
     let json = parse(&site.type_in(&site.cluster.path(""), &line));
     (Said::of(&json), json)
 }
 
-/// The page of a node. Its token counts until the node is started anew.
+/// Fetches the report behind a node's status page, with a new UI token in case the node restarted.
 pub(crate) fn page(site: &Site, i: usize) -> Said {
     let line = format!("quicraft ui -o json --endpoints {}", site.cluster.endpoint(i));
     let pass = parse(&site.type_in(&site.cluster.path(""), &line));
@@ -61,18 +61,18 @@ pub(crate) fn page(site: &Site, i: usize) -> Said {
     Said::of(&serde_json::from_str(&answer).unwrap_or_default())
 }
 
-/// The judgement that `quicraft health` gets from a node.
+/// Runs `quicraft health` against node `i`.
 pub(crate) fn health(site: &Site, i: usize) -> Said {
     let line = format!("quicraft health -o json --endpoints {}", site.cluster.endpoint(i));
     Said::of(&parse(&site.type_in(&site.cluster.path(""), &line)))
 }
 
-/// Whether a node tells load balancers that it is ready. A learner does not, whatever it finds.
+/// Whether `/readyz` succeeds. The learner check is excluded, because a learner is never ready.
 pub(crate) fn is_ready(address: SocketAddr) -> bool {
     get(address, "/readyz?exclude=non_learner").is_some_and(|answer| answer.code == 200)
 }
 
-/// The names of the findings in the metrics.
+/// Returns the names of the findings that are active in a node's metrics.
 pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
     let text = get(address, "/metrics").map(|answer| answer.body).unwrap_or_default();
     let name = |line: &str| {
@@ -82,8 +82,8 @@ pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
     text.lines().filter_map(name).collect()
 }
 
-/// The names of the findings that have begun in the log of a process, and are not over. Several
-/// may have the same name, about other members.
+/// Returns the names of the findings that a process has logged as raised but not as resolved.
+/// Findings about different members may share a name.
 pub(crate) fn log(text: &str) -> BTreeSet<String> {
     let mut open = BTreeMap::new();
     for line in text.lines() {
@@ -94,7 +94,7 @@ pub(crate) fn log(text: &str) -> BTreeSet<String> {
     open.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// Whether something is broken, by the severities of findings.
+/// Whether any finding has the severity `bad` or `warning`.
 pub(crate) fn is_broken(findings: &[Finding]) -> bool {
     findings.iter().any(|finding| ["bad", "warning"].contains(&&*finding.severity))
 }

@@ -1,5 +1,5 @@
-//! A cluster that is set up as the book says: each node has a directory with its `node.toml`, and
-//! runs there as `quicraft node`.
+//! A cluster that is deployed as the manual describes: each node has a directory with its own
+//! `node.toml`, and runs there as `quicraft node`.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -17,34 +17,34 @@ use crate::harness::relay::Relay;
 use crate::harness::web::free_address;
 use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 
-/// The cluster. Node 0 is `n1`.
+/// A cluster with one directory per node. Node 0 is `n1`.
 pub(crate) struct Site {
     pub(crate) cluster: Cluster,
-    /// The address of each node for HTTP.
+    /// The HTTP address of each node.
     pub(crate) web: Vec<SocketAddr>,
-    /// Nodes that run and cannot be asked.
+    /// Nodes that are running but cannot be queried.
     left_out: Vec<usize>,
-    /// Where the log of each node's present process begins.
+    /// For each node, the offset in its log file at which the output of its current process starts.
     pub(crate) log_begins: Vec<usize>,
     mounts: Vec<PathBuf>,
-    /// What is set in the environment of all commands.
+    /// Environment variables that are set for every command.
     pub(crate) variables: Vec<(String, String)>,
-    /// Everything that was not as expected.
+    /// The mismatches found so far, which fail the test when it finishes.
     pub(crate) wrong: Vec<String>,
 }
 
 impl Site {
-    /// The files of a cluster with so many founders, and of nodes that may join it.
+    /// Creates the files of the initial members and of the nodes that may join later.
     pub(crate) fn prepare(founders: usize, joiners: usize, extra: &str) -> Site {
         Site::prepare_behind(None, (founders, joiners), extra)
     }
 
-    /// Starts a cluster, and waits until n1 leads.
+    /// Starts a cluster, and waits until n1 is the leader.
     pub(crate) async fn start(founders: usize, extra: &str) -> Site {
         Site::prepare(founders, 0, extra).started().await
     }
 
-    /// The same with a relay between the nodes.
+    /// Starts a cluster with a relay between the nodes, and waits until n1 is the leader.
     pub(crate) async fn start_behind_relay(founders: usize, extra: &str) -> Site {
         Site::prepare_behind(Some(Duration::ZERO), (founders, 0), extra).started().await
     }
@@ -81,12 +81,12 @@ impl Site {
         site
     }
 
-    /// Makes the directory of a node.
+    /// Creates the directory and the `node.toml` of node `i`.
     fn furnish(&self, i: usize, members: std::ops::Range<usize>, extra: &str) {
         let (cluster, machine) = (&self.cluster, self.machine(i));
         fs::create_dir(&machine).unwrap();
         std::os::unix::fs::symlink("../certs", machine.join("certs")).unwrap();
-        // A busy machine holds nobody up for a second.
+        // A 1 s election timeout avoids spurious elections on a busy machine.
         let mut text = format!(
             "name = \"n{}\"\ndata = \"data\"\npeer_listen = \"{}\"\nclient_listen = \"{}\"\n\
              http_listen = \"{}\"\nelection_timeout = \"1s\"\n",
@@ -117,22 +117,22 @@ impl Site {
         self
     }
 
-    /// The directory of a node.
+    /// The directory of node `i`, which stands in for its machine.
     pub(crate) fn machine(&self, i: usize) -> PathBuf {
         self.cluster.path(&format!("n{}", i + 1))
     }
 
-    /// The directory of the programs that a line finds first.
+    /// The directory that comes first on the `PATH` of every command.
     pub(crate) fn programs(&self) -> PathBuf {
         self.cluster.path("bin")
     }
 
-    /// What somebody types in a directory.
+    /// Builds a shell command that runs `line` in `dir`.
     pub(crate) fn command(&self, dir: &Path, line: &str) -> Command {
         let mut command = Command::new("sh");
         without_variables(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
-        // The process is that of the command, unless there are several.
+        // Use `exec` for a single command, so that signals reach the command and not the shell.
         let exec = if line.contains("&&") { "" } else { "exec " };
         command.args(["-c", &format!("{exec}{line}")]);
         command.env("PATH", format!("{}:{path}", self.programs().display()));
@@ -141,12 +141,12 @@ impl Site {
         command
     }
 
-    /// Starts a node as its operator does.
+    /// Starts node `i` with plain `quicraft node`, as an operator would.
     pub(crate) fn run(&mut self, i: usize) {
         self.run_by(i, "quicraft node");
     }
 
-    /// The same with this line.
+    /// Starts node `i` with the given command line.
     pub(crate) fn run_by(&mut self, i: usize, line: &str) {
         self.log_begins[i] = self.cluster.log(i).len();
         let log = self.cluster.path(&format!("n{}.log", i + 1));
@@ -156,32 +156,32 @@ impl Site {
         self.cluster.adopt(i, child);
     }
 
-    /// Waits until n1 leads, which needs all that the cluster has.
+    /// Transfers leadership to n1, retrying until n1 has caught up and the transfer succeeds.
     pub(crate) async fn settle(&mut self) {
         let dir = self.cluster.path("");
         let leads = || self.type_in(&dir, "quicraft transfer n1").status.success();
-        until("n1 leads", async || leads().then_some(())).await;
+        until("leadership transfer to n1", async || leads().then_some(())).await;
     }
 
-    /// Runs a line to its end.
+    /// Runs a command line to completion.
     pub(crate) fn type_in(&self, dir: &Path, line: &str) -> Output {
         self.command(dir, line).output().unwrap()
     }
 
-    /// What a person sees at a terminal that is wide enough for each sentence.
+    /// Runs a command line on a pseudo-terminal wide enough to avoid wrapping. Returns its output.
     pub(crate) fn show_at_terminal(&self, line: &str) -> String {
         let line = format!("script -qec 'stty cols 400; exec {line}' /dev/null");
         let mut command = self.command(&self.cluster.path(""), &line);
         command.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
-        // At the end of its input, `script` would type an end of file.
+        // Keep standard input open: otherwise `script` sends an EOF character to the terminal.
         let input = child.stdin.take();
         let output = child.wait_with_output().unwrap();
         drop(input);
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Runs a line until its first output, and ends it by Ctrl-C then.
+    /// Runs a command line until it prints something, then interrupts it with SIGINT.
     pub(crate) fn type_and_interrupt(&self, dir: &Path, line: &str) -> Output {
         use std::io::Read;
         let mut command = self.command(dir, line);
@@ -203,7 +203,7 @@ impl Site {
         self.ask_again(i);
     }
 
-    /// From now on nobody asks this node what it finds.
+    /// Stops querying node `i` for its findings.
     pub(crate) fn leave_out(&mut self, i: usize) {
         self.left_out.push(i);
     }
@@ -212,14 +212,14 @@ impl Site {
         self.left_out.retain(|other| *other != i);
     }
 
-    /// The nodes that can answer.
+    /// Returns the nodes that are running and not excluded.
     pub(crate) fn answering(&mut self) -> Vec<usize> {
         let running: Vec<usize> =
             (0..self.cluster.len()).filter(|i| self.cluster.is_running(*i)).collect();
         running.into_iter().filter(|i| !self.left_out.contains(i)).collect()
     }
 
-    /// A client of all nodes with this patience.
+    /// Connects a client to all nodes, with the given request timeout.
     pub(crate) async fn client_with(&self, timeout: Duration) -> Client {
         let endpoints = (0..self.cluster.len()).map(|i| self.cluster.endpoint(i)).collect();
         self.cluster.client_of(endpoints, timeout).await
@@ -229,7 +229,7 @@ impl Site {
         self.cluster.relay.as_ref().unwrap()
     }
 
-    /// Gives a node a small disk of its own. Needs root.
+    /// Moves a node's data directory onto a small, dedicated tmpfs. Requires root.
     pub(crate) fn give_disk(&mut self, i: usize, mebibytes: u64) {
         let data = self.machine(i).join("data");
         let aside = data.with_extension("aside");
@@ -244,7 +244,7 @@ impl Site {
         assert!(copied.unwrap().success());
     }
 
-    /// Fills the disk of a node, but for these bytes.
+    /// Fills the disk of node `i`, leaving `spare` bytes free.
     pub(crate) fn fill(&self, i: usize, spare: u64) {
         let mut file = self.ballast(i);
         fill(&mut file);
@@ -252,7 +252,7 @@ impl Site {
         file.set_len(bytes.saturating_sub(spare)).unwrap();
     }
 
-    /// Starts a program that takes all room on all disks, until the result is dropped.
+    /// Keeps the disks of all nodes full until the returned guard is dropped.
     pub(crate) fn keep_full(&self) -> DiskFiller {
         let mut files: Vec<_> = (0..self.cluster.len()).map(|i| self.ballast(i)).collect();
         let (lives, end) = mpsc::channel();
@@ -278,7 +278,7 @@ fn fill(file: &mut File) {
     while file.write_all(&[0; 4096]).is_ok() {}
 }
 
-/// A program that takes all room on all disks.
+/// A thread that repeatedly takes all free space on the disks of all nodes.
 pub(crate) struct DiskFiller {
     lives: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -291,7 +291,7 @@ impl Drop for DiskFiller {
     }
 }
 
-/// Shorter than a log waits before it looks for room again.
+/// Interval between refills. It is shorter than the WAL's retry interval on a full disk.
 const FILL_EVERY: Duration = Duration::from_millis(5);
 
 impl Drop for Site {

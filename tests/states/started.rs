@@ -1,4 +1,4 @@
-//! Next commands fit how a cluster was started.
+//! Checks that a suggested restart command matches the way in which the cluster was started.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,7 +18,7 @@ async fn a_service_is_started_as_a_service() {
     site.cluster.kill9(2);
     let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_RESERVE];
     let found = site.is(State { name: "a service is down", findings: &down, ..WELL }).await;
-    // What stands for both programs.
+    // Install stubs for `sudo` and `systemctl`.
     for (name, line) in [
         ("sudo", "exec \"$@\""),
         ("systemctl", "[ \"$*\" = \"start quicraft\" ] && exec quicraft node"),

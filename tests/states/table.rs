@@ -1,4 +1,4 @@
-//! The comparison of all places with what is so.
+//! Compares the reports of all health sources with the expected state.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -8,22 +8,22 @@ use crate::places::{self, Finding, Said};
 use crate::site::Site;
 use crate::typed::starts;
 
-/// What is so in a state.
+/// The expected health of a cluster in one state.
 #[derive(Clone, Copy)]
 pub(crate) struct State<'a> {
     pub(crate) name: &'a str,
-    /// What becomes of a put: `succeed`, `refused` or `wait`. The test tries it.
+    /// The expected outcome of a real put: `succeed`, `refused` or `wait`.
     pub(crate) put: &'a str,
-    /// Each finding as `name: sentence`. `…` stands for what may differ, and a `?` at the begin for
-    /// a finding that depends on the time.
+    /// The expected findings, as `name: text`. `…` matches any text, and a leading `?` marks a
+    /// finding that is optional because it depends on timing.
     pub(crate) findings: &'a [&'a str],
-    /// Nodes that cannot know all of this, and what they say instead, first of a write.
+    /// Overrides for nodes with a partial view: the node index, write outcome and findings.
     pub(crate) except: &'a [(usize, &'a str, &'a [&'a str])],
 }
 
-/// All is well in a cluster of three.
+/// A healthy three-node cluster.
 pub(crate) const WELL: State = State {
-    name: "all is well",
+    name: "healthy",
     put: "succeed",
     findings: &["healthy: All 3 nodes answer, and n1 leads. Writes go on if one fails"],
     except: &[],
@@ -31,14 +31,14 @@ pub(crate) const WELL: State = State {
 pub(crate) const NO_RESERVE: &str = "no_reserve: writes stop if one more voter fails";
 
 impl Site {
-    /// Waits until all places say what is so, and go on saying it. Then tries a put. Returns the
-    /// findings of `quicraft status`.
+    /// Waits until all sources consistently report `state`, then tries a put. Returns the findings
+    /// of `quicraft status`.
     pub(crate) async fn is(&mut self, state: State<'_>) -> Vec<Finding> {
         let all: Vec<usize> = (0..self.cluster.len()).collect();
         self.is_for(&all, state).await
     }
 
-    /// The same for somebody who knows the addresses of these nodes only.
+    /// Like `expect_state`, but the client is given only the addresses of the `known` nodes.
     pub(crate) async fn is_for(&mut self, known: &[usize], state: State<'_>) -> Vec<Finding> {
         let known: Vec<String> = known.iter().map(|i| self.cluster.endpoint(*i)).collect();
         let endpoints = known.join(",");
@@ -76,11 +76,11 @@ impl Site {
     }
 
     fn note(&mut self, state: &State<'_>, wrong: &str) {
-        println!("{}: WRONG\n  {wrong}", state.name);
+        println!("{}: MISMATCH\n  {wrong}", state.name);
         self.wrong.push(format!("{}:\n  {wrong}", state.name));
     }
 
-    /// What the places say otherwise.
+    /// Queries all sources once. Returns the findings of `quicraft status`, and all mismatches.
     fn compare(
         &self,
         endpoints: &str,
@@ -107,7 +107,7 @@ impl Site {
         })
     }
 
-    /// `quicraft status` in all its forms.
+    /// Checks `quicraft status` as JSON, on a terminal, and with `--check`.
     fn compare_client(&self, endpoints: &str, state: &State<'_>) -> (Vec<Finding>, Vec<String>) {
         let mut wrong = Vec::new();
         let (said, json) = places::status(self, endpoints);
@@ -115,7 +115,7 @@ impl Site {
         let dir = self.cluster.path("");
         let shown = self.show_at_terminal(&format!("quicraft status --endpoints {endpoints}"));
         for finding in said.findings.iter().filter(|finding| !shown.contains(&finding.text)) {
-            wrong.push(format!("quicraft status at a terminal lacks {:?}: {shown}", finding.text));
+            wrong.push(format!("quicraft status on a terminal omits {:?}: {shown}", finding.text));
         }
         let check = self.type_in(
             &dir,
@@ -129,34 +129,34 @@ impl Site {
         if check.status.code() != Some(code) {
             let error = String::from_utf8_lossy(&check.stderr).into_owned();
             wrong.push(format!(
-                "status --check ends with {:?}, not {code}: {error}",
+                "status --check exited with {:?}, expected {code}: {error}",
                 check.status.code()
             ));
         }
         (said.findings, wrong)
     }
 
-    /// The places of a node, and the names of the findings that its log has open.
+    /// Checks one node's sources. Returns the unresolved findings in its logs, and all mismatches.
     fn compare_node(&self, i: usize, state: &State<'_>) -> (BTreeSet<String>, Vec<String>) {
         let (writes, findings) = state.seen_by(i);
         let node = format!("n{}", i + 1);
         let mut wrong = Vec::new();
         let page = places::page(self, i);
-        wrong.extend(differs(&format!("the page of {node}"), &page, writes, findings));
+        wrong.extend(differs(&format!("the status page of {node}"), &page, writes, findings));
         let health = places::health(self, i);
         wrong.extend(differs(&format!("quicraft health of {node}"), &health, writes, findings));
         let (is_ready, due) = (places::is_ready(self.web[i]), may_be_ready(findings));
         if due.is_some_and(|due| due != is_ready) {
-            wrong.push(format!("/readyz of {node} says {is_ready}"));
+            wrong.push(format!("/readyz of {node} reports ready={is_ready}"));
         }
         let names = places::metrics(self.web[i]);
         wrong.extend(differ_names(&format!("the metrics of {node}"), &names, findings, |_| true));
         (places::log(&self.cluster.log(i)[self.log_begins[i]..]), wrong)
     }
 
-    /// What becomes of a real put.
+    /// Sends a real put and checks its outcome.
     fn try_put(&self, endpoints: &str, expected: &str) -> Result<(), String> {
-        // One that succeeds may take long on a busy machine.
+        // A successful put may be slow on a busy machine.
         let limit = if expected == "wait" { "2s" } else { "20s" };
         let line = format!("quicraft put probe 1 --timeout {limit} --endpoints {endpoints}");
         let put = self.type_in(&self.cluster.path(""), &line);
@@ -169,25 +169,25 @@ impl Site {
         if became == expected {
             Ok(())
         } else {
-            Err(format!("a put: {became}, not {expected}: {error}"))
+            Err(format!("put outcome: {became}, expected {expected}: {error}"))
         }
     }
 
-    /// Fails if something was wrong in any state.
+    /// Fails the test if any state had a mismatch.
     pub(crate) fn end(self) {
         assert!(self.wrong.is_empty(), "{}", self.wrong.join("\n"));
     }
 }
 
 impl State<'_> {
-    /// What a node can know.
+    /// The write outcome and the findings that node `i` is expected to report.
     fn seen_by(&self, i: usize) -> (&str, &[&str]) {
         let own = self.except.iter().find(|(node, ..)| *node == i);
         own.map_or((self.put, self.findings), |(_, writes, findings)| (writes, findings))
     }
 }
 
-/// What a place says otherwise.
+/// Describes the mismatch between a source's report and the expected one, if there is any.
 fn differs(place: &str, said: &Said, writes: &str, findings: &[&str]) -> Option<String> {
     let lines = said.lines();
     let is_same = all_expected(&lines, findings, fits)
@@ -198,7 +198,7 @@ fn differs(place: &str, said: &Said, writes: &str, findings: &[&str]) -> Option<
     })
 }
 
-/// The same for a place that tells only the names of findings, and perhaps not all.
+/// Like `diff_report`, for a source that reports only the finding names accepted by `is_reported`.
 fn differ_names(
     place: &str,
     names: &BTreeSet<String>,
@@ -210,10 +210,10 @@ fn differ_names(
     let due: Vec<&str> = due.iter().map(|name| &**name).filter(|name| tells(name)).collect();
     let names: Vec<String> = names.iter().cloned().collect();
     let is_same = all_expected(&names, &due, |name, due| name == due);
-    (!is_same).then(|| format!("{place}: {names:?}, not {due:?}"))
+    (!is_same).then(|| format!("{place}: {names:?}, expected {due:?}"))
 }
 
-/// Whether there is everything that is expected, and nothing else.
+/// Whether every required finding is present and no unexpected finding is.
 fn all_expected(found: &[String], expected: &[&str], fits: fn(&str, &str) -> bool) -> bool {
     let is_there = |expected: &&str| {
         expected.starts_with('?') || found.iter().any(|found| fits(found, expected))
@@ -224,7 +224,7 @@ fn all_expected(found: &[String], expected: &[&str], fits: fn(&str, &str) -> boo
     expected.iter().all(is_there) && found.iter().all(is_expected)
 }
 
-/// Whether a line is the expected one. `…` stands for anything.
+/// Whether a line matches the expected pattern, in which `…` matches any text.
 fn fits(line: &str, expected: &str) -> bool {
     match expected.split_once('…') {
         None => line == expected,
@@ -237,7 +237,7 @@ fn fits(line: &str, expected: &str) -> bool {
     }
 }
 
-/// Whether a node with these findings can serve reads; `None` if that depends on what it lacks.
+/// Whether a node with these findings should be ready; `None` if that depends on how far it lags.
 fn may_be_ready(findings: &[&str]) -> Option<bool> {
     let has = |names: &[&str]| {
         findings.iter().any(|line| names.iter().any(|name| line.starts_with(name)))
@@ -249,14 +249,14 @@ fn may_be_ready(findings: &[&str]) -> Option<bool> {
     }
 }
 
-/// These need nobody, and the log leaves them out.
+/// Whether a finding is informational: it needs no action and is not logged.
 fn is_good(name: &str) -> bool {
     ["healthy", "catching_up", "turned_away"].contains(&name.trim_start_matches('?'))
 }
 
-/// A state must be told within this time, on a busy machine, too.
+/// The time within which all sources must report a state, even on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// So long nothing may change after that. A cause that flips does so every second or two.
+/// How long the reports must then stay unchanged. A flapping finding changes every 1 to 2 s.
 const STABLE: Duration = Duration::from_millis(2500);
 const ROUNDS: usize = 3;
 const POLL: Duration = Duration::from_millis(200);
