@@ -1,24 +1,25 @@
-//! Draws requests at random, as text. The keys are few, so that requests meet each other's keys.
+//! Generates random requests in protobuf text format, on few keys so that requests overlap.
 //!
-//! **Left out:** transactions that write a key twice, and that etcd lets pass. It overlooks a range
-//! without an end, and a key that one inner transaction puts and a later one deletes. Reads of the
-//! revision -1 in transactions, which etcd refuses only once something was compacted. Compactions
-//! before the first write, which etcd refuses when they are repeated. Watches from a compacted
-//! revision, of which etcd before 3.5.18 loses the deletions.
+//! These requests are never generated, because etcd handles them inconsistently:
+//! - Transactions that write a key twice without etcd noticing: through an open-ended range, or
+//!   by a put in one nested transaction and a delete in a later one.
+//! - Reads at revision -1 in a transaction, which etcd rejects only after a compaction.
+//! - Compactions before the first write, which etcd rejects only when they are repeated.
+//! - Watches from exactly the compacted revision, whose deletions etcd before 3.5.18 loses.
 
 use crate::rng::Rng;
 
-/// The source of all choices.
+/// A seeded generator of random requests.
 pub(crate) struct Draw {
     pub(crate) dice: Rng,
-    /// The newest revision that an answer has named.
+    /// The latest revision seen in a response.
     pub(crate) revision: u64,
-    /// The revision that was compacted last.
+    /// The revision of the latest compaction.
     pub(crate) compacted: u64,
 }
 
 impl Draw {
-    /// A method, and its request.
+    /// Returns a random method name and a request for that method.
     pub(crate) fn request(&mut self) -> (&'static str, String) {
         match self.dice.below(100) {
             0..28 => ("KV/Put", self.put()),
@@ -40,7 +41,7 @@ impl Draw {
         }
     }
 
-    /// The fields of a range of keys. Its end may lie anywhere.
+    /// Returns the fields of a random key or key range. The range end may precede the key.
     pub(crate) fn keys(&mut self) -> String {
         let from = self.dice.pick(KEYS).escape_ascii();
         match self.dice.coin() {
@@ -52,12 +53,12 @@ impl Draw {
         }
     }
 
-    /// A revision that may be compacted, or may not exist yet.
+    /// Returns a recent revision, which may be compacted or in the future.
     pub(crate) fn old_revision(&mut self) -> u64 {
         (self.revision + 2).saturating_sub(self.dice.spread(10))
     }
 
-    /// Such a revision, or a number that is none.
+    /// Returns a recent revision or, occasionally, an extreme value that is not a valid revision.
     fn number(&mut self) -> i64 {
         match self.dice.permille(100) {
             true => *self.dice.pick(&[i64::MIN, -2, i64::MAX]),
@@ -93,7 +94,7 @@ impl Draw {
         text
     }
 
-    /// In a transaction the range has an end after its beginning.
+    /// Returns a delete request. In a transaction, the range end is always greater than the key.
     fn delete(&mut self, is_in_txn: bool) -> String {
         let previous = self.rarely(500, "prev_kv", &["true"]);
         if !is_in_txn {
@@ -127,7 +128,7 @@ impl Draw {
         operations.collect::<Vec<_>>().join(", ")
     }
 
-    /// Now and then the operand is none of the target.
+    /// Returns a comparison. Occasionally its operand does not match its target.
     fn compare(&mut self) -> String {
         let numbers = ["version", "create_revision", "mod_revision", "lease"];
         let place = self.dice.below(5) as usize;
@@ -148,7 +149,7 @@ impl Draw {
         format!("ID: {}", 1 + self.dice.below(LEASES + 1))
     }
 
-    /// A field with one of these values so many times in a thousand, or nothing.
+    /// Returns the field with one of `values` with probability `permille`/1000, or an empty string.
     fn rarely(&mut self, permille: u32, field: &str, values: &[&str]) -> String {
         match self.dice.permille(permille) {
             true => format!(" {field}: {}", self.dice.pick(values)),
@@ -157,11 +158,11 @@ impl Draw {
     }
 }
 
-/// All keys, in order. With more than six, etcd's order of rows with equal properties is any.
+/// All keys, sorted. With more than six keys, etcd's order of rows that tie in a sort is undefined.
 pub(crate) const KEYS: &[&[u8]] = &[b"\0", b"a", b"a\0", b"b", b"bb", b"\xff"];
 const ENDS: &[&[u8]] = &[b"\0", b"a", b"b", b"bc", b"c\0", b"z", b"\xff\xff"];
-/// One more is asked for, and does not exist.
+/// The number of lease IDs that are granted. Requests also use one more ID, which never exists.
 const LEASES: u64 = 5;
-/// No lease ends during a test, and their times are far apart.
+/// The step between lease TTLs, large enough that no lease expires and all TTLs stay distinct.
 pub(crate) const LEASE_GRAIN_S: u64 = 100_000;
 const DEPTH_MAX: u32 = 2;

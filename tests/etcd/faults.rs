@@ -1,4 +1,4 @@
-//! Clients that are broken, slow or greedy. The service goes on for all others.
+//! Broken, slow and greedy etcd clients, which must not affect the service for other clients.
 
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ use tokio::time::timeout;
 use crate::rpc::Connection;
 use crate::server::Server;
 
-/// Far more than any of this takes.
+/// A timeout far longer than any of these calls takes.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 async fn call(connection: &mut Connection, method: &str, request: &str) -> String {
     let answer = timeout(PATIENCE, connection.call(method, request)).await;
-    answer.expect("an answer in time").unwrap()
+    answer.expect("the call timed out").unwrap()
 }
 
 #[tokio::test]
@@ -66,7 +66,7 @@ async fn a_request_with_very_many_headers_is_refused() {
             request = request.header("a", "");
         }
         let answer = sender.send_request(request.body(Empty::new()).unwrap());
-        let answer = timeout(PATIENCE, answer).await.expect("an answer in time").unwrap();
+        let answer = timeout(PATIENCE, answer).await.expect("the call timed out").unwrap();
         assert_eq!(answer.status(), code, "{headers}");
     }
 }
@@ -78,8 +78,8 @@ async fn what_is_no_http_ends_its_own_connection_only() {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         stream.write_all(garbage).await.unwrap();
         let mut answer = Vec::new();
-        // The server may end the connection in any way.
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("an end in time");
+        // The server may close or reset the connection.
+        let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("close timed out");
         assert!(!answer.starts_with(b"HTTP/1.1 200"), "{answer:?}");
     }
     let mut client = Connection::open(server.address).await;
@@ -89,7 +89,7 @@ async fn what_is_no_http_ends_its_own_connection_only() {
 #[tokio::test]
 async fn hundreds_of_connections_that_never_finish_a_request_hold_up_nobody() {
     let server = Server::start_node().await;
-    // Both forms of HTTP, and a client that has not decided yet.
+    // Incomplete prefixes of HTTP/1.1, of HTTP/2, and of either protocol.
     let begun =
         [&b"POST /v3/kv/put HTTP/1.1\r\nHost:"[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"P"];
     let mut idle = Vec::new();
@@ -122,14 +122,14 @@ async fn a_client_that_does_not_read_holds_up_nobody() {
             call(&mut client, "KV/Range", "key: \"a1\" count_only: true").await.contains("count:1")
         );
     }
-    // Both have the same principal.
+    // The reading client is served, although it shares its principal with the stalled client.
     let long = call(&mut client, "KV/Range", "key: \"a1\" range_end: \"a11\"").await;
     assert!(long.starts_with("RangeResponse"));
     drop(unread);
-    // It has missed nothing meanwhile.
+    // The stalled watch has not missed any event.
     let (mut body, mut bytes) = (watch.into_body(), 0);
     while bytes < 24 << 20 {
-        let frame = timeout(PATIENCE, body.frame()).await.expect("an event in time");
+        let frame = timeout(PATIENCE, body.frame()).await.expect("timed out waiting for an event");
         bytes += frame.unwrap().unwrap().data_ref().map_or(0, |data| data.len());
     }
 }
@@ -140,7 +140,7 @@ async fn short_answers_count_until_their_client_has_taken_them() {
     let mut client = Connection::open(server.address).await;
     let put = format!("key: \"a\" value: \"{}\"", "x".repeat(60_000));
     assert!(call(&mut client, "KV/Put", &put).await.starts_with("PutResponse"));
-    // Each stream of this client has room for one byte, and the node keeps the others.
+    // Each stream has a flow-control window of one byte, so the node buffers the other bytes.
     let mut http = Builder::new(TokioExecutor::new());
     http.initial_stream_window_size(1);
     let stream = TcpStream::connect(server.address).await.unwrap();
@@ -181,9 +181,9 @@ async fn events_that_nobody_reads_cost_a_bounded_part_of_a_nodes_memory() {
         assert!(call(&mut client, "KV/Put", &put).await.starts_with("PutResponse"));
         most = most.max(server.memory().saturating_sub(before));
     }
-    // Of which 20 MiB are data.
+    // The stored values account for 20 MiB of this limit.
     assert!(most < 200 << 20, "{} MiB", most >> 20);
-    // A watch on another connection is not held up.
+    // A watch on another connection is not blocked.
     let watch = "2 create_request: {key: \"a\" start_revision: 2}";
     assert!(call(&mut client, "Watch/Watch", watch).await.contains("events"));
 }
@@ -202,13 +202,13 @@ async fn long_events_reach_all_streams_of_a_client_that_reads() {
                 let frame = body.frame().await.unwrap().unwrap();
                 bytes += frame.into_data().unwrap().len();
             }
-            // No stream ends before all have their event.
+            // Keep the stream open until every watch has received its event.
             body
         });
     }
     let put = format!("key: \"a\" value: \"{}\"", "x".repeat(1 << 20));
     assert!(call(&mut client, "KV/Put", &put).await.starts_with("PutResponse"));
-    let bodies = timeout(PATIENCE, watches.join_all()).await.expect("all events in time");
+    let bodies = timeout(PATIENCE, watches.join_all()).await.expect("the watches timed out");
     assert_eq!(bodies.len(), 40);
 }
 

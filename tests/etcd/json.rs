@@ -1,4 +1,4 @@
-//! JSON over HTTP/1, as programs without gRPC use it.
+//! The etcd JSON gateway over HTTP/1, which clients without gRPC use.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use crate::server::Server;
 
-/// Sends a request, and returns the stream with the answer.
+/// Sends a POST request, and returns the stream from which to read the response.
 async fn ask(address: SocketAddr, path: &str, headers: &str, body: &str) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
@@ -40,7 +40,7 @@ async fn names_numbers_and_missing_fields_are_as_in_etcd() {
             "\"kvs\":[{\"key\":\"YQ==\",\"create_revision\":\"2\",\"mod_revision\":\"2\",\
              \"version\":\"1\",\"value\":\"Yg==\"}],\"count\":\"1\"}",
         ),
-        // Some encoders end the lines of base64.
+        // Some base64 encoders append a newline.
         ("/v3/kv/range", "{\"key\": \"YQ==\\n\"}", "200 OK", "\"count\":\"1\"}"),
         (
             "/v3/kv/txn",
@@ -51,7 +51,7 @@ async fn names_numbers_and_missing_fields_are_as_in_etcd() {
             "\"responses\":[{\"response_delete_range\":{\"header\":{\"revision\":\"3\"},\
              \"deleted\":\"1\"}}]}",
         ),
-        // A lease that is gone has no time, which clients tell from a time of 0.
+        // The response for an unknown lease omits `TTL`, which clients distinguish from a TTL of 0.
         ("/v3/lease/keepalive", "{\"ID\": \"7\"}", "200 OK", "\"ID\":\"7\"}}\n"),
         ("/v3/lease/revoke", "{\"ID\": \"7\"}", "404 Not Found", "\"code\":5,"),
         ("/v3/kv/range", "{\"key\": \"*\"}", "400 Bad Request", "\"code\":3,"),
@@ -76,7 +76,7 @@ async fn a_watch_goes_on_after_its_request_and_has_a_line_for_each_answer() {
                 return assert!(line.contains(wanted), "{line}");
             }
         }
-        panic!("the watch has ended before {wanted}");
+        panic!("the watch closed before {wanted}");
     };
     next("\"created\":true").await;
     for value in ["MQ==", "Mg=="] {

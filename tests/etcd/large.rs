@@ -1,4 +1,4 @@
-//! Long rows and long lines: how answers are divided.
+//! Large keys and values, and how responses are split into messages and HTTP chunks.
 
 use std::fmt::Write;
 
@@ -14,7 +14,7 @@ fn field(message: &DynamicMessage, name: &str) -> Value {
     message.get_field_by_name(name).unwrap().into_owned()
 }
 
-/// The server with `rows` keys whose values have so many bytes.
+/// Puts `rows` keys with values of `bytes` bytes each. Returns the server and a connection to it.
 async fn filled(server: Server, rows: usize, bytes: usize) -> (Server, Connection) {
     let mut client = Connection::open(server.address).await;
     for row in 0..rows {
@@ -24,8 +24,8 @@ async fn filled(server: Server, rows: usize, bytes: usize) -> (Server, Connectio
     (server, client)
 }
 
-/// What a stream of rows gave in all, and what its last part said. kube-apiserver takes the
-/// revision of a list from there, and fails if that part has no rows.
+/// Summarizes the rows of a `RangeStream` and the other fields of its last message. kube-apiserver
+/// takes the revision of a list from that message, and fails if the message has no rows.
 async fn stream(client: &mut Connection, request: &str) -> String {
     let mut answer = client.open_stream("KV/RangeStream", request).await.unwrap();
     let (mut keys, mut empty, mut last) = (Vec::new(), 0, String::new());
@@ -48,8 +48,8 @@ async fn stream(client: &mut Connection, request: &str) -> String {
     format!("{} rows {ends:?}, {empty} parts without, {last}{error}", keys.len())
 }
 
-/// Earlier versions have no such streams. `ETCD_3_7=/path/to/etcd cargo test --test etcd streams`
-/// records them anew.
+/// `RangeStream` is new in etcd 3.7. To record the expected responses again, run
+/// `ETCD_3_7=/path/to/etcd cargo test --test etcd streams`.
 #[tokio::test]
 async fn streams_of_rows_end_as_those_of_etcd_3_7() {
     let etcd = std::env::var_os("ETCD_3_7");
@@ -95,7 +95,7 @@ async fn streams_of_rows_end_as_those_of_etcd_3_7() {
     assert_eq!(now.lines().count(), recorded.lines().count());
 }
 
-/// `etcd3gw` takes a chunk of HTTP for a document.
+/// The `etcd3gw` client parses each HTTP chunk as one JSON document.
 #[tokio::test]
 async fn each_line_of_a_watch_is_one_chunk_however_long() {
     let server = Server::start_node().await;
@@ -118,7 +118,7 @@ async fn each_line_of_a_watch_is_one_chunk_however_long() {
         let length = usize::from_str_radix(length.trim(), 16).unwrap();
         let mut chunk = vec![0; length + 2];
         stream.read_exact(&mut chunk).await.unwrap();
-        serde_json::from_slice(&chunk).expect("a chunk is a document")
+        serde_json::from_slice(&chunk).expect("the chunk is not a JSON document")
     };
     assert_eq!(next().await["result"]["created"], true);
     for bytes in [10, 49_000, 50_000, 200_000, 1_400_000] {
@@ -129,7 +129,7 @@ async fn each_line_of_a_watch_is_one_chunk_however_long() {
     }
 }
 
-/// No key is as long, so etcd's clients get the answer for a missing one.
+/// A key over the length limit cannot exist, so reads and deletes treat it as a missing key.
 #[tokio::test]
 async fn a_key_beyond_the_limit_is_missing() {
     let (_server, mut client) = filled(Server::start_node().await, 1, 1).await;

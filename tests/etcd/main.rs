@@ -1,11 +1,11 @@
-//! The etcd v3 API against recorded exchanges: each script of `scripts` holds requests, and the
-//! answers that etcd 3.5.1 gave to them. A node must give the same.
+//! Tests the etcd v3 API against recorded exchanges. Each file in `scripts` contains requests and
+//! the responses of etcd 3.5.1, and a node must return the same responses.
 //!
-//! A line is a method and its request in the text format of Protocol Buffers. Ids of the cluster
-//! and its members, and the term, are left out of the answers. To record the answers of a real etcd
-//! anew: `ETCD=/path/to/etcd UPDATE_GOLDENFILES=1 cargo test --test etcd`.
+//! A request line is a method and its request in protobuf text format. The cluster ID, member ID
+//! and Raft term are removed from the responses. To record the responses of a real etcd again, run
+//! `ETCD=/path/to/etcd UPDATE_GOLDENFILES=1 cargo test --test etcd`.
 
-#![allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
+#![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
 mod draw;
 mod faults;
@@ -18,7 +18,7 @@ mod pages;
 mod random;
 mod restart;
 mod rights;
-#[allow(dead_code, reason = "the simulator uses more of it")]
+#[allow(dead_code, reason = "only the simulator uses every method")]
 #[path = "../sim/rng.rs"]
 mod rng;
 mod rpc;
@@ -32,7 +32,7 @@ use rpc::Connection;
 use server::Server;
 use tokio::runtime::Runtime;
 
-/// One script against a server of its own.
+/// Runs one golden script against a dedicated server.
 struct Script {
     runtime: Runtime,
     connection: Connection,

@@ -1,4 +1,4 @@
-//! The metrics that dashboards and alerts for etcd ask for.
+//! The metrics that existing etcd dashboards and alerts query.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,7 +10,7 @@ use crate::harness::{Cluster, until};
 use crate::rpc::Connection;
 use crate::server::{Server, free_address};
 
-/// Name, type and labels. Alerts and panels select and sum by these labels.
+/// The name, type and labels of each metric. Alerts and panels filter and aggregate by the labels.
 const ASKED_FOR: &[(&str, &str, &[&str])] = &[
     ("etcd_server_has_leader", "gauge", &[]),
     ("etcd_server_is_leader", "gauge", &[]),
@@ -57,10 +57,10 @@ async fn dashboards_and_alerts_for_etcd_find_their_series() {
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
     (1..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
-    until("a port", async || TcpStream::connect(address).await.ok()).await;
+    until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
     let mut connection = Connection::open(address).await;
     connection.call("KV/Put", "key: 'a' value: 'b'").await.unwrap();
-    // The node has met both others, and has counted the call.
+    // Wait until the node has received data from both peers and has counted the call.
     let text = until("all series", async || {
         let text = scrape(address).await;
         let has_peers = text.matches("etcd_network_peer_received_bytes_total{").count() == 2;
@@ -89,7 +89,7 @@ async fn a_client_that_leaves_in_mid_request_is_no_error_of_the_server() {
     let server = Server::start_node().await;
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     let mut request = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    // Settings, and then headers with `POST`, `http`, a path, a host and a type.
+    // A SETTINGS frame, then HEADERS with `POST`, `http`, the path, authority and content type.
     request.extend([0, 0, 0, 4, 0, 0, 0, 0, 0]);
     let path = b"/etcdserverpb.KV/Put";
     let kind = b"application/grpc";
@@ -105,9 +105,9 @@ async fn a_client_that_leaves_in_mid_request_is_no_error_of_the_server() {
         let mut lines = text.lines().filter(|line| line.starts_with(name));
         lines.find(|line| line.contains("\"Put\"") && !line.ends_with(" 0")).map(str::to_owned)
     };
-    until("a call", async || put("grpc_server_started_total").await).await;
+    until("a started call", async || put("grpc_server_started_total").await).await;
     drop(stream);
-    let ended = until("its end", async || put("grpc_server_handled_total").await).await;
+    let ended = until("a handled call", async || put("grpc_server_handled_total").await).await;
     assert!(ended.contains("Aborted") || ended.contains("Canceled"), "{ended}");
 }
 
@@ -122,7 +122,7 @@ async fn scrape(address: SocketAddr) -> String {
     body.to_owned()
 }
 
-/// The names of the labels, if the line has a series of this name.
+/// Returns the label names of a line, if the line is a sample of the metric `name`.
 fn labels_of<'a>(line: &'a str, name: &str) -> Option<BTreeSet<&'a str>> {
     let rest = line.strip_prefix(name)?;
     if rest.starts_with(' ') {

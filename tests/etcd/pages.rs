@@ -1,4 +1,4 @@
-//! Web pages of others, in the browser of somebody whose machine reaches a port without TLS.
+//! A malicious web page must not be able to use a browser to access an etcd port without TLS.
 
 use crate::harness::web::{Answer, ask};
 use crate::rpc::Connection;
@@ -13,7 +13,7 @@ async fn server_with_a_secret() -> Server {
     server
 }
 
-/// A browser names the page with each POST.
+/// Browsers send an `Origin` header with every POST, so the node can reject cross-site requests.
 #[tokio::test]
 async fn a_page_cannot_post() {
     let server = server_with_a_secret().await;
@@ -35,8 +35,8 @@ async fn a_page_cannot_post() {
     }
 }
 
-/// A page can give its own name the address of a node. The browser then takes the node for the
-/// page's server, and names no origin with a GET.
+/// DNS rebinding: a page can make its own host name resolve to a node. The browser then treats the
+/// node as same-origin, and sends no `Origin` header with a GET.
 #[tokio::test]
 async fn a_page_whose_name_leads_here_reads_no_data_and_clients_use_any_name() {
     let server = server_with_a_secret().await;
@@ -63,7 +63,7 @@ async fn a_page_whose_name_leads_here_reads_no_data_and_clients_use_any_name() {
             assert!(found.code == code && !found.body.contains(SECRET), "{path}: {found:?}");
         }
     }
-    // Clients of gRPC take this for the name of a balancer, of a socket, or of a whole cluster.
+    // gRPC clients may send the name of a load balancer, socket or cluster as `:authority`.
     for name in ["etcd.example:2379", "unix", "etcd-endpoints"] {
         let mut client = Connection::open(server.address).await;
         client.authority = name.to_owned();

@@ -1,7 +1,7 @@
-//! Random requests, while watches look on. The answers and the events must be those of etcd 3.5.1.
+//! Sends random requests while watches are open. Responses and events must match etcd 3.5.1.
 //!
-//! The suite has checksums of what etcd answered to one sequence of requests. With a real etcd at
-//! hand, `tests/compat/run random` compares as many others as wanted.
+//! The repository stores checksums of etcd's responses to one request sequence. Given a real etcd,
+//! `tests/compat/run random` compares any number of other sequences.
 
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
@@ -38,19 +38,19 @@ async fn random_requests_have_the_recorded_answers() {
     if let Some(other) = (0..sums.len()).find(|&at| recorded.get(at) != Some(&sums[at])) {
         let before = &exchanges[other.saturating_sub(5)..=other];
         panic!(
-            "etcd answered the last of these otherwise. `tests/compat/run random` shows how.\n{}",
+            "the last response differs from etcd's; `tests/compat/run random` shows how\n{}",
             before.join("\n")
         );
     }
     assert_eq!(sums.len(), recorded.len());
 }
 
-/// `SEED` repeats a sequence, and `REQUESTS` says how many requests there are in all.
+/// The environment variable `SEED` reproduces a sequence, and `REQUESTS` sets the total count.
 #[tokio::test]
 #[ignore = "needs etcd; tests/compat/run random"]
 async fn random_requests_have_the_answers_of_a_running_etcd() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
-    let program = std::env::var_os("ETCD").expect("ETCD names the program");
+    let program = std::env::var_os("ETCD").expect("set ETCD to the path of the etcd binary");
     let first = number("SEED").unwrap_or(1000);
     let all = number("REQUESTS").unwrap_or(100_000) as usize;
     for (seed, begun) in (first..).zip((0..all).step_by(REQUESTS)) {
@@ -59,13 +59,13 @@ async fn random_requests_have_the_answers_of_a_running_etcd() {
         let (ours, theirs) = tokio::join!(run(&node, seed, requests), run(&etcd, seed, requests));
         if let Some(at) = (0..ours.len()).find(|&at| ours[at] != theirs[at]) {
             let before = ours[at.saturating_sub(5)..at].join("\n");
-            panic!("SEED={seed}\n{before}\nhere:\n{}\netcd:\n{}", ours[at], theirs[at]);
+            panic!("SEED={seed}\n{before}\nquicraft:\n{}\netcd:\n{}", ours[at], theirs[at]);
         }
         println!("SEED={seed}: {} exchanges are equal", ours.len());
     }
 }
 
-/// Sends the requests of a seed. Returns each with its answer, and the events of the watches.
+/// Sends the requests of one seed. Returns each request with its response, then the watch events.
 async fn run(server: &Server, seed: u64, requests: usize) -> Vec<String> {
     let mut client = Connection::open(server.address).await;
     client.time_grain_s = LEASE_GRAIN_S as i64;
@@ -81,14 +81,14 @@ async fn run(server: &Server, seed: u64, requests: usize) -> Vec<String> {
             false => {
                 let (method, request) = draw.request();
                 if method == "KV/Compact" && draw.revision > 1 {
-                    // It would end a watch that has not read everything.
+                    // Let the watch catch up first, because compaction cancels a lagging watch.
                     watches[0].reach(draw.revision).await;
                     client.call("KV/Range", "key: \"a\"").await.unwrap();
                 }
                 let answer = client.call(method, &request).await.unwrap();
                 draw.revision = revision(&answer).unwrap_or(draw.revision);
                 if answer.starts_with("CompactionResponse") {
-                    let number = request.split(' ').nth(1).expect("it has a revision");
+                    let number = request.split(' ').nth(1).expect("the request has no revision");
                     draw.compacted = number.parse().unwrap();
                 }
                 format!("> {method} {request}\n{answer}")
@@ -96,7 +96,7 @@ async fn run(server: &Server, seed: u64, requests: usize) -> Vec<String> {
         };
         exchanges.push(exchange);
     }
-    // The last events of every watch.
+    // Put and delete every key, so that each watch has a known last event.
     let put = |key: &&[u8]| format!("{{request_put: {{key: \"{}\"}}}}", key.escape_ascii());
     let puts: Vec<_> = KEYS.iter().map(put).collect();
     client.call("KV/Txn", &format!("success: [{}]", puts.join(", "))).await.unwrap();
@@ -109,13 +109,13 @@ async fn run(server: &Server, seed: u64, requests: usize) -> Vec<String> {
     exchanges
 }
 
-/// The revision in the header of an answer.
+/// Parses the revision from a response header.
 fn revision(answer: &str) -> Option<u64> {
     let (_, rest) = answer.split_once("header{revision:")?;
     rest.split_once('}')?.0.parse().ok()
 }
 
-/// Puts a key, and reads its history up to there from an older revision on.
+/// Puts a key, then watches from an older revision until the watch has reported that put.
 async fn look_back(client: &mut Connection, draw: &mut Draw) -> String {
     let key = draw.dice.pick(KEYS).escape_ascii();
     let answer = client.call("KV/Put", &format!("key: \"{key}\"")).await.unwrap();
@@ -129,7 +129,7 @@ async fn look_back(client: &mut Connection, draw: &mut Draw) -> String {
     let mut last = 0;
     while last < draw.revision {
         let message = timeout(PATIENCE, watch.next()).await.expect(&text);
-        let message = message.unwrap().expect("the stream goes on");
+        let message = message.unwrap().expect("the watch stream closed");
         for (revision, event) in events(&message) {
             last = revision;
             text += &event;
@@ -146,11 +146,11 @@ async fn look_back(client: &mut Connection, draw: &mut Draw) -> String {
 async fn open(client: &mut Connection, request: &str) -> Answer {
     let request = format!("create_request: {{{request}}}");
     let mut answer = client.open_stream("Watch/Watch", &request).await.unwrap();
-    answer.next().await.unwrap().expect("the watch is confirmed");
+    answer.next().await.unwrap().expect("the watch was not created");
     answer
 }
 
-/// The events of a message, each with its revision.
+/// Returns the revision and the text of each event in a watch response.
 fn events(message: &DynamicMessage) -> Vec<(u64, String)> {
     let field = message.get_field_by_name("events");
     let events = field.as_deref().and_then(Value::as_list).unwrap_or_default();
@@ -163,10 +163,10 @@ fn events(message: &DynamicMessage) -> Vec<(u64, String)> {
     events.iter().map(one).collect()
 }
 
-/// A watch that goes on while requests are made.
+/// A watch that collects events in the background while the requests are sent.
 struct Watch {
     request: &'static str,
-    /// How many revisions before the last one its events end.
+    /// The number of revisions by which the watch's last event precedes the final revision.
     end: u64,
     seen: Arc<Mutex<(u64, String)>>,
 }
@@ -188,7 +188,7 @@ impl Watch {
         Watch { request, end, seen }
     }
 
-    /// Waits until it has seen this revision.
+    /// Waits until the watch has received an event at or after `revision`.
     async fn reach(&self, revision: u64) {
         until("an event", async || (self.seen.lock().unwrap().0 >= revision).then_some(())).await;
     }
@@ -199,8 +199,8 @@ impl Watch {
     }
 }
 
-/// Requests of watches. At the end all keys are put, and then they are deleted. None asks for old
-/// values: a compaction may come before a watch has read them.
+/// Each background watch's request and `end` offset. A run finishes by putting and then deleting
+/// all keys. No watch sets `prev_kv`, because a compaction may remove the previous values first.
 const WATCHES: [(&str, u64); 5] = [
     ("key: \"\\000\" range_end: \"\\000\"", 0),
     ("key: \"b\"", 0),

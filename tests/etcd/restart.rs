@@ -1,4 +1,4 @@
-//! A node that starts again: its revision never goes back.
+//! After a restart, a node never reports a lower revision than it did before.
 
 use tokio::net::TcpStream;
 
@@ -8,9 +8,9 @@ use crate::server::free_address;
 
 const READ: &str = "key: \"k\" serializable: true";
 
-/// The revision in an answer.
+/// Parses the revision from a response header.
 fn revision(answer: &str) -> u64 {
-    let found = answer.split_once("header{revision:").expect("a header with a revision").1;
+    let found = answer.split_once("header{revision:").expect("no revision in the header").1;
     let end = found.find(|c: char| !c.is_ascii_digit()).unwrap();
     found[..end].parse().unwrap()
 }
@@ -23,7 +23,7 @@ async fn a_node_answers_once_it_has_caught_up_since_its_start() {
     (1..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
     let connect = async || {
-        until("a port", async || TcpStream::connect(address).await.ok()).await;
+        until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
         Connection::open(address).await
     };
     let mut client = connect().await;
@@ -41,14 +41,14 @@ async fn a_node_answers_once_it_has_caught_up_since_its_start() {
         assert_eq!(answer, "error 14: etcdserver: no leader\n", "{method}");
     }
     cluster.spawn(1);
-    let answer = until("a majority", async || {
+    let answer = until("a quorum", async || {
         let answer = client.call("Maintenance/Status", "").await.unwrap();
         (!answer.starts_with("error 14")).then_some(answer)
     });
     assert!(revision(&answer.await) >= seen);
     assert!(revision(&client.call("KV/Range", READ).await.unwrap()) >= seen);
 
-    // It has caught up, so it goes on answering when it is alone again.
+    // The node has caught up once, so it serves serializable reads even without a quorum.
     cluster.kill9(1);
     assert!(revision(&client.call("KV/Range", READ).await.unwrap()) >= seen);
 }
@@ -61,17 +61,17 @@ async fn a_node_that_has_caught_up_answers_alone_though_nobody_had_asked_it() {
     (0..3).for_each(|i| cluster.spawn_with(i, &[&listen[i]]));
     let own = cluster.leader().await;
     let mut client = Connection::open(addresses[own]).await;
-    until("the URLs of all", async || {
+    until("all client URLs", async || {
         let members = client.call("Cluster/MemberList", "").await.unwrap();
         addresses.iter().all(|one| members.contains(&one.to_string())).then_some(())
     })
     .await;
-    // With them in its snapshot, it has nothing to write after its next start.
+    // With the URLs in its snapshot, the node has nothing to write after a restart.
     cluster.client().await.snapshot().await.unwrap().begin().await.unwrap();
     cluster.kill9(own);
     cluster.spawn_with(own, &[&listen[own]]);
     cluster.leader().await;
-    // Whoever asked whether it has caught up would make it do so.
+    // Sleep instead of polling, because a request would itself make the node catch up.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     (0..3).filter(|i| *i != own).for_each(|i| cluster.kill9(i));
     let mut client = Connection::open(addresses[own]).await;

@@ -1,4 +1,4 @@
-//! The rights of users, where etcd 3.5.1 had gaps that were closed later.
+//! etcd user permissions, including checks that etcd 3.5.1 lacked and later versions added.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::harness::{Cluster, until};
 use crate::rpc::Connection;
 use crate::server::{Server, free_address};
 
-/// A server that needs users. `eve` may write `a`, and read and write keys from `b` to `d`.
+/// Starts a server with auth enabled. `eve` may write `a`, and read and write the range `b` to `d`.
 async fn begin() -> (Server, Connection) {
     let server = Server::start().await;
     let root = fill(server.address).await;
@@ -48,7 +48,7 @@ async fn a_node_needs_users_from_its_first_request_after_a_start() {
     fill(address).await;
     cluster.kill9(0);
     cluster.spawn(0);
-    until("the port", async || TcpStream::connect(address).await.ok()).await;
+    until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
     let mut nobody = Connection::open(address).await;
     let answer = nobody.call("KV/Range", "key: \"z\"").await.unwrap();
     assert!(answer.starts_with("error "), "{answer}");
@@ -61,7 +61,7 @@ async fn a_node_that_was_cut_off_judges_by_the_users_of_now() {
     for (i, address) in addresses.into_iter().enumerate() {
         cluster.kill9(i);
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
-        until("the port", async || TcpStream::connect(address).await.ok()).await;
+        until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
     }
     let mut late = Connection::open(addresses[1]).await;
     until("a write", async || {
@@ -77,7 +77,7 @@ async fn a_node_that_was_cut_off_judges_by_the_users_of_now() {
     })
     .await;
     fill(addresses[0]).await;
-    // The node forwards it as soon as it finds the leader, and has the users later.
+    // The node forwards the put as soon as it finds the leader, before it has applied the users.
     let heal = async { relay.isolate(1, false) };
     let (answer, ()) = tokio::join!(late.call("KV/Put", "key: \"z\""), heal);
     let answer = answer.unwrap();
@@ -127,7 +127,7 @@ async fn no_way_leads_around_the_rights_of_a_user() {
         let answer = eve.call(method, request).await.unwrap();
         assert!(!answer.contains("error "), "{method} {request}: {answer}");
     }
-    // Now no lease has a key that the user may not read.
+    // Revoke lease 7, so that no lease has a key that `eve` may not read.
     root.call("Auth/Authenticate", "name: \"root\" password: \"r\"").await.unwrap();
     root.call("Lease/LeaseRevoke", "ID: 7").await.unwrap();
     eve.call("Lease/LeaseGrant", "ID: 9 TTL: 600").await.unwrap();
@@ -180,7 +180,7 @@ async fn another_password_ends_the_streams_of_its_user() {
     let mut eve = Connection::open(server.address).await;
     eve.call("Auth/Authenticate", "name: \"eve\" password: \"e\"").await.unwrap();
     let mut stream = eve.open_stream("Watch/Watch", "create_request: {key: \"b\"}").await.unwrap();
-    assert!(stream.next().await.unwrap().is_some(), "the watch begins");
+    assert!(stream.next().await.unwrap().is_some(), "the watch was not created");
     for (method, request) in [
         ("Auth/Authenticate", "name: \"root\" password: \"r\""),
         ("Auth/UserChangePassword", "name: \"eve\" password: \"new\""),

@@ -1,4 +1,4 @@
-//! A gRPC client over plain HTTP/2 whose messages are text.
+//! A gRPC client on plain HTTP/2 that takes and returns messages in protobuf text format.
 
 use std::error::Error;
 use std::io::Write;
@@ -26,22 +26,22 @@ static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
 
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
-    /// The name of the server in each request.
+    /// The `:authority` header of each request.
     pub(crate) authority: String,
-    /// Of the user who has logged in.
+    /// The etcd auth token of the authenticated user, if any.
     token: Option<String>,
-    /// The time limit of each call, such as `50m` for 50 milliseconds.
+    /// The `grpc-timeout` header of each call, such as `50m` for 50 milliseconds.
     pub(crate) timeout: Option<String>,
-    /// Whether requests are compressed.
+    /// Whether requests are compressed with gzip.
     pub(crate) is_compressed: bool,
-    /// Times that leases have left are rounded up to a multiple of this.
+    /// Remaining lease TTLs in responses are rounded up to a multiple of this many seconds.
     pub(crate) time_grain_s: i64,
 }
 
 impl Connection {
     pub(crate) async fn open(address: SocketAddr) -> Connection {
         let stream = TcpStream::connect(address).await.unwrap();
-        // The head and the body of a request are two packets.
+        // Disable Nagle's algorithm: the headers and the body of a request are separate packets.
         stream.set_nodelay(true).unwrap();
         Connection::over(stream).await
     }
@@ -52,7 +52,7 @@ impl Connection {
         Connection::with(&Builder::new(TokioExecutor::new()), stream).await
     }
 
-    /// With these settings of HTTP/2.
+    /// Creates a client on `stream` with custom HTTP/2 settings.
     pub(crate) async fn with(
         http: &Builder<TokioExecutor>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -69,16 +69,16 @@ impl Connection {
         }
     }
 
-    /// Another client on the same connection.
+    /// Returns another client that shares this client's connection.
     pub(crate) fn share(&self) -> Connection {
         let (sender, authority) = (self.sender.clone(), self.authority.clone());
         let (token, timeout) = (self.token.clone(), self.timeout.clone());
         Connection { sender, authority, token, timeout, ..*self }
     }
 
-    /// Calls a method such as `KV/Put`. The answer is text: the messages, or the error. Of a stream
-    /// that does not end, the request begins with the number of messages to wait for, and `; `
-    /// stands between the messages to send. `logout` forgets the user who has logged in.
+    /// Calls a method such as `KV/Put`, and returns the response messages or the error as text. For
+    /// an endless stream, `request` starts with the number of messages to wait for. `; ` separates
+    /// the messages to send. The pseudo-method `logout` discards the auth token.
     pub(crate) async fn call(
         &mut self,
         method: &str,
@@ -98,7 +98,7 @@ impl Connection {
         self.show_answer(&descriptor, response, messages_max).await
     }
 
-    /// Begins a stream, whose messages are read one by one.
+    /// Starts a call whose response messages are read one at a time.
     pub(crate) async fn open_stream(
         &mut self,
         method: &str,
@@ -107,7 +107,7 @@ impl Connection {
         Ok(Answer::new(&find(method)?, self.begin(method, request).await?))
     }
 
-    /// The same without the number. Returns the answer before it is read.
+    /// Sends a request (without a message count), and returns the response with its body unread.
     pub(crate) async fn begin(
         &mut self,
         method: &str,
@@ -164,18 +164,18 @@ impl Connection {
     }
 }
 
-/// The messages of an answer, one after the other.
+/// The stream of response messages of one call.
 pub(crate) struct Answer {
     method: MethodDescriptor,
     body: Incoming,
-    /// What was read, and is not a whole message yet.
+    /// Received bytes that have not been decoded into a message yet.
     rest: Vec<u8>,
-    /// The headers, and the trailers once they have come.
+    /// The response headers, and the trailers once they have arrived.
     status: HeaderMap,
 }
 
 impl Answer {
-    /// The error with which it ended, if there was one.
+    /// The gRPC error that closed the stream, or an empty string if there was none.
     pub(crate) fn error(&self) -> String {
         error(&self.status).unwrap_or_default()
     }
@@ -185,7 +185,7 @@ impl Answer {
         Answer { method: method.clone(), body, rest: Vec::new(), status: head.headers }
     }
 
-    /// The next message; none at the end.
+    /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<DynamicMessage>, Box<dyn Error>> {
         loop {
             if let [0, a, b, c, d, rest @ ..] = &self.rest[..]
@@ -206,36 +206,36 @@ impl Answer {
 }
 
 fn find(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
-    let (service, method) = name.split_once('/').ok_or("give a service and a method")?;
+    let (service, method) = name.split_once('/').ok_or("expected SERVICE/METHOD")?;
     let found = MESSAGES.services().find(|found| found.name() == service);
     let found = found.and_then(|found| found.methods().find(|one| one.name() == method));
     found.ok_or_else(|| format!("no method {name}").into())
 }
 
-/// The message as text, without the ids of the server and its term.
+/// Formats a message as text, without the cluster ID, member ID and Raft term.
 pub(crate) fn show(mut message: DynamicMessage, time_grain_s: i64) -> String {
     if let Some(Value::Message(header)) = message.get_field_by_name_mut("header") {
         for own in ["cluster_id", "member_id", "raft_term"] {
             header.clear_field_by_name(own);
         }
     }
-    // The time that is left is another one each time.
+    // Round the remaining TTL, which differs from run to run.
     if let Some(Value::I64(left @ 1..)) = message.get_field_by_name_mut("TTL") {
         *left = (*left + time_grain_s - 1) / time_grain_s * time_grain_s;
     }
-    // etcd names the keys of a lease in any order.
+    // etcd lists the keys of a lease in arbitrary order.
     if let Some(Value::List(keys)) = message.get_field_by_name_mut("keys") {
         keys.sort_by(|a, b| a.as_bytes().cmp(&b.as_bytes()));
     }
     format!("{} {{{}}}", message.descriptor().name(), text(&message))
 }
 
-/// The fields of a message on one line.
+/// Formats the fields of a message on one line.
 pub(crate) fn text(message: &DynamicMessage) -> String {
     message.to_text_format_with_options(&FormatOptions::new().pretty(false))
 }
 
-/// The code and the text of an error.
+/// Formats the gRPC status code and message, unless the status is OK.
 fn error(headers: &HeaderMap) -> Option<String> {
     let status = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)?;
     Some(format!("error {}: {}\n", status.code() as i32, status.message()))

@@ -1,4 +1,4 @@
-//! The server under test: a node of this build, or the program in `ETCD`.
+//! The server under test: a Quicraft node, or the etcd binary in the environment variable `ETCD`.
 
 use std::ffi::OsStr;
 use std::net::{SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use tempfile::TempDir;
 pub(crate) use crate::harness::web::free_address;
 use crate::harness::{Cluster, floods, until};
 
-/// A server with an empty store. It ends when this is dropped.
+/// A server that starts with an empty store. Dropping it kills the process.
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     process: Process,
@@ -17,7 +17,7 @@ pub(crate) struct Server {
 
 enum Process {
     Node(Cluster),
-    Etcd(Child, #[expect(dead_code, reason = "it holds the data")] TempDir),
+    Etcd(Child, #[expect(dead_code, reason = "keeps the data directory alive")] TempDir),
 }
 
 impl Server {
@@ -53,18 +53,20 @@ impl Server {
         Server { address, process }
     }
 
-    /// Bytes of answers that the clients of a node have not taken.
+    /// Returns the number of response bytes that the node has buffered for its clients.
     pub(crate) async fn unread(&self) -> u64 {
-        let Process::Node(cluster) = &self.process else { unreachable!("only a node tells") };
+        let Process::Node(cluster) = &self.process else {
+            unreachable!("requires a Quicraft node")
+        };
         let nodes = cluster.client().await.status_all().await;
         nodes[0].status.as_ref().ok().unwrap().doors.reply_bytes
     }
 
-    /// The memory of a node in bytes.
+    /// Returns the node's anonymous resident memory, in bytes.
     pub(crate) fn memory(&self) -> u64 {
         match &self.process {
             Process::Node(cluster) => floods::memory(cluster, 0),
-            Process::Etcd(..) => unreachable!("only a node has limits of memory"),
+            Process::Etcd(..) => unreachable!("requires a Quicraft node"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The port with TLS: whom it lets in, and with which rights.
+//! The etcd port with TLS: which clients it accepts, and which permissions they get.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ async fn every_node_takes_requests_and_a_certificate_gives_its_rights() {
         let written = admin.call("KV/Put", "key: \"k\" value: \"v\"").await.unwrap();
         revision += 1;
         assert_eq!(written, format!("PutResponse {{header{{revision:{revision}}}}}\n"));
-        // The node that has answered a write has it in its own store.
+        // A node responds to a write only after applying it to its own store.
         let read = reader.call("KV/Range", "key: \"k\" serializable: true").await.unwrap();
         assert!(read.contains(&format!("mod_revision:{revision}")), "{read}");
         let denied = reader.call("KV/Put", "key: \"k\" value: \"v\"").await.unwrap();
@@ -54,8 +54,8 @@ async fn every_node_takes_requests_and_a_certificate_gives_its_rights() {
     }
 }
 
-/// Waits until the members have these URLs, in their order. Each node tells its own one after the
-/// first election.
+/// Waits until the member list has the given client URLs, in member order. Each node advertises its
+/// own URL after the first election.
 async fn assert_urls(admin: &mut Connection, addresses: &[Option<SocketAddr>]) {
     let urls = addresses.iter().map(|address| match address {
         Some(address) => format!("clientURLs:[\"https://{address}\"]"),
@@ -86,7 +86,7 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
     let mut admin = Connection::over(dial(&cluster, addresses[0], "client", "h2").await).await;
     assert_urls(&mut admin, &addresses.map(Some)).await;
 
-    // No node that runs has spoken with the third one.
+    // After the restart, neither running node has been in contact with n3.
     (0..3).for_each(|i| cluster.kill9(i));
     cluster.spawn_with(0, &listen(0).each_ref().map(|word| &**word));
     cluster.spawn(1);
@@ -94,7 +94,7 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
     let mut admin = Connection::over(dial(&cluster, addresses[0], "client", "h2").await).await;
     assert_urls(&mut admin, &[Some(addresses[0]), None, Some(addresses[2])]).await;
 
-    // A cluster that begins with this one's data sends no client to its nodes.
+    // A cluster restored from a backup must not advertise the URLs of the original cluster.
     assert!(cluster.cli(&["snapshot", "save", "old.snap"]).status.success());
     let mut second = Cluster::prepare_empty(3, "");
     let snapshot = cluster.path("old.snap").to_str().unwrap().to_owned();
@@ -102,7 +102,7 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
     assert!(restored.status.success(), "{restored:?}");
     let address = free_address();
     second.spawn_with(0, &["--etcd-listen", &address.to_string()]);
-    until("the port is open", async || TcpStream::connect(address).await.ok()).await;
+    until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
     let mut admin = Connection::over(dial(&second, address, "client", "h2").await).await;
     let members = admin.call("Cluster/MemberList", "").await.unwrap();
     let has = |address: SocketAddr| members.contains(&format!("https://{address}"));
@@ -168,11 +168,11 @@ async fn plain_http_is_answered_on_the_same_port() {
             format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut answer = String::new();
-        // Some ends of TLS are abrupt.
+        // Ignore the error: the server may close the connection without a TLS `close_notify`.
         let _ = stream.read_to_string(&mut answer).await;
         assert!(answer.contains(expected), "{path}: {answer}");
     }
-    // Without TLS there is a sentence.
+    // A plaintext request gets a readable error message.
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nhost: n1\r\n\r\n").await.unwrap();
     let mut answer = String::new();

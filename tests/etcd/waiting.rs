@@ -1,4 +1,4 @@
-//! Calls that wait for what other clients do.
+//! Calls that wait for other clients: watches, locks and elections.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use tokio::time::timeout;
 use crate::rpc::{Answer, Connection, text};
 use crate::server::Server;
 
-/// Far more than any of this takes.
+/// A timeout far longer than any of these calls takes.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// More than one answer has.
+/// The number of keys, chosen so that their events do not fit in one watch response.
 const KEYS: usize = 9600;
-/// Keys that one transaction writes.
+/// The number of keys that one transaction writes.
 const KEYS_AT_ONCE: usize = 120;
 
 async fn call(connection: &mut Connection, method: &str, request: &str) -> String {
     let answer = timeout(PATIENCE, connection.call(method, request)).await;
-    answer.expect("an answer in time").unwrap()
+    answer.expect("the call timed out").unwrap()
 }
 
 #[tokio::test]
@@ -30,7 +30,7 @@ async fn a_watch_reports_what_happens_later() {
     });
     let mut writer = Connection::open(server.address).await;
     call(&mut writer, "KV/Put", "key: \"a\" value: \"1\"").await;
-    // The first event may be reported before the second one happens, or with it.
+    // Keep writing, because the first two events may arrive in one response or in two.
     while !watch.is_finished() {
         call(&mut writer, "KV/Put", "key: \"a\" value: \"2\"").await;
     }
@@ -52,12 +52,12 @@ async fn progress_is_told_once_all_watches_of_a_stream_have_read_everything() {
     assert_eq!(last, "WatchResponse {header{revision:4},watch_id:-1}", "{answers}");
 }
 
-/// The next answer of a stream that goes on.
+/// Returns the next response of a stream, which must still be open.
 async fn next(answers: &mut Answer) -> String {
     text(&timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap())
 }
 
-/// Writes all keys, in the revisions from 2 on.
+/// Writes `KEYS` keys, starting at revision 2.
 async fn write_all(client: &mut Connection) {
     for first in (0..KEYS).step_by(KEYS_AT_ONCE) {
         let keys = first..first + KEYS_AT_ONCE;
@@ -100,7 +100,10 @@ async fn nothing_comes_between_the_parts_of_a_long_revision() {
     while events < 2 * KEYS {
         let answer = next(&mut answers).await;
         let is_second = answer.contains("watch_id:1");
-        assert!(unfinished.is_none_or(|it| it == is_second), "an answer comes between two parts");
+        assert!(
+            unfinished.is_none_or(|it| it == is_second),
+            "a response interleaves two fragments"
+        );
         unfinished = answer.contains("fragment:true").then_some(is_second);
         events += answer.matches("type:DELETE").count();
     }
@@ -114,7 +117,7 @@ async fn a_watch_that_wants_no_parts_reads_a_long_revision_at_once() {
     call(&mut client, "KV/DeleteRange", "key: \"0\" range_end: \"9\"").await;
     let from = 2 + KEYS / KEYS_AT_ONCE;
     let watch = format!("create_request: {{key: \"0\" range_end: \"9\" start_revision: {from}}}");
-    // None of them holds a part when the question comes, so it is answered.
+    // No watch is partway through a revision when the progress request arrives, so it gets a reply.
     let request = format!("9 {watch}; {watch}; {watch}; {watch}; progress_request: {{}}");
     let answers = call(&mut client, "Watch/Watch", &request).await;
     assert!(answers.trim_end().ends_with("watch_id:-1}"));
@@ -135,7 +138,7 @@ async fn a_lock_passes_on_when_its_holder_gives_it_back_or_its_lease_ends() {
             let mut next = Connection::open(address).await;
             call(&mut next, "Lock/Lock", &format!("name: \"l\" lease: {lease}")).await
         }));
-        // In the order of their leases.
+        // Wait until this client is queued, so that the waiters are in lease order.
         let waits = format!("key: \"l/{lease}\" count_only: true");
         while !call(&mut first, "KV/Range", &waits).await.contains("count:1") {}
     }
@@ -171,14 +174,14 @@ async fn observers_hear_the_last_value_of_a_leader_that_resigns_at_once() {
     let server = Server::start_node().await;
     let mut leader = Connection::open(server.address).await;
     call(&mut leader, "Lease/LeaseGrant", "ID: 1 TTL: 600").await;
-    // So long that the observer stands still until its client reads on.
+    // The value is so large that the observer's stream stalls until its client reads more.
     let value = "x".repeat(3 << 20);
     let campaign = format!("name: \"e\" lease: 1 value: \"{value}\"");
     assert!(call(&mut leader, "Election/Campaign", &campaign).await.contains("rev:2"));
     let mut observer = Connection::open(server.address).await;
     let mut body = observer.begin("Election/Observe", "name: \"e\"").await.unwrap().into_body();
     let mut next = async || {
-        let frame = timeout(PATIENCE, body.frame()).await.expect("an answer in time");
+        let frame = timeout(PATIENCE, body.frame()).await.expect("the observer timed out");
         frame.unwrap().unwrap().into_data().unwrap()
     };
     next().await;
@@ -213,7 +216,7 @@ async fn keys_that_are_no_places_hold_up_no_lock_and_no_election() {
     assert!(lock.contains("key:\"l/1\""), "{lock}");
     let leader = call(&mut client, "Election/Leader", "name: \"l\"").await;
     assert!(leader.contains("key:\"l/1\""), "{leader}");
-    // Without a lease of its own, a client gets one, and waits as well.
+    // A client that passes no lease is granted one automatically, and waits like any other.
     let address = server.address;
     let waiting = tokio::spawn(async move {
         let mut next = Connection::open(address).await;
