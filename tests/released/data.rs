@@ -1,7 +1,7 @@
-//! Data of each kind, and what a node tells about it.
+//! Writes every kind of data to a node, and records what the node returns for that data.
 //!
-//! **In and out:** [`fill`] writes it by the commands of the program. [`Expected`] keeps the
-//! answers to some questions, and compares them with those of a later version.
+//! [`fill`] writes the data with CLI commands. [`Expected`] stores the responses to a fixed set of
+//! queries, and compares them with the responses of a later version.
 
 use std::fs;
 use std::path::Path;
@@ -13,8 +13,8 @@ use serde_json::{Value as Json, json};
 
 use crate::node::Node;
 
-/// Keys with a history, a lease, a transaction, a session, and writes without one. All begin with
-/// `part`.
+/// Writes keys with history, leases, a transaction, and writes with and without a session. All keys
+/// start with `prefix`.
 pub(crate) fn fill(node: &Node, part: &str) {
     let lines = "put PART/ann guest\nput PART/bob guest\nappend PART/bob ', soon more'\n\
                  put PART/ann admin\nput PART/carl guest\ndel PART/carl\n\
@@ -34,7 +34,7 @@ pub(crate) fn fill(node: &Node, part: &str) {
     node.run(&format!("compact {}", oldest + 1));
 }
 
-/// Enough keys for a snapshot with several shards. Some values are long enough for shared files.
+/// Imports enough keys for a snapshot with several shards, some with values in shared files.
 pub(crate) fn add_bulk_keys(node: &Node) {
     let row = |number: usize| {
         let value = format!("{number:05}").repeat(if number.is_multiple_of(20) { 60 } else { 16 });
@@ -67,7 +67,7 @@ pub(crate) fn check_clients(node: &Node) {
     }
 }
 
-/// A user for everything, and one with rights to some keys. Requests need a user from now on.
+/// Adds the root user and a user with read permission on some keys, then enables etcd auth.
 pub(crate) fn add_users(node: &Node) {
     for (path, body) in [
         ("user/add", json!({"name": "root", "password": PASSWORD})),
@@ -82,11 +82,11 @@ pub(crate) fn add_users(node: &Node) {
     }
 }
 
-/// What a release has told about its data.
+/// The responses that a release gave to queries about its data.
 pub(crate) struct Expected(Vec<Json>);
 
 impl Expected {
-    /// The answers to all questions.
+    /// Runs all queries against `node` and records the responses.
     pub(crate) fn of(node: &Node) -> Expected {
         let run = RUN.iter().map(|run| json!({"run": run, "gives": rows(&node.run(run))}));
         let token = login(node);
@@ -117,8 +117,8 @@ impl Expected {
         fs::write(path, self.0.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
     }
 
-    /// Checks that the log leads to the same state as in its release. Otherwise a node of now and
-    /// one of then would part in the middle of an upgrade.
+    /// Checks that replaying the WAL produces the same state hash as in its release. Otherwise old
+    /// and new nodes would diverge during a rolling upgrade.
     pub(crate) fn check_state(&self, data: &Path) {
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
         let found = salvage(&disk, data).unwrap();
@@ -129,7 +129,7 @@ impl Expected {
         assert!(holds(&self.0[0], &now), "{}: {now}, expected {}", data.display(), self.0[0]);
     }
 
-    /// Asks again. After a restore there is no history.
+    /// Repeats the recorded queries. Skips historical reads after a restore, which drops history.
     pub(crate) fn check(&self, node: &Node, is_restored: bool) {
         let has_users = self.0.iter().any(|question| question.get("post").is_some());
         let token = if has_users { login(node) } else { String::new() };
@@ -143,13 +143,13 @@ impl Expected {
                 _ => continue,
             };
             asked += 1;
-            assert!(holds(&question["gives"], &now), "{question}\nand now {now}");
+            assert!(holds(&question["gives"], &now), "{question}\nbut got {now}");
         }
-        assert!(asked > 0, "no question was asked");
+        assert!(asked > 0, "no query was run");
     }
 }
 
-/// The lines of an output.
+/// Parses JSON Lines output into an array.
 fn rows(output: &str) -> Json {
     output.lines().map(|line| serde_json::from_str::<Json>(line).unwrap()).collect()
 }
@@ -159,7 +159,7 @@ fn login(node: &Node) -> String {
     node.post("/v3/auth/authenticate", &user, "")["token"].as_str().unwrap().to_owned()
 }
 
-/// Whether all that was told then is told now. Objects may have more fields.
+/// Whether the current JSON value matches the recorded one. Objects may have gained fields.
 fn holds(then: &Json, now: &Json) -> bool {
     match (then, now) {
         (Json::Object(then), Json::Object(now)) => {
@@ -172,7 +172,7 @@ fn holds(then: &Json, now: &Json) -> bool {
     }
 }
 
-/// Commands whose output depends on the data alone.
+/// CLI commands whose output depends only on the stored data.
 const RUN: &[&str] = &[
     "export - --leased",
     "scan --count",
@@ -182,7 +182,7 @@ const RUN: &[&str] = &[
     "get one/ann --rev 3",
     "scan --prefix two/ --rev 2425",
 ];
-/// Requests of etcd's clients, with their bodies.
+/// The paths and bodies of requests to the etcd JSON gateway.
 const ASKED: &[(&str, &str)] = &[
     ("/v3/auth/user/list", "{}"),
     ("/v3/auth/user/get", r#"{"name": "ann"}"#),

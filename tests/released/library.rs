@@ -1,9 +1,8 @@
-//! The public items of the library, one line for each: modules, types, fields, variants, functions
-//! with the types of their arguments, and implemented traits.
+//! Lists the public API of the library, one line per item: modules, types, fields, variants,
+//! functions with their argument types, and implemented traits.
 //!
-//! **In and out:** the source of the project goes in, and lines come out ([`lines`]).
-//!
-//! **Left out:** what `lib.rs` hides from the documentation, and implementations by macros.
+//! [`lines`] derives the list by parsing the source. It omits items that are hidden from the
+//! documentation, and implementations that macros generate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,19 +13,19 @@ use syn::{Attribute, Fields, Ident, ImplItem, Item, TraitItem, Type, UseTree, Vi
 
 use crate::house::{files, module};
 
-/// See the module.
+/// Returns one line for each public item of the library.
 pub(crate) fn lines() -> BTreeSet<String> {
     let mut library = Library::read(Path::new("src"));
     library.show_module(&[], "quicraft");
     library.lines
 }
 
-/// The path of a module or an item, from the crate's root.
+/// The path of a module or an item, relative to the crate root.
 type Names = Vec<String>;
 
 struct Library {
     modules: BTreeMap<Names, &'static [Item]>,
-    /// Where each `impl` stands, by the item that it is for.
+    /// All `impl` blocks, keyed by the path of the type that they are for.
     impls: BTreeMap<Names, Vec<&'static syn::ItemImpl>>,
     lines: BTreeSet<String>,
 }
@@ -44,7 +43,7 @@ impl Library {
         }
         let mut library = Library { modules, impls: BTreeMap::new(), lines: BTreeSet::new() };
         for (at, items) in library.modules.clone() {
-            // What the command line adds for itself is no part of the library.
+            // Impl blocks in `cli` are not part of the library API.
             for item in items.iter().filter(|_| at.first().is_none_or(|room| room != "cli")) {
                 let Item::Impl(found) = item else { continue };
                 let Type::Path(own) = &*found.self_ty else { continue };
@@ -58,7 +57,7 @@ impl Library {
         library
     }
 
-    /// The item that a module knows under this name, and the module in which it stands.
+    /// Looks up `name` in module `at`, following imports. Returns the defining module and the item.
     fn find(&self, at: &[String], name: &str) -> Option<(Names, &'static Item)> {
         let items = self.modules.get(at)?;
         if let Some(item) = items.iter().find(|item| name_of(item) == name) {
@@ -74,7 +73,7 @@ impl Library {
         (module != at).then(|| self.find(&module, &name))?
     }
 
-    /// A path in a module as one from the crate's root; `None` if it leads to another crate.
+    /// Resolves a path in module `at` to one from the crate root; `None` if it is in another crate.
     fn resolve(&self, at: &[String], path: &[String]) -> Option<Names> {
         let mut whole = at.to_vec();
         let mut names = path.iter().peekable();
@@ -153,7 +152,7 @@ impl Library {
                     }
                 }
             }
-            other => panic!("{shown}: a public item of a new kind: {}", text(other)),
+            other => panic!("{shown}: unsupported kind of public item: {}", text(other)),
         }
         for found in self.impls.get(&joined(at, &name_of(item))).cloned().unwrap_or_default() {
             self.implementation(found, shown);
@@ -196,7 +195,7 @@ impl Library {
         for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("derive")) {
             let _ = attribute.parse_nested_meta(|meta| {
                 let name = text(&meta.path);
-                // Whether a message can be stored is no matter of programs.
+                // The serde implementations are internal, and not part of the API.
                 if !["Serialize", "Deserialize"].contains(&name.as_str()) {
                     self.line(format!("impl {name} for {shown}"));
                 }
@@ -205,7 +204,7 @@ impl Library {
         }
     }
 
-    /// Programs that name all parts of a type break when it gets another one.
+    /// Records all members of an exhaustive type, because adding a member breaks callers.
     fn closed(&mut self, attributes: &[Attribute], shown: &str, parts: Vec<String>) {
         if open(attributes).is_empty() && !parts.is_empty() {
             self.line(format!("all of {shown}: {}", parts.join(", ")));
@@ -261,7 +260,7 @@ fn visibility(item: &Item) -> Option<(&Visibility, &[Attribute])> {
     })
 }
 
-/// The paths of a `use`, each with the name under which the module knows its end.
+/// Flattens a `use` tree into its paths, each with the name under which it is imported.
 fn leaves(tree: &UseTree) -> Vec<(Names, String)> {
     let inner = |name: &Ident, tree| {
         let leaves = leaves(tree).into_iter();
@@ -284,7 +283,7 @@ fn is_hidden(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| text(attribute).contains("doc(hidden)"))
 }
 
-/// Whether programs may write all fields, or match all variants.
+/// Returns the suffix that marks a `#[non_exhaustive]` item, or an empty string.
 fn open(attributes: &[Attribute]) -> &'static str {
     match attributes.iter().any(|attribute| attribute.path().is_ident("non_exhaustive")) {
         true => ", and more",
@@ -292,7 +291,7 @@ fn open(attributes: &[Attribute]) -> &'static str {
     }
 }
 
-/// Code with spaces only between words.
+/// Formats tokens with spaces only between words and after commas and single colons.
 fn text(code: &impl ToTokens) -> String {
     let mut text = String::new();
     let code = code.to_token_stream().to_string();

@@ -1,26 +1,26 @@
-//! What each release wrote and offered, and whether it works with the program at hand.
+//! Checks that the current build is compatible with the data and the interfaces of each release.
 //!
-//! `tests/released` has a folder for each release, which is never changed:
+//! `tests/released` has one directory per release, which is never modified:
 //!
 //! | file | content |
 //! |---|---|
 //! | `data`, `certs` | the directories of a node that was killed |
 //! | `node.toml` | the configuration that `quicraft node --new` generated, if it created the node |
-//! | `backup.snap` | a file of `quicraft snapshot save` |
-//! | `expected.jsonl` | what the node told about its data |
-//! | `surface.txt` | commands, flags, settings, fields of JSON, metrics, items of the library … |
-//! | `protocol.txt` | the bytes of frames and commands |
+//! | `backup.snap` | a backup from `quicraft snapshot save` |
+//! | `expected.jsonl` | the node's responses to queries about its data |
+//! | `surface.txt` | commands, flags, settings, JSON fields, metrics, library items … |
+//! | `protocol.txt` | the encoded bytes of frames and commands |
 //! | `programs` | the examples |
 //!
-//! The certificates end in December 2036.
+//! The certificates expire in December 2036.
 //!
 //! `cargo test --test released -- --ignored freeze` records the current version, in a directory
 //! named after the version or after the variable `RELEASE`.
 //!
-//! A line of `surface.txt` or `protocol.txt` that shall not hold any more takes a line in
-//! `breaks.txt`: the old line, ` => `, and what its users do instead.
+//! To break a line of `surface.txt` or `protocol.txt` deliberately, add an entry to `breaks.txt`:
+//! the old line, ` => `, and what users should do instead.
 
-#![allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
+#![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
 mod data;
 #[path = "../harness/mod.rs"]
@@ -40,7 +40,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use data::{Expected, add_bulk_keys, add_clients, add_users, check_clients, fill};
 use node::{Node, copy};
 
-/// The folder of each release that has this file.
+/// Returns the directory of each release that contains `file`.
 fn releases(file: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(ROOT).unwrap().map(|entry| entry.unwrap().path());
     let mut folders: Vec<_> = entries.filter(|path| path.join(file).exists()).collect();
@@ -49,7 +49,7 @@ fn releases(file: &str) -> Vec<PathBuf> {
     folders
 }
 
-/// A node with the certificates of a release, and no data yet.
+/// Prepares a node with the certificates and settings of a release, but without data.
 fn successor(release: &Path) -> Node {
     let node = Node::prepare();
     let certs = release.join("certs");
@@ -70,7 +70,7 @@ fn is_bootstrapped(release: &Path) -> bool {
     release.join("node.toml").exists()
 }
 
-/// Nodes of these went on to no later release. Their data and backups are restored instead.
+/// Whether a release cannot be upgraded in place, so that its data must be restored instead.
 fn is_restored(release: &Path) -> bool {
     ["b5d0f59", "6e0ecbd"].iter().any(|old| release.ends_with(old))
 }
@@ -88,7 +88,7 @@ async fn data_of_each_release_is_gone_on_with() {
             let refused = node.cluster.node_command(0).output().unwrap();
             let message = String::from_utf8_lossy(&refused.stderr);
             assert_eq!(refused.status.code(), Some(2), "{message}");
-            // A snapshot alone would lack what the log has.
+            // The hint must name the whole directory: a snapshot alone lacks the WAL's entries.
             assert!(message.contains("`quicraft snapshot restore data/n1`"), "{message}");
             assert_eq!(digest(&data), digest(&release.join("data")), "the node changed its data");
             fs::remove_dir_all(&data).unwrap();
@@ -120,13 +120,13 @@ async fn backups_of_each_release_can_be_restored() {
 async fn what_a_release_offered_is_there() {
     let now = surface::lines(&filled().await);
     let unexplained = surface::unexplained(&now);
-    assert!(unexplained.is_empty(), "docs/commands.md does not name {unexplained:?}");
+    assert!(unexplained.is_empty(), "docs/commands.md does not document {unexplained:?}");
     let protocol = fs::read_to_string(PROTOCOL).unwrap();
     let protocol: BTreeSet<String> = frames(&protocol).into_iter().collect();
     let breaks = fs::read_to_string(Path::new(ROOT).join("breaks.txt")).unwrap();
     let breaks = breaks.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let mut breaks: BTreeMap<&str, &str> =
-        breaks.map(|line| line.split_once(" => ").expect("a line, and what to do")).collect();
+        breaks.map(|line| line.split_once(" => ").expect("expected `LINE => ADVICE`")).collect();
     let mut missing = Vec::new();
     for release in releases("surface.txt") {
         let read = |file: &str| fs::read_to_string(release.join(file)).unwrap();
@@ -135,11 +135,11 @@ async fn what_a_release_offered_is_there() {
         missing.extend(surface::missing(&read("surface.txt"), &now).into_iter().chain(frames));
     }
     missing.retain(|line| breaks.remove(&**line).is_none());
-    assert!(missing.is_empty(), "gone or changed since a release:\n{}", missing.join("\n"));
-    assert!(breaks.is_empty(), "breaks.txt names what is there: {breaks:?}");
+    assert!(missing.is_empty(), "removed or changed since a release:\n{}", missing.join("\n"));
+    assert!(breaks.is_empty(), "breaks.txt lists lines that are not broken: {breaks:?}");
 }
 
-/// The lines of a golden file of the protocol in pairs: what a frame says, and its bytes.
+/// Joins the line pairs of a protocol golden file: a frame's description and its bytes.
 fn frames(text: &str) -> Vec<String> {
     text.lines().collect::<Vec<_>>().chunks(2).map(|pair| pair.join(" ")).collect()
 }
@@ -149,14 +149,14 @@ fn no_file_of_a_release_was_changed() {
     let digests = fs::read_to_string(Path::new(ROOT).join("digests.txt")).unwrap();
     let then: BTreeSet<String> = digests.lines().map(|line| format!("{line}\n")).collect();
     let now = releases("expected.jsonl").iter().map(|release| digest_line(release)).collect();
-    assert_eq!(then, now, "what a release wrote stays as it is, and its line in digests.txt too");
+    assert_eq!(then, now, "the files of a release and its line in digests.txt must not change");
 }
 
 fn digest_line(release: &Path) -> String {
     format!("{} {}\n", release.file_name().unwrap().display(), digest(release))
 }
 
-/// A digest of all names and contents below a folder.
+/// Computes a SHA-256 digest of all file names and contents under a directory.
 fn digest(folder: &Path) -> String {
     fn add(folder: &Path, context: &mut Context) {
         let mut paths: Vec<_> =
@@ -178,7 +178,7 @@ fn digest(folder: &Path) -> String {
     context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A running node with data of each kind, on which nothing was asked yet.
+/// Starts a node and writes every kind of data to it. None of the recorded queries has run yet.
 async fn filled() -> Node {
     let node = Node::bootstrap().await;
     fill(&node, "one");
@@ -195,13 +195,13 @@ async fn filled() -> Node {
     node
 }
 
-/// Writes the folder of the present version: a step of its release.
+/// Records the current version in a new release directory. This is a step of the release process.
 #[tokio::test]
-#[ignore = "it writes into the project"]
+#[ignore = "writes to the source tree"]
 async fn freeze() {
     let name = std::env::var("RELEASE").unwrap_or(env!("CARGO_PKG_VERSION").to_owned());
     let release = Path::new(ROOT).join(name);
-    fs::create_dir(&release).expect("a release is written once");
+    fs::create_dir(&release).expect("this release is already recorded");
     let mut node = filled().await;
     let mut expected = Expected::of(&node);
     node.cluster.kill9(0);

@@ -1,4 +1,4 @@
-//! A node of the present program, which is asked in the ways that programs and scripts have.
+//! A node of the current build, accessed through the interfaces that programs and scripts use.
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use crate::harness::programs::{Running, first_line};
 use crate::harness::web::{self, Answer, free_address};
 use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 
-/// A cluster of one node, with a port for each protocol.
+/// A single-node cluster with the native, etcd and HTTP ports enabled.
 pub(crate) struct Node {
     pub(crate) cluster: Cluster,
     etcd: SocketAddr,
@@ -67,19 +67,19 @@ impl Node {
         fs::write(path, settings.to_string()).unwrap();
     }
 
-    /// Starts it, and waits until it leads.
+    /// Starts the node, and waits until it is the leader.
     pub(crate) async fn start(&mut self) {
         self.cluster.spawn(0);
         self.cluster.leader().await;
     }
 
-    /// Takes a file or a directory over as the data of a new cluster.
+    /// Restores a backup file or a data directory as the data of a new cluster.
     pub(crate) fn restore(&self, from: &str) {
         let output = self.cluster.cli(&["snapshot", "restore", from, "--config", "n1.toml"]);
         printed(from, &output);
     }
 
-    /// What a command prints as JSON. It must succeed.
+    /// Runs a command that must succeed, and returns its JSON output.
     pub(crate) fn run(&self, command: &str) -> String {
         self.run_plain(&format!("--output json {command}"))
     }
@@ -89,7 +89,7 @@ impl Node {
         printed(command, &self.cluster.cli(&command.split(' ').collect::<Vec<_>>()))
     }
 
-    /// The first line that a command prints as JSON. It may go on until it is ended.
+    /// Returns the first JSON line of a command that may run indefinitely, then kills the command.
     pub(crate) fn begin(&self, command: &str) -> String {
         let mut begun = Command::new(QUICRAFT);
         without_variables(&mut begun);
@@ -97,7 +97,7 @@ impl Node {
         first_line(&mut Running::start(begun.current_dir(self.cluster.path(""))))
     }
 
-    /// Runs the lines of a script with one connection.
+    /// Runs a script in `quicraft shell`, which uses one connection for all its commands.
     pub(crate) fn script(&self, lines: &str) {
         let path = self.cluster.path("script");
         fs::write(&path, lines).unwrap();
@@ -107,12 +107,12 @@ impl Node {
         printed(lines, &shell.stdin(File::open(path).unwrap()).output().unwrap());
     }
 
-    /// Gets a path of the port for probes.
+    /// Sends a GET request to the HTTP port.
     pub(crate) fn get(&self, path: &str) -> Answer {
-        web::get(self.http, path).unwrap_or_else(|| panic!("no answer to {path}"))
+        web::get(self.http, path).unwrap_or_else(|| panic!("no response to {path}"))
     }
 
-    /// Asks as a client of etcd without gRPC does. The header tells of the moment, and is left out.
+    /// Calls the etcd JSON gateway. Removes the response header, which varies from run to run.
     pub(crate) fn post(&self, path: &str, body: &Json, token: &str) -> Json {
         let body = body.to_string();
         let lines = format!(
@@ -121,7 +121,8 @@ impl Node {
             self.etcd,
             body.len()
         );
-        let answer = web::send(self.etcd, &lines).unwrap_or_else(|| panic!("no answer to {path}"));
+        let answer =
+            web::send(self.etcd, &lines).unwrap_or_else(|| panic!("no response to {path}"));
         let mut json: Json = serde_json::from_str(&answer.body).unwrap();
         assert_eq!(answer.code, 200, "{path} {body}: {json}");
         json.as_object_mut().unwrap().remove("header");
@@ -129,14 +130,14 @@ impl Node {
     }
 }
 
-/// The standard output of a command that succeeded.
+/// Asserts that a command succeeded, and returns its standard output.
 fn printed(command: &str, output: &Output) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command}: {errors}");
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// Copies a directory. Version control does not keep that private keys are for their owner alone.
+/// Copies a directory with file mode 0600, which private keys need and Git does not preserve.
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap_or_else(|error| panic!("{}: {error}", from.display())) {

@@ -1,4 +1,4 @@
-//! The programs of each release: they compile, and do beside a node of now what they did.
+//! Checks that the example programs of each release still compile and run against a current node.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +10,7 @@ use crate::library;
 use crate::node::Node;
 use crate::releases;
 
-/// Keeps the examples.
+/// Copies the current examples into a release directory.
 pub(crate) fn freeze(release: &Path) {
     let programs = release.join("programs");
     fs::create_dir(&programs).unwrap();
@@ -19,7 +19,7 @@ pub(crate) fn freeze(release: &Path) {
     }
 }
 
-/// An example as a release keeps it. Later lints and later formatting rules do not apply to it.
+/// Returns an example's source with attributes that exempt it from future lints and formatting.
 fn frozen(example: &Path) -> String {
     let text = fs::read_to_string(example).unwrap_or_default();
     format!("#![allow(warnings)]\n#![cfg_attr(rustfmt, rustfmt_skip)]\n{text}")
@@ -47,14 +47,14 @@ fn code(program: &Path) -> Vec<String> {
     lines.filter(|it| !it.starts_with("//") && !it.starts_with("#![")).map(str::to_owned).collect()
 }
 
-/// What is frozen with a release is all that it offers.
+/// Only the examples are frozen with a release, so they must cover the whole library API.
 #[test]
 fn the_examples_use_each_item_of_the_library() {
     let texts = files(Path::new("examples"), "rs").into_iter().map(fs::read_to_string);
     let texts: String = texts.collect::<Result<_, _>>().unwrap();
     let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
     let words: BTreeSet<&str> = texts.split(|letter| !is_word(letter)).collect();
-    // Types stand in the signatures of what uses them.
+    // Structs and impls are used implicitly, through the signatures of functions.
     let others = [" impl ", " struct ", " all of "];
     let is_used = |line: &String| !others.iter().any(|other| line.contains(other));
     let items = library::lines().into_iter().filter(is_used);
@@ -65,7 +65,7 @@ fn the_examples_use_each_item_of_the_library() {
         !words.contains(name) && name.parse::<u8>().is_err()
     });
     let missing = missing.collect::<Vec<_>>();
-    assert!(missing.is_empty(), "no example has:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "no example uses:\n{}", missing.join("\n"));
 }
 
 #[tokio::test]
@@ -83,7 +83,7 @@ async fn programs_of_each_release_compile_and_run() {
                 continue;
             }
             let mut program = program(&name, &dir);
-            // These two belong together.
+            // The consumer example connects to the provider example, so they run together.
             if path.ends_with("provider.rs") {
                 let mut provider = Running::start(program.args(["127.0.0.1:0", "certs", "n1"]));
                 let first = first_line(&mut provider);

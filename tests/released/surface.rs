@@ -1,8 +1,8 @@
-//! What programs and scripts rely on, one line for each: commands, flags, variables, defaults,
-//! settings, exit codes, fields of JSON, paths of HTTP, metrics, and the items of the library.
+//! Lists the interfaces that programs and scripts rely on, one per line: commands, flags,
+//! variables, defaults, settings, exit codes, JSON fields, HTTP paths, metrics and library items.
 //!
-//! **In and out:** the definitions in the program, and the answers of a node, give the lines of
-//! today ([`lines`]). [`missing`] compares them with those of a release.
+//! [`lines`] derives the current list from the definitions in the code and the responses of a node.
+//! [`missing`] compares that list with the list of a release.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ use crate::house::{files, module};
 use crate::library;
 use crate::node::{Node, copy};
 
-/// The lines of the program at hand. The node has data of each kind.
+/// Returns the surface of the current build. `node` must contain every kind of data.
 pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
     let mut lines = library::lines();
     let mut definition = definition();
@@ -71,7 +71,7 @@ fn log_targets() -> impl Iterator<Item = String> {
     })
 }
 
-/// The lines of a release that do not hold any more.
+/// Returns the lines of a release's surface that the current build no longer provides.
 pub(crate) fn missing(released: &str, now: &BTreeSet<String>) -> Vec<String> {
     let holds = |line: &&str| match line.strip_prefix("call ") {
         Some(call) => definition().try_get_matches_from(call.split(' ')).is_ok(),
@@ -80,7 +80,7 @@ pub(crate) fn missing(released: &str, now: &BTreeSet<String>) -> Vec<String> {
     released.lines().filter(|line| !holds(line)).map(str::to_owned).collect()
 }
 
-/// The fields of JSON that the book does not name.
+/// Returns the JSON fields that `docs/commands.md` does not document.
 pub(crate) fn unexplained(now: &BTreeSet<String>) -> BTreeSet<&str> {
     let page = include_str!("../../docs/commands.md");
     let paths = now.iter().filter_map(|line| line.strip_prefix("json ")?.rsplit_once(": ."));
@@ -88,7 +88,7 @@ pub(crate) fn unexplained(now: &BTreeSet<String>) -> BTreeSet<&str> {
         Some(_) => "p99.9",
         None => path.rsplit('.').next().unwrap_or(path),
     });
-    // The last one is the name of a node.
+    // `n1` is a node name used as an object key, not a field name.
     names
         .filter(|name| !page.contains(&format!("`{name}`")) && !["b64", "n1"].contains(name))
         .collect()
@@ -131,7 +131,7 @@ fn argument(argument: &Arg, path: &str, lines: &mut BTreeSet<String>) {
     }
 }
 
-/// Each field with the path to it. Names that a user has chosen count as one.
+/// Adds one line with the full path of each JSON field. All elements of an array share a path.
 fn fields(value: &Json, path: &str, lines: &mut BTreeSet<String>) {
     match value {
         Json::Object(object) => {
@@ -146,7 +146,7 @@ fn fields(value: &Json, path: &str, lines: &mut BTreeSet<String>) {
     }
 }
 
-/// The metrics of an answer, each with its kind and its labels.
+/// Returns the type and the label names of each metric in a scrape.
 fn metrics(text: &str) -> impl Iterator<Item = String> {
     text.lines().filter_map(|line| {
         if let Some(kind) = line.strip_prefix("# TYPE ") {
@@ -158,11 +158,11 @@ fn metrics(text: &str) -> impl Iterator<Item = String> {
     })
 }
 
-/// Commands that print JSON and go on.
+/// Commands that print JSON and then keep running.
 const FIRST_LINES: &[&str] =
     &["watch one/ann --rev 5 --prev", "watch one/carl --rev 7", "lock backup", "elect boss ann"];
 
-/// Commands that print JSON. Those that change something come last.
+/// Commands that print JSON and exit. Commands that modify data come last.
 const ANSWERS: &[&str] = &[
     "get one/ann one/binary",
     "scan --prefix one/",
@@ -200,7 +200,7 @@ const ANSWERS: &[&str] = &[
     "debug n1 --file n1.tar.gz --wait 100ms --overwrite",
 ];
 
-/// Whoever asks needs no token for them.
+/// HTTP paths that do not require a token.
 const PATHS: &[&str] = &[
     "/",
     "/livez",

@@ -1,13 +1,13 @@
-//! The imports between files: paths are followed through re-exports.
+//! Computes the import graph between source files, following paths through re-exports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::source::Source;
 use crate::files::module;
 
-/// The files of the house and their imports.
+/// An index of the source files that resolves their imports.
 pub(crate) struct Imports<'a> {
-    /// By module path, from the crate's root.
+    /// The source files, keyed by module path from the crate root.
     files: BTreeMap<Vec<String>, &'a Source>,
 }
 
@@ -16,16 +16,16 @@ impl<'a> Imports<'a> {
         Imports { files: house.iter().map(|source| (module(&source.name), source)).collect() }
     }
 
-    /// The names of the files that `source` imports from, itself left out.
+    /// Returns the names of the other files that `source` imports from.
     pub(crate) fn from(&self, source: &Source) -> BTreeSet<&'a str> {
         let targets = source.paths.iter().filter_map(|path| self.file_of(path, source, 0));
         targets.filter(|name| *name != source.name).collect()
     }
 
-    /// The file that defines the target of a path, if it is one of the house.
+    /// Returns the file that defines the target of a path, if that file is in this crate.
     fn file_of(&self, path: &[String], user: &Source, hops: usize) -> Option<&'a str> {
         let is_absolute = path.first()? == "crate";
-        // `child::Thing` in the file of its parent.
+        // A relative path, such as `child::Thing` in the file of the parent module.
         let path =
             if is_absolute { path[1..].to_vec() } else { [&module(&user.name), path].concat() };
         let known = (0..=path.len()).rev().find(|&n| self.files.contains_key(&path[..n]))?;
@@ -36,15 +36,15 @@ impl<'a> Imports<'a> {
         let name = path.get(known);
         let passed_on = file.passed_on.iter().find(|(_, as_name)| Some(as_name) == name);
         match passed_on {
-            // Names are re-exported a few times at most. A circle of them does not compile.
+            // Re-export chains are short, and a cycle of re-exports would not compile.
             Some((path, _)) if hops < 8 => self.file_of(path, file, hops + 1).or(Some(&file.name)),
             Some(_) | None => Some(&file.name),
         }
     }
 }
 
-/// Groups of files that all reach each other, and groups of files with the folders of their names.
-/// The front of a folder (`mod`) is left out: the modules below it use its definitions.
+/// Finds import cycles between files, and between modules (a file with the directory of its name).
+/// A directory's `mod` file is ignored, because its submodules use its definitions.
 pub(crate) fn circles(house: &[Source]) -> BTreeSet<Vec<&str>> {
     let imports = Imports::of(house);
     let names: BTreeSet<&str> = house.iter().map(|source| source.name.as_str()).collect();
@@ -63,7 +63,7 @@ pub(crate) fn circles(house: &[Source]) -> BTreeSet<Vec<&str>> {
         let from = with_folder(&source.name).unwrap_or(&source.name);
         let to = targets.iter().map(|name| with_folder(name).unwrap_or(name));
         parts.entry(from).or_default().extend(to.filter(|to| *to != from && !is_front(to)));
-        // A file and the modules below it are one part, and use each other.
+        // A file and its submodules are one unit, and may import from each other.
         if !has_folder(&source.name) {
             files.insert(source.name.as_str(), targets);
         }

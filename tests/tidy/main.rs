@@ -1,7 +1,7 @@
-//! The house rules, checked: rooms and their imports, sizes, columns, names of files, module
-//! essays, and reserved paths. `rules.rs` holds them as data.
+//! Checks the conventions of the source tree: module layering, line length, file references, module
+//! documentation and restricted APIs. `rules.rs` defines the rules as data.
 
-#![allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
+#![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
 mod alerts;
 mod book;
@@ -20,11 +20,11 @@ use imports::{Imports, circles};
 use rules::{COLUMNS_MAX, INNER_ROOMS, RESERVED, ROOMS, TOOLS, UNSAFE};
 use source::house;
 
-/// Fails with all findings, one on a line.
+/// Fails if there are any violations of `rule`, and lists them one per line.
 #[track_caller]
 fn none(rule: &str, findings: Vec<String>) {
     let list = findings.join("\n  ");
-    assert!(findings.is_empty(), "{} places break the rule: {rule}\n  {list}\n", findings.len());
+    assert!(findings.is_empty(), "{} violations of the rule: {rule}\n  {list}\n", findings.len());
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn a_room_imports_only_from_the_rooms_below_it() {
     for (i, (room, may_use)) in ROOMS.iter().enumerate() {
         for used in *may_use {
             let is_below = ROOMS[..i].iter().any(|(below, _)| below == used);
-            assert!(is_below, "rules.rs: {room} may use {used}, which does not stand above it");
+            assert!(is_below, "rules.rs: {room} may use {used}, which is not listed before it");
         }
         for source in house.iter().filter(|source| source.room() == *room) {
             for target in imports.from(source) {
@@ -46,12 +46,12 @@ fn a_room_imports_only_from_the_rooms_below_it() {
             }
         }
     }
-    none("a room imports only from the rooms below it (tests/tidy/rules.rs)", wrong);
+    none("a module imports only from lower layers (tests/tidy/rules.rs)", wrong);
     let folders = ROOMS.iter().map(|(room, _)| *room).filter(|room| !room.ends_with(".rs"));
     let known: BTreeSet<&str> = folders.collect();
     let unknown = house.iter().filter(|source| source.name.contains('/'));
     let unknown: BTreeSet<&str> = unknown.map(|source| source.room()).collect();
-    assert_eq!(unknown, known, "the folders of src are those of tests/tidy/rules.rs");
+    assert_eq!(unknown, known, "the directories in src must match tests/tidy/rules.rs");
 }
 
 #[test]
@@ -63,12 +63,12 @@ fn an_inner_room_imports_only_from_those_before_it() {
         let part = |name: &str| {
             let rest = name.strip_prefix(room)?.strip_prefix('/')?;
             let part = rest.split('/').next().filter(|part| *part != "mod.rs")?.to_owned();
-            // A file and the folder of its name are one part.
+            // A file and the directory of the same name are one submodule.
             Some(if inner.contains(&format!("{part}.rs").as_str()) { part + ".rs" } else { part })
         };
         let parts: BTreeSet<String> = house.iter().filter_map(|it| part(&it.name)).collect();
         let known = inner.iter().map(|part| (*part).to_owned()).collect();
-        assert_eq!(parts, known, "the parts of {room} are those of tests/tidy/rules.rs");
+        assert_eq!(parts, known, "the submodules of {room} must match tests/tidy/rules.rs");
         let place =
             |name: &str| part(name).and_then(|part| inner.iter().position(|it| *it == part));
         for source in house {
@@ -78,14 +78,14 @@ fn an_inner_room_imports_only_from_those_before_it() {
             wrong.extend(above.map(|target| format!("{} imports from {target}", source.name)));
         }
     }
-    none("an inner room imports only from those before it (tests/tidy/rules.rs)", wrong);
+    none("a submodule imports only from those listed before it (tests/tidy/rules.rs)", wrong);
 }
 
 #[test]
 fn no_files_import_each_other() {
     let house = house();
     let found = circles(house).into_iter().map(|circle| circle.join(", ")).collect();
-    none("data goes one way: no circle of files", found);
+    none("there are no import cycles between files", found);
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn lines_end_at_the_hundredth_column() {
         for path in files(Path::new(folder), "rs") {
             let text = fs::read_to_string(&path).unwrap();
             for (number, line) in (1..).zip(text.lines()) {
-                // The row of a table cannot be broken.
+                // A table row cannot be wrapped.
                 let is_row = line.trim_start().trim_start_matches(['/', '!']).starts_with(" |");
                 if line.chars().count() > COLUMNS_MAX && !is_row && !is_generated(&text) {
                     wrong.push(format!("{}:{number}", path.display()));
@@ -106,7 +106,7 @@ fn lines_end_at_the_hundredth_column() {
     none("a line has at most 100 columns", wrong);
 }
 
-/// Whether a program has made the file.
+/// Whether a file is generated code.
 fn is_generated(text: &str) -> bool {
     text.starts_with("// @generated")
 }
@@ -150,10 +150,10 @@ fn some_things_stand_only_where_they_belong() {
             }
         }
         if source.has_unsafe && !UNSAFE.contains(&source.name.as_str()) {
-            wrong.push(format!("{}: unsafe code has files of its own", source.name));
+            wrong.push(format!("{}: unsafe code is not allowed in this file", source.name));
         }
     }
-    none("some things stand only where tests/tidy/rules.rs lets them", wrong);
+    none("restricted APIs are used only where tests/tidy/rules.rs allows them", wrong);
 }
 
 #[test]
@@ -182,10 +182,10 @@ fn files_that_are_named_exist() {
             }
         }
     }
-    none("a file that is named exists", wrong);
+    none("every referenced file exists", wrong);
 }
 
-/// Names of source files and documents in backticks, and targets of links.
+/// Returns the link targets in a line, and the source files and documents named in backticks.
 fn named_files(line: &str) -> Vec<&str> {
     let quoted = line.split('`').skip(1).step_by(2);
     let quoted = quoted.filter(|text| text.ends_with(".rs") || text.ends_with(".md"));
@@ -211,8 +211,8 @@ fn every_mutant_finds_its_place_once() {
         let source = fs::read_to_string(field("file")).unwrap_or_default();
         let places = source.matches(field("find")).count();
         if places != 1 {
-            wrong.push(format!("{}, in {}: {places} places", field("name"), field("file")));
+            wrong.push(format!("{}, in {}: {places} matches", field("name"), field("file")));
         }
     }
-    none("what a mutant replaces stands once in its file", wrong);
+    none("the text that a mutant replaces occurs exactly once in its file", wrong);
 }

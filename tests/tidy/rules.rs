@@ -1,10 +1,10 @@
-//! The rules as data: allowed imports, reserved paths, and limits of length.
+//! The source tree's rules as data: allowed imports, restricted APIs, and the line length limit.
 
-/// What every room may use.
+/// Files that every module may import from.
 pub(crate) const TOOLS: &[&str] = &["lock.rs", "task.rs"];
 
-/// The rooms of the house with the rooms that each may import from, bottom up: a room is a folder
-/// of `src`.
+/// The top-level modules of `src`, from the lowest layer to the highest, each with the modules that
+/// it may import from.
 pub(crate) const ROOMS: &[(&str, &[&str])] = &[
     ("text.rs", &[]),
     ("metrics", &[]),
@@ -91,7 +91,7 @@ pub(crate) const ROOMS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The inner rooms of a room, bottom up: each may import from those before it.
+/// The submodules of each large module, bottom up. Each may import only from those before it.
 pub(crate) const INNER_ROOMS: &[(&str, &[&str])] = &[
     ("store", &["meta.rs", "error.rs", "keys", "state", "image"]),
     (
@@ -179,13 +179,13 @@ pub(crate) const INNER_ROOMS: &[(&str, &[&str])] = &[
     ("cli", &["tools", "keys", "admin", "machine", "data.rs", "shell.rs"]),
 ];
 
-/// A path in code that only some places of `src` may use.
+/// A Rust path, such as `Instant::now`, that only certain files in `src` may use.
 pub(crate) struct Reserved {
-    /// The last names of the path.
+    /// The trailing segments of the restricted path.
     pub(crate) path: &'static str,
-    /// Why its use is limited.
+    /// Why the path is restricted.
     pub(crate) reason: &'static str,
-    /// Files and folders that may use it.
+    /// The files and directories that may use the path.
     pub(crate) places: &'static [&'static str],
 }
 
@@ -214,10 +214,10 @@ pub(crate) const RESERVED: &[Reserved] = &[
         places: &[
             "api/etcd/tokens.rs",
             "cli",
-            // It says how long ago the time of a caller was.
+            // Computes how long ago a time given by the caller was.
             "client/requests/leases.rs",
             "diagnostics",
-            // It tells a machine that its clock is wrong.
+            // Reports to an enrolling machine that its clock is wrong.
             "enrollment",
             "pki",
             "quic/validity.rs",
@@ -227,24 +227,28 @@ pub(crate) const RESERVED: &[Reserved] = &[
     },
     Reserved {
         path: "thread::sleep",
-        reason: "a sleeping thread serves nobody",
+        reason: "sleeping blocks a thread that has other work",
         places: &["cli", "disk/handle.rs", "store/image/files.rs"],
     },
     Reserved {
         path: "HashMap",
-        reason: "the order of a hash table differs from run to run",
+        reason: "hash table iteration order is not deterministic",
         places: &["cli", "client", "quic", "server"],
     },
     Reserved {
         path: "HashSet",
-        reason: "the order of a hash table differs from run to run",
+        reason: "hash table iteration order is not deterministic",
         places: &["cli", "client", "quic", "server"],
     },
-    Reserved { path: "std::sync::mpsc::channel", reason: "every queue has a bound", places: &[] },
-    Reserved { path: "unbounded_channel", reason: "every queue has a bound", places: &[] },
+    Reserved {
+        path: "std::sync::mpsc::channel",
+        reason: "every queue must be bounded",
+        places: &[],
+    },
+    Reserved { path: "unbounded_channel", reason: "every queue must be bounded", places: &[] },
     Reserved {
         path: "tokio",
-        reason: "this room is driven, it does not wait",
+        reason: "this module is synchronous and driven by its caller",
         places: &[
             "api",
             "cli",
@@ -253,7 +257,7 @@ pub(crate) const RESERVED: &[Reserved] = &[
             "quic",
             "server",
             "main.rs",
-            // The sending ends of channels, and a signal.
+            // These files use only channel senders, a `watch` channel, or task spawning.
             "node/answer.rs",
             "tls/keyring.rs",
             "task.rs",
@@ -261,12 +265,12 @@ pub(crate) const RESERVED: &[Reserved] = &[
     },
     Reserved {
         path: "std::fs",
-        reason: "files are reached through `disk`, which tests replace",
+        reason: "file access goes through `disk`, which tests replace",
         places: &["cli", "config", "diagnostics/report.rs", "disk", "pki"],
     },
 ];
 
-/// Files that may hold `unsafe`.
+/// Files that may contain `unsafe` code.
 pub(crate) const UNSAFE: &[&str] = &[
     "cli/tools/command/terminal.rs",
     "cli/tools/signals.rs",

@@ -1,4 +1,4 @@
-//! The project's files, parsed: the imports and paths of each.
+//! Parses the source files and collects the imports and paths that each file uses.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,19 +9,19 @@ use syn::visit::{self, Visit};
 
 use crate::files::{files, module};
 
-/// A file of Rust code.
+/// A parsed Rust source file.
 pub(crate) struct Source {
-    /// The path below `src`.
+    /// The file's path relative to `src`.
     pub(crate) name: String,
     pub(crate) text: String,
-    /// All paths in `use` items and in code, one name after the other, `super` and `self` resolved.
+    /// The segments of every path in `use` items and in code, with `super` and `self` resolved.
     pub(crate) paths: BTreeSet<Vec<String>>,
-    /// The re-exports of `pub use`: the path, and the new name.
+    /// The original path and the exported name of each `pub use` re-export.
     pub(crate) passed_on: Vec<(Vec<String>, String)>,
     pub(crate) has_unsafe: bool,
 }
 
-/// The files of `src` without those of tests.
+/// Returns all files in `src`, except for test files.
 pub(crate) fn house() -> &'static [Source] {
     static HOUSE: LazyLock<Vec<Source>> = LazyLock::new(|| {
         let root = Path::new("src");
@@ -42,12 +42,12 @@ impl Source {
         Source { name, text, paths, passed_on, has_unsafe }
     }
 
-    /// Whether it holds tests only.
+    /// Whether the file contains only tests.
     pub(crate) fn is_test(&self) -> bool {
         self.name.split('/').any(|part| part == "tests" || part == "tests.rs")
     }
 
-    /// The folder of `src` that it lies in, or its own name.
+    /// The top-level module of the file: its directory in `src`, or the file name if it has none.
     pub(crate) fn room(&self) -> &str {
         self.name.split('/').next().unwrap_or_default()
     }
@@ -56,7 +56,7 @@ impl Source {
 #[derive(Default)]
 struct Reader {
     module: Vec<String>,
-    /// How many modules inside the file the place at hand lies in.
+    /// The number of inline modules that enclose the current position in the file.
     depth: usize,
     paths: BTreeSet<Vec<String>>,
     passed_on: Vec<(Vec<String>, String)>,
@@ -64,7 +64,8 @@ struct Reader {
 }
 
 impl Reader {
-    /// The path from the crate's root, or from a crate's name.
+    /// Resolves `self` and `super`, so that the path starts with `crate`. Other paths are
+    /// unchanged.
     fn resolve(&self, path: &[String]) -> Vec<String> {
         let mut names = path.iter().peekable();
         let mut base = match names.peek().map(|first| first.as_str()) {
@@ -72,7 +73,7 @@ impl Reader {
             Some("self" | "super") => self.module.clone(),
             _ => return path.to_vec(),
         };
-        // The modules inside of a file are part of it.
+        // Inline modules count as part of their file.
         let mut inner = self.depth;
         while let Some(first) = names.next_if(|first| is_keyword(first)) {
             if first == "super" {
