@@ -1,5 +1,5 @@
-//! A client accepts an answer only from the node that it asked, not from another one that has taken
-//! over the address.
+//! A client accepts the response to a node-specific request only from that node, not from another
+//! node that has taken over its address.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
@@ -8,7 +8,7 @@ use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 use quicraft::client::{Client, Consistency, Error, ScanRequest};
 use quicraft::pki::{Authority, Issue};
 
-/// A process that ends with the test.
+/// A node process that is killed on drop.
 struct Node(Child);
 
 impl Drop for Node {
@@ -18,7 +18,7 @@ impl Drop for Node {
     }
 }
 
-/// Starts a node with the addresses of node 4, which joins under this name.
+/// Starts a node that takes over the addresses of node 4 and joins the cluster as `name`.
 fn successor(cluster: &Cluster, name: &str, flags: &[&str]) -> Node {
     let config = fs::read_to_string(cluster.path("n4.toml")).unwrap();
     let own = config.split("[[members]]").next().unwrap();
@@ -32,7 +32,7 @@ fn successor(cluster: &Cluster, name: &str, flags: &[&str]) -> Node {
     Node(command.stderr(log).spawn().unwrap())
 }
 
-/// The answer to each kind of request for node 4.
+/// Sends each kind of node-specific request to node 4 and returns the errors.
 async fn answers(client: &Client) -> Vec<Error> {
     let scan =
         ScanRequest { node: Some(4), consistency: Consistency::Local, ..ScanRequest::default() };
@@ -61,7 +61,7 @@ async fn a_successor_of_another_name_does_not_answer_for_the_node() {
     authority.issue_node("n5", &["127.0.0.1".to_owned()], Issue::default()).unwrap();
     let _n5 = successor(&cluster, "n5", &[]);
     let log = cluster.path("successor.log");
-    until("n5 serves", async || {
+    until("n5 is ready", async || {
         fs::read_to_string(&log).unwrap().contains("ready: ").then_some(())
     })
     .await;
@@ -73,7 +73,7 @@ async fn a_successor_of_another_name_does_not_answer_for_the_node() {
         let text = error.to_string();
         assert!(text.contains("node n5") && text.contains("node n4"), "{text}");
     }
-    // Requests for no node in particular go on.
+    // Requests that do not target a specific node still succeed.
     client.put("key", "value").await.unwrap();
     client.get("key").await.unwrap().unwrap();
 }
@@ -86,7 +86,7 @@ async fn a_successor_of_the_same_name_does_not_answer_for_the_node() {
     cluster.kill9(3);
     let _n4 = successor(&cluster, "n4", &["--rejoin"]);
     let log = cluster.path("successor.log");
-    until("the successor serves", async || {
+    until("the successor is ready", async || {
         fs::read_to_string(&log).unwrap().contains("ready: ").then_some(())
     })
     .await;

@@ -1,5 +1,5 @@
-//! The certificates of a cluster that was begun with tokens: they renew themselves, some are
-//! revoked, and another authority takes the place of the first one.
+//! Certificates in a cluster that was set up with join tokens: automatic renewal, revocation and CA
+//! rotation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ use crate::harness::PATIENCE;
 use crate::harness::documents::{run, run_until};
 use crate::tokens::{Machines, Node, voters};
 
-/// Three machines, and one for clients.
+/// A three-node cluster and one client machine.
 struct House {
     machines: Machines,
     nodes: Vec<Node>,
@@ -45,7 +45,7 @@ impl House {
         House { machines, nodes, home, laptop }
     }
 
-    /// Lets a client in, with its certificate on the laptop.
+    /// Enrolls a client and stores its certificate on the client machine.
     fn let_in(&self, name: &str) {
         let (made, line) = run(&self.home, &format!("quicraft token client {name} 2>/dev/null"));
         assert!(made, "{line}");
@@ -93,7 +93,7 @@ async fn a_revoked_client_is_shut_out_everywhere_until_it_has_a_new_certificate(
     let (done, output) = run(&house.home, &format!("quicraft cert revoke {member} --node"));
     assert!(!done && output.contains("quicraft member remove"), "{output}");
 
-    // The members raise the feature level within a moment.
+    // Retry until the cluster has raised its feature level to one that supports revocation.
     run_until(&house.home, "quicraft cert revoke app", |_| true);
     for connection in connections {
         let ended = tokio::time::timeout(PATIENCE, connection.closed()).await.unwrap();
@@ -110,7 +110,7 @@ async fn a_revoked_client_is_shut_out_everywhere_until_it_has_a_new_certificate(
         }
     };
     refused(&house);
-    assert!(client.get("key").await.unwrap().is_some(), "others are not concerned");
+    assert!(client.get("key").await.unwrap().is_some(), "other clients must not be affected");
     let (_, shown) = run(&house.home, "quicraft ca status");
     assert!(shown.contains("revoked: client app, made before 20"), "{shown}");
 
@@ -118,7 +118,7 @@ async fn a_revoked_client_is_shut_out_everywhere_until_it_has_a_new_certificate(
     assert_eq!(run_until(&house.laptop, "quicraft get key --name app", |_| true), "value");
 }
 
-/// Writes and reads with the client library until it is told to stop. Returns the number of rounds.
+/// Writes and reads through the native client until `stop` is set. Returns the number of rounds.
 fn own_load(
     key: &'static str,
     client: Client,
@@ -138,8 +138,8 @@ fn own_load(
     })
 }
 
-/// The same with the JSON of etcd. Each request has a connection of its own, with the files as they
-/// are then.
+/// Writes through etcd's JSON API until `stop` is set. Each request opens a new connection with the
+/// current certificate files. Returns the number of rounds.
 fn etcd_load(
     certs: PathBuf,
     address: String,
@@ -211,18 +211,18 @@ async fn a_year_of_certificates_in_minutes_fails_no_request() {
         run_until(&house.home, "quicraft ca add", |_| true);
         let (done, output) = run(&house.home, "quicraft ca use");
         assert!(!done && output.contains("not all clients have renewed"), "{output}");
-        // It is refused until all clients have had the time to follow.
+        // `ca use` is rejected until all clients have had time to renew their certificates.
         run_until(&house.home, "quicraft ca use", |_| true);
         assert_eq!(authorities(), 2);
         run_until(&house.home, "quicraft ca drop", |_| true);
     }
     run_until(&house.home, "quicraft cert revoke eve", |_| true);
-    assert!(eve.await.unwrap().is_err(), "she is shut out");
+    assert!(eve.await.unwrap().is_err(), "the revoked client still has access");
     run_until(&house.home, "quicraft status --check", |_| true);
-    // The next renewal brings the laptop the last state.
+    // The client's next renewal removes the old CAs from its trust bundle.
     let deadline = tokio::time::Instant::now() + PATIENCE;
     while authorities() > 1 && !own.is_finished() {
-        assert!(tokio::time::Instant::now() < deadline, "the old authority stays");
+        assert!(tokio::time::Instant::now() < deadline, "the client still trusts an old CA");
         tokio::time::sleep(PAUSE).await;
     }
     stop.store(true, Ordering::Relaxed);
@@ -239,8 +239,8 @@ async fn a_year_of_certificates_in_minutes_fails_no_request() {
     let endpoint = client_endpoint().unwrap();
     let address = format!("{}.1:7001", house.machines.net).parse().unwrap();
     let dialled = dial(&endpoint, address, "n1", &first, PortKind::Client).await;
-    assert!(dialled.is_err(), "the first authority is forgotten");
-    // A machine that comes now gets what the others have.
+    assert!(dialled.is_err(), "a certificate from the original CA still works");
+    // A node can still join after the CA rotation.
     let (made, line) = run(&house.home, "quicraft token node 2>/dev/null");
     assert!(made, "{line}");
     let _fourth = house.machines.start(4, line.trim());

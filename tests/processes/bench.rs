@@ -1,5 +1,5 @@
-//! `quicraft bench` against real nodes: every kind of work is done, counted, and charged to the
-//! right process.
+//! `quicraft bench` against real nodes: every workload runs, its operations are counted, and CPU
+//! time is attributed to the right process.
 
 use std::process::{Command, Stdio};
 
@@ -8,7 +8,7 @@ use crate::harness::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
-/// Too short to measure anything, long enough to do something.
+/// Flags for a run that is too short to measure anything but completes some operations.
 const SHORT: [&str; 4] = ["--duration", "1s", "--warmup", "100ms"];
 
 fn bench(cluster: &Cluster, args: &[&str]) -> Json {
@@ -45,7 +45,7 @@ async fn a_run_removes_what_it_wrote_and_nothing_else() {
     bench(&cluster, &["get", "--keep", "--clients", "4", "--conns", "1"]);
     assert_eq!(keys(&cluster), 201);
     assert!(cluster.cli(&["del", "bench/mine"]).status.success());
-    // The keys exist already, so this one writes none.
+    // The keys already exist, so this run writes none and removes none.
     bench(&cluster, &["get", "--clients", "4", "--conns", "1"]);
     assert_eq!(keys(&cluster), 200);
     bench(&cluster, &["put", "--clients", "4", "--conns", "1"]);
@@ -61,7 +61,8 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
         command.args(["bench", "put", "--keys", "200", "--duration", "1h"]);
         command.current_dir(cluster.path("")).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().unwrap();
-        harness::until("keys", async || (keys(&cluster) > 0).then_some(())).await;
+        harness::until("the first benchmark keys", async || (keys(&cluster) > 0).then_some(()))
+            .await;
         kill_process(Pid::from_child(&child), signal).unwrap();
         let output = child.wait_with_output().unwrap();
         let message = String::from_utf8_lossy(&output.stderr);
@@ -86,10 +87,10 @@ async fn an_open_loop_offers_its_rate_and_no_more() {
     let args = ["put", "--rate", "100", "--clients", "4", "--conns", "1"];
     let report = bench(&cluster, &args);
     let operations = report["operations"].as_u64().unwrap();
-    // 110 operations are due, warm-up included. A busy machine may answer some of them late.
+    // 110 operations are scheduled, including warm-up. On a busy machine some may finish too late.
     assert!((1..=110).contains(&operations), "{report}");
 
-    // More than any machine can do. Late operations are given up at the end.
+    // No machine can sustain this rate. The backlog is dropped when the run ends.
     bench(&cluster, &["put", "--rate", "1000000000", "--clients", "4", "--conns", "1"]);
 }
 

@@ -1,4 +1,4 @@
-//! Who may read data over HTTP, and by which name.
+//! Access control on the HTTP port: UI tokens, metrics tokens, client certificates and host names.
 
 use std::fs;
 use std::io::Write;
@@ -38,7 +38,7 @@ async fn data_needs_the_token_of_a_client() {
     assert_eq!(url, format!("http://{address}"));
     let admitted = whoami(&format!("authorization: Bearer {token}\r\n"));
     assert!(admitted.body.starts_with("{\"name\":\"client\",\"seconds_left\":35"), "{admitted:?}");
-    // A node's certificate is no client's, and the token is in no log.
+    // A node certificate cannot obtain a UI token, and the token is never logged.
     assert_eq!(cluster.cli(&["ui", "--name", "n1"]).status.code(), Some(4));
     assert!(!cluster.log(0).contains(token));
 }
@@ -97,7 +97,7 @@ async fn over_tls_the_certificate_of_a_client_is_enough() {
         format!("GET /api/v1/whoami HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut text = String::new();
-    // Some ends of TLS are abrupt.
+    // Ignore the error: the server may close the connection without `close_notify`.
     let _ = stream.read_to_string(&mut text).await;
     let Answer { code, body, .. } = parse(&text).unwrap();
     assert!(code == 200 && body.contains("\"client\""), "{text}");

@@ -1,5 +1,5 @@
-//! Certificates of a running cluster: warnings before they expire, renewal without a restart, and
-//! the end of connections with expired ones.
+//! Certificates in a running cluster: expiry warnings, renewal without a restart, and closing of
+//! connections whose certificate has expired.
 
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ use quicraft::quic::{PortKind, client_endpoint, dial};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Long enough for a busy machine to start a cluster, short enough to wait for.
+/// A short certificate lifetime that still lets a busy machine start a cluster.
 const SHORT: Duration = Duration::from_secs(12);
 
 /// Waits until a certificate has expired.
@@ -20,7 +20,7 @@ async fn pass(end: SystemTime) {
     while let Ok(left) = end.duration_since(SystemTime::now()) {
         tokio::time::sleep(left + Duration::from_millis(10)).await;
     }
-    // It is valid through its last second.
+    // A certificate is still valid during its last second.
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
@@ -55,29 +55,29 @@ async fn a_renewed_node_goes_on_and_one_that_was_forgotten_is_cut_off() {
     pass(end).await;
 
     says(&cluster, 2, "n3's certificate has expired").await;
-    // n1 and n2 are a majority without it, and n2 was there all the time.
+    // n1 and n2 form a quorum without n3, and n2 was never restarted.
     client.put("after", "2").await.unwrap();
     let n1_and_n2 = async || {
         let one = client.get_local("after", Some(1)).await.ok()??;
         let two = client.get_local("after", Some(2)).await.ok()??;
         (one == two).then_some(())
     };
-    until("n1 and n2 go on together", n1_and_n2).await;
-    until("n3 is refused for its certificate", async || {
+    until("n1 and n2 have applied the write", n1_and_n2).await;
+    until("n3 is rejected for its expired certificate", async || {
         let text = String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
-        // A busy node may have given no answer in time.
+        // On a busy machine, the status request may time out instead.
         let mut lines = text.lines().filter(|line| line.starts_with("n3: "));
         lines.any(|line| line.contains("expired")).then_some(())
     })
     .await;
     assert!(cluster.log(1).contains("has expired") || cluster.log(0).contains("has expired"));
 
-    // Renewed without a signal, it is back by itself.
+    // Without SIGHUP, n3 still detects its renewed certificate and reconnects.
     assert!(cluster.cli(&["cert", "renew", "n3", "--new-key"]).status.success());
     says(&cluster, 2, "new certificates are in use").await;
     let fresh = cluster.client().await;
     until("n3 is back", async || fresh.get_local("after", Some(3)).await.ok()?).await;
-    // The node's data does not depend on its key.
+    // The data directory stays valid after the node's private key has changed.
     cluster.term(2).await;
     cluster.spawn(2);
     cluster.converge().await;
@@ -98,12 +98,12 @@ async fn a_clients_connection_ends_with_its_certificate_and_a_renewed_client_goe
 
     let reason = tokio::time::timeout(PATIENCE, connection.closed()).await.unwrap().to_string();
     let late = SystemTime::now().duration_since(end - Duration::from_secs(1));
-    assert!(late.is_ok(), "it ended before its time");
+    assert!(late.is_ok(), "the connection was closed before the certificate expired");
     assert!(reason.contains("certificate of client has expired"), "{reason}");
-    // Another thread writes the log.
+    // Log lines are written asynchronously.
     says(&cluster, 0, "certificate of client has expired").await;
 
-    // It is refused from now on. However often it tries, the log says so once.
+    // New connections are rejected too, and repeated attempts are logged only once.
     for _ in 0..3 {
         if let Ok(refused) = dial(&endpoint, address, "n1", &credentials, PortKind::Client).await {
             refused.closed().await;
@@ -127,7 +127,7 @@ async fn certificates_that_cannot_be_used_change_nothing_and_are_named_once() {
     says(&cluster, 0, "are not reloaded, the old ones stay").await;
     let client = cluster.client().await;
     client.put("key", "1").await.unwrap();
-    // Later looks at the files log nothing new.
+    // Later polls of the certificate files do not log the error again.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let log = cluster.log(0);
     assert_eq!(log.matches("are not reloaded").count(), 1, "{log}");
@@ -145,7 +145,7 @@ async fn an_authority_that_is_not_trusted_any_more_ends_connections() {
     let address = cluster.endpoint(0).parse().unwrap();
     let connection = dial(&endpoint, address, "n1", &credentials, PortKind::Client).await.unwrap();
 
-    // Another authority of the same cluster, and the node's certificate of it.
+    // Create a second CA for the same cluster, and use it to reissue the node's certificate.
     let read = |file: &str| fs::read_to_string(certs.join(file)).unwrap();
     let uri = format!("quicraft://{}/ca", credentials.identity().cluster);
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
@@ -164,7 +164,7 @@ async fn an_authority_that_is_not_trusted_any_more_ends_connections() {
         let owner_only = fs::Permissions::from_mode(0o600);
         fs::set_permissions(certs.join("ca.key"), owner_only).unwrap();
     }
-    // Both are trusted for a while.
+    // Trust both CAs during the transition.
     replace(&certs.join("ca.crt"), format!("{new}{old}").as_bytes());
     shorten(&certs, "n1", Duration::from_secs(3600));
     cluster.signal(0, Signal::HUP);
@@ -187,14 +187,14 @@ async fn sighup_does_not_end_a_node_that_joins() {
     command.args(["node", "--config", "n1.toml", "--join", "127.0.0.1:9"]);
     command.current_dir(cluster.path("")).stdin(Stdio::null());
     let mut child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
-    until("it tries to join", async || {
+    until("the first join attempt", async || {
         fs::read_to_string(&log).unwrap().contains("not yet joined").then_some(())
     })
     .await;
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(1) {
         kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
-        assert!(child.try_wait().unwrap().is_none(), "it ended");
+        assert!(child.try_wait().unwrap().is_none(), "the node exited on SIGHUP");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
@@ -226,7 +226,7 @@ async fn an_expired_authority_beside_a_good_one_is_named_and_stops_nobody() {
         assert!(text.contains("old one") && text.contains("2021"), "{text}");
         assert!(!text.contains('\x1b'), "{text:?}");
     }
-    // The same while the node runs, and with the certificates in another order.
+    // A reload also warns about the expired CA, here in second position in the file.
     replace(&path, format!("{good}{old}").as_bytes());
     cluster.signal(0, Signal::HUP);
     says(&cluster, 0, "certificate 2 in certs/ca.crt").await;

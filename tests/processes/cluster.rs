@@ -1,4 +1,4 @@
-//! The binary as a user runs it: a cluster of real processes, killed and started again.
+//! `quicraft cluster` as a user runs it: a supervised local cluster that is killed and restarted.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use crate::harness::{QUICRAFT, without_variables};
 
-/// A running `quicraft cluster` in a directory of its own; stopped when dropped.
+/// A `quicraft cluster` process running in a temporary directory. It is killed on drop.
 struct Cluster {
     dir: tempfile::TempDir,
     supervisor: Child,
 }
 
-/// A port such that nothing listens at five ports from it on, nor from 100 above it, as far as can
-/// be seen.
+/// Finds a base port for which five consecutive ports are currently free at each of the offsets 0,
+/// 100 and 200.
 fn base_port() -> u16 {
-    // The tests of this file run at the same time.
+    // The tests in this file run concurrently, so each call tries a different range.
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     let is_free = |port: u16| {
         let address = ("127.0.0.1", port);
@@ -25,10 +25,10 @@ fn base_port() -> u16 {
     };
     let start = (std::process::id() % 200) as u16 * 200;
     (0..100)
-        // Below those of the harness.
+        // Stay below the port range of the harness.
         .map(|_| 20_000 + (start + TAKEN.fetch_add(1, Relaxed) * 210) % 7800)
         .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
-        .expect("some ports are free")
+        .expect("no free port range")
 }
 
 fn supervise(program: &Path, dir: &Path, args: &[&str]) -> Child {
@@ -56,9 +56,9 @@ impl Cluster {
         Cluster { dir, supervisor }
     }
 
-    /// Runs a command until it succeeds; its standard output.
+    /// Retries a command until it succeeds, and returns its standard output.
     fn expect(&self, args: &[&str]) -> String {
-        // Several clusters run at the same time here.
+        // The timeout is generous because several clusters run concurrently.
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
             let output = self.run(args);
@@ -90,7 +90,7 @@ impl Cluster {
             if let Some(leader) = nodes.iter().find(|node| node["role"] == "leader") {
                 return leader["name"].as_str().unwrap().to_owned();
             }
-            assert!(Instant::now() < deadline, "nobody leads");
+            assert!(Instant::now() < deadline, "no leader was elected");
         }
     }
 
@@ -109,7 +109,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // The nodes end with the supervisor that holds their standard input.
+        // The nodes exit when the supervisor's end of their standard input closes.
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
     }
@@ -153,7 +153,7 @@ fn what_is_acknowledged_survives_the_leader_all_nodes_and_a_restart() {
 fn nodes_start_from_the_program_that_runs_also_when_its_file_was_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("quicraft");
-    // Not by this process: a file that it holds open for writing cannot be run.
+    // Copy in a subprocess: a file that this process holds open for writing cannot be executed.
     assert!(Command::new("cp").arg(QUICRAFT).arg(&program).status().unwrap().success());
     let port = base_port().to_string();
     let cluster = Cluster::start_in(dir, &program, &["--base-port", &port]);
@@ -242,7 +242,7 @@ fn one_command_makes_a_new_cluster_out_of_a_snapshot() {
         output.status.code().unwrap()
     };
     assert_eq!(refused(&second, &[], "leave --restore out"), 2);
-    // The certificates of the old cluster are for no other one.
+    // The certificates of the old cluster cannot be reused for a restored cluster.
     let new = ["--base-port", &port, "--data", "new"];
     assert_eq!(refused(&first, &new, "give another --certs"), 4);
     assert!(!first.dir.path().join("new/n1").exists());

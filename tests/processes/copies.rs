@@ -1,5 +1,5 @@
-//! Copies of keys, and the moment that they are of. Keys with a lease are left out: the copy of a
-//! lock's key would belong to nobody, and never end.
+//! `export`, `import` and `undelete`, including the lookup of a revision by time. Leased keys are
+//! skipped by default, because a copied lock key would have no owner and would never expire.
 
 use std::fs;
 use std::process::Output;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use crate::harness::{Cluster, until};
 use quicraft::client::{Error, prefix};
 
-/// Exit code, standard output, standard error.
+/// Returns the exit code, standard output and standard error of a command.
 fn told(output: Output) -> (Option<i32>, String, String) {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
@@ -42,16 +42,16 @@ async fn a_copy_leaves_out_keys_with_a_lease_and_says_how_many() {
     let undelete = ["undelete", "--prefix", "app/", "--at", &at, "--yes"];
     let written = |keys| format!("{keys} of revision {at} written\n");
     assert_eq!(run(&undelete), (Some(0), written("1 key"), left_out.into()));
-    let again = client.try_lock("app/deploy").await.unwrap().expect("nobody has it");
+    let again = client.try_lock("app/deploy").await.unwrap().expect("the lock should be free");
     again.release().await.unwrap();
 
-    // Whoever wants them gets them, and they stay.
+    // With `--leased`, leased keys are copied too, but without their leases.
     assert_eq!(
         run(&[&undelete[..], &["--leased"]].concat()),
         (Some(0), written("2 keys"), "".into())
     );
     let again = client.try_lock("app/deploy").await.unwrap();
-    again.expect("a copy without its lease holds nobody up").release().await.unwrap();
+    again.expect("a lock key without a lease should not block").release().await.unwrap();
     client.delete_keys(prefix("app/")).await.unwrap();
     assert_eq!(
         run(&["import", "all", "--leased"]),
@@ -64,8 +64,8 @@ async fn a_moment_is_found_by_its_time_or_refused() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let written = client.put("k/a", "1").await.unwrap();
-    // Nobody writes any more, and the cluster still learns since when this revision is the newest.
-    let known = until("the time of the revision", async || {
+    // Even without further writes, the cluster records the time of the latest revision.
+    let known = until("a timestamp for the revision", async || {
         let newest = client.revision_ago(Duration::ZERO).await.unwrap();
         (newest == written).then(Instant::now)
     })
@@ -79,7 +79,7 @@ async fn a_moment_is_found_by_its_time_or_refused() {
     let oldest = error.split("the oldest that there is is ").nth(1).unwrap();
     let (oldest, rest) = oldest.split_once(' ').unwrap();
     assert!(rest.contains("with revision 1"), "{error}");
-    assert_eq!(run(oldest).0, Some(0), "the named moment is there: {error}");
+    assert_eq!(run(oldest).0, Some(0), "the suggested time should be accepted: {error}");
     let (code, _, error) = run(oldest.trim_end_matches('Z'));
     assert_eq!(code, Some(2));
     assert!(error.contains(&format!("{oldest} is UTC")), "{error}");
@@ -89,7 +89,7 @@ async fn a_moment_is_found_by_its_time_or_refused() {
     assert!(matches!(gone, Err(Error::BeforeHistory { oldest: 4, .. })), "{gone:?}");
 }
 
-/// Files as `jq`, `consul`, `etcdctl` and Windows write them.
+/// The inputs imitate files written by `jq`, `consul`, `etcdctl` and Windows tools.
 #[tokio::test]
 async fn an_import_names_the_command_that_makes_lines_of_another_file() {
     let cluster = Cluster::start(1).await;

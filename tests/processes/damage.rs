@@ -1,5 +1,5 @@
-//! Real nodes on disks that damage written bytes. They repair their logs from each other, or become
-//! new members. A node alone refuses to start and names the next step.
+//! On-disk corruption in real nodes. A node repairs its WAL from its peers or rejoins as a new
+//! member. In a single-node cluster, it refuses to start and suggests a recovery command.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -30,7 +30,7 @@ async fn check(client: &Client, round: usize) {
     }
 }
 
-/// The files of a node's log, or of its snapshots.
+/// Lists the WAL segments or snapshot files in a subdirectory of node `i`'s data directory.
 fn files(cluster: &Cluster, i: usize, part: &str) -> Vec<PathBuf> {
     let dir = cluster.path(&format!("data/n{}/{part}", i + 1));
     let mut files: Vec<PathBuf> = fs::read_dir(dir)
@@ -42,14 +42,14 @@ fn files(cluster: &Cluster, i: usize, part: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Overwrites a part of a file with garbage.
+/// Overwrites a byte range of a file with garbage.
 fn spoil(path: &PathBuf, offset: u64, bytes: usize) {
     let file = fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(&vec![0xA5; bytes], offset).unwrap();
     file.sync_all().unwrap();
 }
 
-/// Spoils every third ten entries, other ones at each node.
+/// Corrupts every third group of ten WAL entries, choosing different groups on each node.
 fn spoil_third(cluster: &Cluster, i: usize) {
     let dump = cluster.cli(&["log", "dump", &format!("data/n{}", i + 1), "-o", "json"]);
     let mut path = PathBuf::new();
@@ -60,7 +60,7 @@ fn spoil_third(cluster: &Cluster, i: usize) {
         }
         let key = line["entry"]["key"].as_str().and_then(|key| key.strip_prefix('k'));
         let key = key.and_then(|key| key.parse::<usize>().ok());
-        // Nobody could say what else was lost after the last entries.
+        // Spare the last entries: if they were corrupt, the extent of the loss would be unknown.
         if key.is_some_and(|key| key / 10 % 3 == i && key + 20 < KEYS) {
             spoil(&path, line["offset"].as_u64().unwrap(), 100);
         }
@@ -109,7 +109,7 @@ async fn a_node_whose_data_is_all_garbage_comes_back_as_a_new_member() {
     }
     cluster.spawn(2);
     fill(&client, 2).await;
-    until("a new n3", async || {
+    until("n3 has rejoined as a new member", async || {
         let statuses = cluster.statuses().await;
         let n3 = statuses.iter().find(|status| status.name == "n3")?;
         let leader = statuses.iter().find(|status| status.role == RoleName::Leader)?;
@@ -119,7 +119,7 @@ async fn a_node_whose_data_is_all_garbage_comes_back_as_a_new_member() {
     assert!(cluster.log(2).contains("as the new member 4"), "{}", cluster.log(2));
     assert!(cluster.path("data/n3/lost-1/wal").is_dir());
     check(&client, 2).await;
-    until("n3 is a voter in its own place", async || {
+    until("the new n3 has replaced the old voter", async || {
         let list = cluster.cli(&["member", "list", "-o", "json"]);
         let json: serde_json::Value = serde_json::from_slice(&list.stdout).ok()?;
         let members = json["members"].as_array()?;
@@ -127,7 +127,7 @@ async fn a_node_whose_data_is_all_garbage_comes_back_as_a_new_member() {
         (members.len() == 3 && is_voter).then_some(())
     })
     .await;
-    // It is a normal member again.
+    // The new member counts towards the quorum.
     cluster.kill9(0);
     fill(&client, 3).await;
     check(&client, 3).await;
@@ -142,20 +142,20 @@ async fn a_node_that_is_overwritten_while_it_runs_comes_back() {
     let leader = cluster.leader().await;
     let all = files(&cluster, leader, "wal").into_iter();
     for path in all.chain(files(&cluster, leader, "snapshots")) {
-        // It may have been purged meanwhile.
+        // The file may have been purged since it was listed.
         if let Ok(meta) = fs::metadata(&path) {
             spoil(&path, 0, meta.len() as usize);
         }
     }
     fill(&client, 2).await;
-    // Its own later writes are sound. The other damage is found at the next start.
+    // The node's later writes are intact. The older corruption is detected at the next start.
     let name = format!("n{}", leader + 1);
     if cluster.is_running(leader) {
         cluster.kill9(leader);
     }
     cluster.spawn(leader);
     fill(&client, 3).await;
-    until("all caught up", async || {
+    until("the restarted node has caught up", async || {
         let statuses = cluster.statuses().await;
         let last = statuses.iter().map(|status| status.applied_index).max()?;
         let back = statuses.iter().find(|status| status.name == name)?;
@@ -175,7 +175,7 @@ async fn a_node_in_repair_says_so_and_serves_nothing() {
     let first = &files(&cluster, 1, "wal")[1];
     spoil(first, 8192, 9000);
     cluster.spawn(1);
-    until("n2 repairs", async || {
+    until("n2 is repairing", async || {
         let statuses = cluster.statuses().await;
         statuses.iter().any(|status| status.role == RoleName::Repairing).then_some(())
     })
@@ -184,7 +184,7 @@ async fn a_node_in_repair_says_so_and_serves_nothing() {
     assert_eq!(get.status.code(), Some(3), "{get:?}");
     let status = cluster.cli(&["status", "--timeout", "1s"]);
     assert!(String::from_utf8_lossy(&status.stdout).contains("repairing"), "{status:?}");
-    // The others alone are a majority, and it comes back by itself.
+    // The other two nodes form a quorum, and n2 then repairs itself automatically.
     cluster.spawn(0);
     cluster.spawn(2);
     check(&client, 1).await;
@@ -210,7 +210,7 @@ async fn a_node_alone_refuses_and_names_file_offset_and_command() {
         for word in ["0000000000000002.wal", "offset 8", "quicraft log salvage"] {
             assert!(last.contains(word), "{word}: {last}");
         }
-        assert_eq!(fs::read(&first).unwrap(), spoiled, "nothing was changed");
+        assert_eq!(fs::read(&first).unwrap(), spoiled, "the segment was modified");
     }
     fs::write(&first, before).unwrap();
     cluster.spawn(0);
@@ -252,7 +252,7 @@ async fn offline_tools_show_a_log_judge_it_and_give_up_what_is_lost() {
     assert_eq!((&verdict["whole"], &verdict["unnamed_loss"]), (&false.into(), &false.into()));
     let asked = cluster.cli(&["log", "salvage", "data/n1"]);
     assert_eq!(asked.status.code(), Some(4), "{asked:?}");
-    assert_eq!(fs::read(&path).unwrap(), before, "nothing was changed");
+    assert_eq!(fs::read(&path).unwrap(), before, "the segment was modified");
     let done = cluster.cli(&["log", "salvage", "data/n1", "--yes"]);
     assert_eq!(done.status.code(), Some(0), "{done:?}");
     assert!(path.with_extension("damaged").exists());
@@ -286,8 +286,8 @@ async fn a_file_that_is_cut_off_under_a_map_ends_the_node_with_a_word() {
     assert!(last["message"].as_str().unwrap().contains("SIGBUS"), "{log}");
 }
 
-/// Three nodes with snapshots and a log that begins after their first entries. The third one is
-/// killed, and all files with its keys and values are damaged.
+/// Starts three nodes with snapshots and a compacted Raft log, then kills the third node and
+/// corrupts all snapshot files that hold its keys and values.
 async fn without_keys(extra: &str) -> (Cluster, Client) {
     let (mut cluster, client) = with_cut_log(3, extra).await;
     cluster.converge().await;
@@ -296,13 +296,13 @@ async fn without_keys(extra: &str) -> (Cluster, Client) {
     (cluster, client)
 }
 
-/// So many nodes, of which the last has removed the beginning of its log.
+/// Starts a cluster and writes until the last node has purged its first WAL segment.
 async fn with_cut_log(nodes: usize, extra: &str) -> (Cluster, Client) {
     let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
     let cluster = Cluster::start_with(nodes, &extra).await;
     let client = cluster.client().await;
     let first = files(&cluster, nodes - 1, "wal").remove(0);
-    until("the beginning of the log is gone", async || {
+    until("the first WAL segment is purged", async || {
         fill(&client, 1).await;
         (!first.exists()).then_some(())
     })
@@ -310,7 +310,7 @@ async fn with_cut_log(nodes: usize, extra: &str) -> (Cluster, Client) {
     (cluster, client)
 }
 
-/// Damages all shared files of a node's snapshots.
+/// Corrupts all shared snapshot files (`*.values`) of a node.
 fn spoil_keys(cluster: &Cluster, name: &str) {
     let all = fs::read_dir(cluster.path(&format!("data/{name}/snapshots"))).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
@@ -323,10 +323,12 @@ async fn a_part_that_is_damaged_in_all_snapshots_comes_from_another_node() {
     let (mut cluster, client) = without_keys("").await;
     fill(&client, 2).await;
     cluster.spawn(2);
-    until("it is mended", async || cluster.log(2).contains("snapshot is mended").then_some(()))
-        .await;
+    until("the snapshot repair", async || {
+        cluster.log(2).contains("snapshot is mended").then_some(())
+    })
+    .await;
     cluster.converge().await;
-    assert!(!cluster.path("data/n3/lost-1").exists(), "it is the same member");
+    assert!(!cluster.path("data/n3/lost-1").exists(), "the node should keep its member identity");
     for key in 0..KEYS {
         let found = client.get_local(format!("k{key:03}"), Some(3)).await.unwrap().unwrap();
         assert_eq!(String::from_utf8_lossy(&found.bytes), value(2, key));
@@ -349,16 +351,16 @@ async fn a_damaged_part_comes_from_a_member_that_is_newer_than_its_snapshot() {
     spoil_keys(&cluster, "n2");
     n2.spawn(&[]);
     let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
-    until("it is mended", async || log().contains("snapshot is mended").then_some(())).await;
+    until("the snapshot repair", async || log().contains("snapshot is mended").then_some(())).await;
 }
 
 #[tokio::test]
 async fn a_node_becomes_a_new_member_if_the_history_of_its_damaged_part_is_gone() {
     let (mut cluster, client) = without_keys("history_revisions = 1\n").await;
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
-    until("the others have compacted their stores", async || {
+    until("the other nodes have compacted their stores", async || {
         fill(&client, 2).await;
-        // The node's own compactions come once a second only.
+        // Compact explicitly, because automatic history compaction runs only once per second.
         client.compact(client.put("k", "v").await.ok()?).await.ok()?;
         let statuses = cluster.statuses().await;
         let is_past = |index| index > killed_at + 20 * KEYS as u64;
@@ -366,7 +368,8 @@ async fn a_node_becomes_a_new_member_if_the_history_of_its_damaged_part_is_gone(
     })
     .await;
     cluster.spawn(2);
-    until("a new n3", async || cluster.log(2).contains("as the new member 4").then_some(())).await;
+    until("n3 has rejoined", async || cluster.log(2).contains("as the new member 4").then_some(()))
+        .await;
     assert!(cluster.log(2).contains("does not reach back"), "{}", cluster.log(2));
     check(&client, 2).await;
 }

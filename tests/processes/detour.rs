@@ -1,5 +1,5 @@
-//! Clients that reach one node only: the addresses of the others are unreachable from there, or the
-//! clients are pinned. Every node takes their writes and reads, also while the leader changes.
+//! Clients that use only one node, because the other nodes are unreachable or the client is pinned.
+//! Any node serves their reads and writes, even during leader changes.
 
 use std::fs;
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn any_node_takes_any_request() {
     for i in 0..NODES {
         let client = Client::builder().endpoints([cluster.endpoint(i)]);
         let client = client.certs(cluster.path("certs"), "client").timeout(Duration::from_secs(10));
-        clients.push(until("a node", async || client.clone().connect().await.ok()).await);
+        clients.push(until("a connection", async || client.clone().connect().await.ok()).await);
     }
     for client in &clients {
         client.append("each", "x").await.unwrap();
@@ -40,7 +40,7 @@ async fn any_node_takes_any_request() {
         assert!(client.delete("each").await.unwrap().existed);
         client.put("each", "xxx").await.unwrap();
     }
-    // Refusals of the leader come back unchanged.
+    // A follower passes on the leader's rejection unchanged.
     let too_long = clients.iter().map(|client| client.put("k", vec![0; (4 << 20) + 1]));
     for refused in too_long {
         assert!(matches!(refused.await, Err(quicraft::client::Error::TooLarge { .. })));
@@ -52,7 +52,7 @@ fn pinned(cluster: &Cluster, i: usize) -> Builder {
     client.certs(cluster.path("certs"), "client").timeout(PATIENCE)
 }
 
-/// Clients at each of these nodes, which never ask another one.
+/// Starts a workload whose clients are each pinned to one of `nodes`.
 async fn pinned_workload(cluster: &Cluster, nodes: &[usize]) -> Workload {
     let mut clients = Vec::new();
     for &i in nodes {
@@ -79,7 +79,7 @@ async fn pinned_clients_lose_no_write_and_double_none_while_the_leader_changes()
         let to = (leader + 1) % 3;
         let transfer = Manage::Transfer { to: to as u64 + 1 };
         cluster.client().await.manage(&transfer).await.unwrap();
-        until("the other leads", async || (cluster.leader().await == to).then_some(())).await;
+        until("the transfer", async || (cluster.leader().await == to).then_some(())).await;
         load.go_on(300).await;
     }
     for _ in 0..2 {
@@ -103,10 +103,10 @@ async fn pinned_clients_wait_for_a_follower_that_is_cut_off() {
     for cut in [Duration::from_millis(200), Duration::from_secs(2)] {
         cluster.relay.as_ref().unwrap().isolate(alone, true);
         tokio::time::sleep(cut).await;
-        // Those at the other follower go on.
+        // Clients pinned to the other follower still make progress.
         load.go_on(100).await;
         if cut > Duration::from_secs(1) {
-            // It knows of nodes that would serve it, and asks none of them.
+            // A pinned client does not fail over, although it knows of healthy nodes.
             let client = pinned(&cluster, alone).timeout(Duration::from_secs(1)).connect();
             let client = client.await.unwrap();
             assert!(client.put("nowhere", "1").await.is_err());

@@ -1,4 +1,4 @@
-//! An administrator's look into a running node: its log level, and the file of `quicraft debug`.
+//! Diagnostics for administrators: runtime log levels and the `quicraft debug` bundle.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -28,13 +28,13 @@ async fn a_node_logs_more_for_a_while_if_an_administrator_says_so() {
 
     assert_eq!(run("log-level n1 quinn=trace --for 10m").0, Some(0));
     let told = "client sets the log level of quinn to trace for 10m";
-    until("a detail", async || cluster.log(0).contains("TRACE").then_some(())).await;
+    until("a trace line", async || cluster.log(0).contains("TRACE").then_some(())).await;
     assert!(cluster.log(0).contains(told) && !cluster.log(0).contains("is info again"));
-    // A newer change replaces the older one, and goes by itself.
+    // A new override replaces the previous one and expires automatically.
     let (code, text) = run("log-level n1 warn --for 1ms");
     assert_eq!((code, text.as_str()), (Some(0), "n1 logs warn for 1ms\n"));
     let back = "the log level is info again";
-    until("the old level", async || cluster.log(0).contains(back).then_some(())).await;
+    until("the level is reset", async || cluster.log(0).contains(back).then_some(())).await;
     assert!(cluster.log(0).contains("client sets the log level to warn for 1ms"));
 }
 
@@ -82,8 +82,8 @@ async fn a_debug_file_helps_and_has_no_secret() {
         let text = files.get(&format!("n1/{name}")).unwrap_or_else(|| panic!("no {name}"));
         assert!(text.contains(part), "{name} lacks {part}: {text}");
     }
-    assert!(cluster.log(0).contains("key=customer "), "each request is slow");
-    assert!(files.values().all(|text| !text.contains("customer")), "keys are left out");
+    assert!(cluster.log(0).contains("key=customer "), "every request should be logged as slow");
+    assert!(files.values().all(|text| !text.contains("customer")), "the bundle contains a key");
     let mut secrets = vec!["value-of-ann", "password-of-root", token];
     let keys = ["ca", "n1", "client"].map(|name| cluster.path(&format!("certs/{name}.key")));
     let keys = keys.map(|path| fs::read_to_string(path).unwrap());
@@ -92,7 +92,7 @@ async fn a_debug_file_helps_and_has_no_secret() {
     files.insert("standard error".to_owned(), cluster.log(0));
     for (name, text) in &files {
         for secret in &secrets {
-            assert!(!text.contains(secret), "{name} has a secret: {secret}");
+            assert!(!text.contains(secret), "{name} contains a secret: {secret}");
         }
     }
 }
@@ -124,10 +124,10 @@ async fn a_node_that_does_not_start_has_a_debug_file_too() {
         let text = files.get(&format!("n1/{name}")).unwrap_or_else(|| panic!("no {name}"));
         assert!(text.contains(part), "{name} lacks {part}: {text}");
     }
-    assert!(files.values().all(|text| !text.contains("customer")), "keys are left out");
+    assert!(files.values().all(|text| !text.contains("customer")), "the bundle contains a key");
 }
 
-/// The files of an archive.
+/// Returns the contents of the files in a `.tar.gz` archive, by path.
 fn unpack(path: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(GzDecoder::new(fs::File::open(path).unwrap()));
     let files = archive.entries().unwrap().map(|entry| {

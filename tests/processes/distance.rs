@@ -1,5 +1,5 @@
-//! Nodes far from each other, and a node that is cut off. `cargo bench --bench distance` measures
-//! the rates.
+//! Replication over a high-latency link, and graceful shutdown of a single node.
+//! `cargo bench --bench distance` measures throughput.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ async fn more_bytes_than_a_window_holds_cross_a_distance_and_the_leader_stays() 
     puts.join_all().await;
     let status = cluster.converge().await;
     assert_eq!(status.keys, 129);
-    // Heartbeats were sent before all these bytes.
+    // The term is unchanged because heartbeats take priority over bulk data.
     assert_eq!(status.term, term);
     for id in [1, 2] {
         let value = client.get_local("key 100", Some(id)).await.unwrap().unwrap();
@@ -32,7 +32,7 @@ async fn more_bytes_than_a_window_holds_cross_a_distance_and_the_leader_stays() 
     }
 }
 
-/// `cargo bench --bench recovery` checks that it does not wait for a leadership transfer.
+/// `cargo bench --bench recovery` checks that this shutdown skips the leadership transfer.
 #[tokio::test]
 async fn a_single_node_stops_gracefully_and_keeps_its_data() {
     let mut cluster = Cluster::start(1).await;

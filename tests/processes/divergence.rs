@@ -1,4 +1,4 @@
-//! A node whose state differs from that of the others stops by itself, and the others go on.
+//! A node whose state has diverged from its peers shuts down, and the cluster stays available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +9,12 @@ use quicraft::proto::command::{Command, Op, Principal, SessionId};
 use quicraft::store::snapshot::Dir;
 use quicraft::store::{Options, Pace, Store};
 
-/// Replaces each snapshot of the node by a valid one of another state.
+/// Replaces each of the node's snapshots with a valid snapshot of a different state.
 fn falsify(cluster: &Cluster, node: usize) {
     let dir = cluster.path(&format!("data/n{}/snapshots", node + 1));
     let dir = Dir::new(Arc::new(OsDisk), dir);
     let all = dir.list().unwrap();
-    assert!(!all.is_empty(), "there is a snapshot to be replaced");
+    assert!(!all.is_empty(), "the node has no snapshot to replace");
     for (index, path) in all {
         let meta = dir.verify(&path).unwrap();
         let mut store = Store::new(Options::new(256 << 20, 1)).unwrap();
@@ -49,7 +49,7 @@ async fn the_odd_one_stops_with_a_message_and_the_others_go_on() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     });
-    // Each new start applies the log again, hears the others at the next write, and stops again.
+    // After each restart, the node replays its WAL, detects the divergence and exits again.
     for _ in 0..2 {
         cluster.spawn(odd);
         assert_eq!(cluster.exit(odd).await.code(), Some(76));
@@ -59,6 +59,6 @@ async fn the_odd_one_stops_with_a_message_and_the_others_go_on() {
     load.abort();
     assert_eq!(client.get("key").await.unwrap().unwrap().bytes, vec![7; 1000]);
     for other in (0..3).filter(|&node| node != odd) {
-        assert!(cluster.is_running(other), "n{} goes on", other + 1);
+        assert!(cluster.is_running(other), "n{} should still be running", other + 1);
     }
 }

@@ -1,4 +1,4 @@
-//! How commands end: the table in `docs/exit-codes.md` holds for all of them.
+//! Exit codes: every command follows the table in `docs/exit-codes.md`.
 
 use std::net::UdpSocket;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, free_ports, until};
 
-/// Exit code and standard error of a line.
+/// Runs a command line and returns its exit code and standard error.
 fn end(cluster: &Cluster, line: &str) -> (i32, String) {
     let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -38,7 +38,7 @@ fn what_was_given_wrongly_ends_every_command_with_the_same_code() {
         let has_error = error.lines().any(|line| line.starts_with("error: "));
         assert!(wrong && has_error, "{line}: {error}");
     }
-    // Their disk may be mounted late, and systemd does not repeat a start after 2.
+    // The certificate volume may be mounted late, so exit with 1: systemd does not restart after 2.
     for line in [
         "node --config n1.toml --certs nowhere",
         "node --config n1.toml --certs nowhere --init --data data/new",
@@ -64,13 +64,14 @@ fn what_was_given_wrongly_ends_every_command_with_the_same_code() {
 #[test]
 fn a_node_whose_address_is_missing_may_start_again_and_says_why_in_its_form() {
     let cluster = Cluster::prepare(1, "");
-    // No machine has this address, which is for documents.
+    // This address is reserved for documentation (RFC 5737), so no machine has it.
     let line = "node --config n1.toml --http-listen 192.0.2.1:7201";
     let why = "cannot listen for HTTP at 192.0.2.1:7201";
     let (code, error) = end(&cluster, line);
     assert!(code == 1 && error.contains(&format!("error: {why}")), "{code}: {error}");
     let (code, error) = end(&cluster, &format!("{line} --log-format json"));
-    let lines = error.lines().map(|line| serde_json::from_str(line).expect("each line is JSON"));
+    let lines =
+        error.lines().map(|line| serde_json::from_str(line).expect("every line should be JSON"));
     let lines: Vec<Value> = lines.collect();
     let last = lines.last().unwrap();
     let message = last["message"].as_str().unwrap();
@@ -86,8 +87,8 @@ async fn without_a_majority_the_voters_that_are_down_are_named() {
     others.iter().for_each(|i| cluster.kill9(*i));
     let down =
         format!("2 of 3 voters are down (n{}, n{}): writes wait", others[0] + 1, others[1] + 1);
-    // The old leader takes a write until it knows that it is alone: its outcome is open. Later
-    // nothing is sent.
+    // Until the old leader notices the loss of quorum, it accepts writes, whose outcome is then
+    // unknown. After that, writes fail without being sent.
     until("a put that was not sent", async || {
         let (code, error) = end(&cluster, "put key value --timeout 2s");
         assert!(error.contains(&down) && error.contains("quicraft status"), "{error}");

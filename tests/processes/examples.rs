@@ -1,5 +1,5 @@
-//! The programs in `examples`: those of the client library against a node, and the provider and the
-//! consumer with the commands of `docs/protocol.md`.
+//! The programs in `examples`. The client library examples run against a node. The provider and
+//! consumer run with the commands from `docs/protocol.md`.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,10 +8,10 @@ use crate::harness::programs::{Running, first_line, program};
 use crate::harness::{Cluster, make_certs};
 
 const PROTOCOL: &str = include_str!("../../docs/protocol.md");
-/// The address in the document.
+/// The provider address that `docs/protocol.md` uses.
 const ADDRESS: &str = "127.0.0.1:7788";
 
-/// An example with the arguments of the document, but for the address.
+/// Builds an example's command with the arguments from `docs/protocol.md`, substituting `address`.
 fn command(name: &str, dir: &Path, address: &str) -> Command {
     let start = format!("cargo run --example {name} -- ");
     let arguments = PROTOCOL.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
@@ -20,7 +20,7 @@ fn command(name: &str, dir: &Path, address: &str) -> Command {
     command
 }
 
-/// The lines that an example prints beside a cluster.
+/// Runs an example against the cluster and returns its output lines.
 fn lines(name: &str, cluster: &Cluster) -> Vec<String> {
     let output = program(name, &cluster.path("")).arg(cluster.endpoint(0)).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{name}");
@@ -62,7 +62,7 @@ fn a_consumer_makes_ten_calls_to_a_provider() {
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert_eq!(String::from_utf8_lossy(&output.stdout), answers);
 
-    // Certificates of another cluster.
+    // A consumer with certificates from another cluster is rejected.
     let stranger = tempfile::tempdir().unwrap();
     make_certs(&stranger.path().join("certs"), 1);
     let refused = command("consumer", stranger.path(), address).output().unwrap();

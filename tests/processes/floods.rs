@@ -1,6 +1,6 @@
-//! Clients that flood a node, at a small scale. The node stays within its memory and serves other
-//! clients. When the flood is over its memory is free again. `cargo bench --bench overload` has the
-//! same at a large scale.
+//! Small-scale client floods. The node keeps its memory bounded, continues to serve other clients,
+//! and releases the memory after the flood. `cargo bench --bench overload` runs the same floods at
+//! a large scale.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,13 +16,13 @@ use quicraft::quic::{FrameReader, explain};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// The most memory that a flood may take beside the node's data.
+/// Maximum memory that a flood may use in addition to the node's data.
 const FLOOD_BYTES_MAX: u64 = 256 << 20;
 /// How long a flood lasts.
 const FLOOD: Duration = Duration::from_secs(3);
 const LONG: usize = 1 << 20;
 
-/// An honest client that writes and reads as long as the flood lasts.
+/// A well-behaved client that writes and reads throughout the flood.
 struct Honest {
     rounds: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -48,10 +48,10 @@ impl Honest {
         Honest { rounds, stop, task }
     }
 
-    /// Checks that it made progress during the flood, and ends it.
+    /// Checks that the client still makes progress, then stops it.
     async fn end(self) {
         let before = self.rounds.load(Ordering::Relaxed);
-        until("an honest request", async || {
+        until("progress by the well-behaved client", async || {
             (self.rounds.load(Ordering::Relaxed) > before + 1).then_some(())
         })
         .await;
@@ -60,7 +60,7 @@ impl Honest {
     }
 }
 
-/// A node with long values, and its memory.
+/// Starts a node with large values. Returns the cluster, a client and the node's baseline memory.
 async fn node_with_data() -> (Cluster, Client, u64) {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
@@ -71,7 +71,7 @@ async fn node_with_data() -> (Cluster, Client, u64) {
     (cluster, client, data)
 }
 
-/// Watches the memory of a node during a flood. Returns the most that it took beside its data.
+/// Samples the node's memory during a flood and returns the peak above the baseline.
 async fn watch(cluster: &Cluster, data: u64) -> u64 {
     let begun = Instant::now();
     let mut most = 0;
@@ -79,24 +79,24 @@ async fn watch(cluster: &Cluster, data: u64) -> u64 {
         most = memory(cluster, 0).saturating_sub(data).max(most);
         sleep(Duration::from_millis(50)).await;
     }
-    println!("it took {} MiB beside {} MiB of data", most >> 20, data >> 20);
-    assert!(most < FLOOD_BYTES_MAX, "{} MiB beside the data", most >> 20);
+    println!("peak of {} MiB above a baseline of {} MiB", most >> 20, data >> 20);
+    assert!(most < FLOOD_BYTES_MAX, "{} MiB above the baseline", most >> 20);
     most
 }
 
 async fn doors(client: &Client) -> Doors {
-    // A build without optimisation needs a while for long values.
-    until("an answer", async || {
+    // Retry, because an unoptimized build is slow with large values.
+    until("a status response", async || {
         let node = client.status_all().await.into_iter().next()?;
         Some(node.status.ok()?.doors)
     })
     .await
 }
 
-/// The memory is freed when a flood is over.
+/// Waits until the node has released the memory that the flood used.
 async fn falls(cluster: &Cluster, data: u64, most: u64) {
     let may = data + (most / 2).max(48 << 20);
-    until("memory that goes back", async || (memory(cluster, 0) < may).then_some(())).await;
+    until("memory is released", async || (memory(cluster, 0) < may).then_some(())).await;
 }
 
 async fn flood_of_questions(connections: usize, streams: usize, questions: &[u8]) -> Doors {
@@ -112,8 +112,7 @@ async fn flood_of_questions(connections: usize, streams: usize, questions: &[u8]
     let is_empty = |doors: &Doors| {
         doors.reply_bytes < 1 << 16 && doors.held_reads == 0 && doors.half_frame_bytes == 0
     };
-    until("queues that are empty again", async || Some(doors(&client).await).filter(is_empty))
-        .await;
+    until("the queues are drained", async || Some(doors(&client).await).filter(is_empty)).await;
     seen
 }
 
@@ -148,8 +147,8 @@ async fn a_client_that_reads_late_gets_every_answer() {
     let hostile = Hostile::new(&cluster, "late", 0);
     let mut flood = hostile.ask(1, 2, &gets(b"long7", 100)).await;
     let held = async || Some(doors(&client).await.held_reads).filter(|&held| held > 50);
-    until("reads that wait for room", held).await;
-    // The second stream, since the first has no long answers.
+    until("reads are blocked on buffer space", held).await;
+    // Use the second stream, because large values are not sent on the first.
     let (mut send, receive) = flood.streams.remove(1).await.unwrap();
     send.finish().unwrap();
     let mut reader = FrameReader::new(receive, 8 << 20);
@@ -182,14 +181,14 @@ async fn handshakes_that_are_not_finished_take_few_places_and_keep_nobody_out() 
         }
         if number % 50 == 0 {
             most = doors(&client).await.client.half_open.max(most);
-            // A new client gets in meanwhile.
+            // A new client can still connect.
             cluster.client().await.get("honest").await.unwrap();
         }
     }
     honest.end().await;
     let doors = doors(&client).await;
     assert!((1..=5).contains(&most), "{most} half-open: {doors:?}");
-    // Handshakes in another protocol fail at once on the peers' port, which frees their places.
+    // The peer port fails handshakes for the client protocol immediately, which frees their slots.
     let answered_by_peers = doors.peer.retried + doors.peer.failed;
     assert!(doors.client.retried > 400 && answered_by_peers > 400, "{doors:?}");
     assert!(doors.peer.half_open <= 5, "{doors:?}");
@@ -214,8 +213,8 @@ async fn one_principal_does_not_take_all_connections() {
     }
     let open: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
     let refused = async || Some(doors(&client).await.client).filter(|door| door.refused > 0);
-    let door = until("connections that are refused", refused).await;
-    // And those of the honest client.
+    let door = until("a rejected connection", refused).await;
+    // The count includes the connections of the well-behaved client.
     assert!((512..520).contains(&door.connections), "{door:?}");
     let reason = open.iter().find_map(|connection| connection.close_reason()).unwrap();
     let reason = explain(&reason).to_string();

@@ -1,5 +1,5 @@
-//! What probes are told about real nodes: alone, starting, in repair, full, hanging and stopping.
-//! `src/api/http/tests.rs` has the whole table.
+//! Health probes of real nodes that are without quorum, starting, repairing, full, hung or
+//! stopping. `src/api/http/tests.rs` covers the full table of states.
 
 use std::net::{SocketAddr, TcpStream};
 
@@ -12,7 +12,7 @@ use crate::harness::web::{free_address, get};
 use crate::harness::{Cluster, until};
 use crate::page::Page;
 
-/// The codes of `/livez`, `/readyz`, `/health` and `/startupz`.
+/// Returns the HTTP status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
 fn codes(address: SocketAddr) -> Option<[u16; 4]> {
     let mut codes = [0; 4];
     for (code, path) in codes.iter_mut().zip(["/livez", "/readyz", "/health", "/startupz"]) {
@@ -21,12 +21,12 @@ fn codes(address: SocketAddr) -> Option<[u16; 4]> {
     Some(codes)
 }
 
-/// Waits until the paths have these codes.
+/// Waits until the four probe endpoints return the expected status codes.
 async fn wait_for(address: SocketAddr, expected: [u16; 4]) {
     until(&format!("{expected:?}"), async || (codes(address)? == expected).then_some(())).await;
 }
 
-/// Starts nodes that answer probes.
+/// Starts a cluster with the HTTP port enabled, and returns the HTTP address of each node.
 async fn start(n: usize, extra: &str) -> (Cluster, Vec<SocketAddr>) {
     let mut cluster = Cluster::prepare(n, extra);
     let addresses: Vec<_> = (0..n).map(|_| free_address()).collect();
@@ -46,7 +46,7 @@ async fn the_document_shows_the_checks_of_a_healthy_node() {
     let asked = cluster.cli(&["health"]);
     let line = format!("{} is ready\n", cluster.endpoint(0));
     assert_eq!((asked.status.code(), &asked.stdout[..]), (Some(0), line.as_bytes()));
-    // The certificate of the node in its container is enough.
+    // A node certificate is sufficient, so the command works inside the node's container.
     assert!(cluster.cli(&["health", "--name", "n1"]).status.success());
 }
 
@@ -66,7 +66,7 @@ async fn a_node_without_a_majority_lives_and_is_not_ready() {
         cluster.cli(&args).status.code()
     };
     assert_eq!((ends(&[]), ends(&["--local"])), (Some(4), Some(0)));
-    // Two of the three do not answer.
+    // Two of the three endpoints are unreachable.
     assert_eq!(cluster.cli(&["health"]).status.code(), Some(3));
 }
 
@@ -142,9 +142,9 @@ async fn a_node_that_repairs_its_log_lives() {
 
 #[tokio::test]
 async fn a_node_that_stops_says_so_before_it_is_gone() {
-    // Its followers are halted, so it waits for one that takes over.
+    // With its followers paused, the leader's shutdown blocks on the leadership transfer.
     let (mut cluster, addresses) = start(3, "election_timeout = \"1s\"").await;
-    // It hands over only to a follower that has its log.
+    // Leadership is only transferred to a follower that has caught up.
     cluster.client().await.put("key", "value").await.unwrap();
     cluster.converge().await;
     let leader = cluster.leader().await;
@@ -153,10 +153,10 @@ async fn a_node_that_stops_says_so_before_it_is_gone() {
     }
     cluster.signal(leader, Signal::TERM);
     let says_so = async || {
-        let answer = get(addresses[leader], "/readyz/not_stopping").expect("it is still there");
+        let answer = get(addresses[leader], "/readyz/not_stopping").expect("the node exited early");
         (answer.code == 503).then_some(())
     };
-    until("a node that stops", says_so).await;
+    until("the node reports that it is stopping", says_so).await;
     assert!(cluster.exit(leader).await.success());
 }
 
@@ -167,7 +167,7 @@ async fn probes_and_the_page_are_answered_while_the_nodes_thread_hangs() {
     wait_for(addresses[0], [200; 4]).await;
     let page = Page::of(&cluster, 0, addresses[0]);
     let held = Held::take(cluster.pid(0), "quicraft");
-    // Within its first seconds a turn may just be long. The majority is missing at once.
+    // A short stall does not fail liveness, but linearizable reads fail immediately.
     wait_for(addresses[0], [200, 503, 503, 200]).await;
     for path in ["status", "history", "keys", "settings"] {
         assert_eq!(page.get(path).0, 200, "{path}");
@@ -180,6 +180,6 @@ async fn probes_and_the_page_are_answered_while_the_nodes_thread_hangs() {
 async fn clients_that_only_hold_connections_keep_no_probe_out() {
     let (_cluster, addresses) = start(1, "").await;
     let idle: Vec<_> = (0..200).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
-    until("an answer", async || (codes(addresses[0])? == [200; 4]).then_some(())).await;
+    until("healthy probes", async || (codes(addresses[0])? == [200; 4]).then_some(())).await;
     drop(idle);
 }

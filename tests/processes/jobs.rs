@@ -1,5 +1,5 @@
-//! Commands under a lock, wherever they are started: on a terminal and without one, in a pipeline,
-//! in a session of their own. `script` gives them a terminal.
+//! Commands run by `quicraft lock`: with and without a terminal, in a pipeline, and in a separate
+//! session. `script` provides the terminal.
 
 use std::fs;
 use std::io::Write;
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 
-/// Starts processes in all ways, and runs for long. Each process notes its id.
+/// A long-running script that spawns processes in various ways. Each appends its PID to `pids`.
 const JOB: &str = "\
     echo 'echo $$ >> pids; exec sleep 600' > sleep.sh
     sh sleep.sh &
@@ -19,17 +19,17 @@ const JOB: &str = "\
     (sh sleep.sh &)
     echo $$ >> pids
     wait";
-/// Those that note their ids.
+/// Number of processes in `JOB` that record their PID.
 const PROCESSES: usize = 5;
 
-/// A shell with this line, in the directory of the cluster.
+/// A shell that runs one command line in the cluster's directory.
 struct Shell {
     process: Child,
     input: ChildStdin,
 }
 
 impl Shell {
-    /// On a terminal, `line` may be typed at.
+    /// Starts the shell. With `on_terminal`, it runs on a pseudo-terminal that accepts typed input.
     fn start(cluster: &Cluster, on_terminal: bool, line: &str) -> Shell {
         let _ = fs::remove_file(cluster.path("code"));
         let _ = fs::remove_file(cluster.path("pids"));
@@ -63,7 +63,7 @@ impl Drop for Shell {
     }
 }
 
-/// A file with this many lines.
+/// Waits until the file `name` has at least `count` complete lines, and returns them.
 async fn lines(cluster: &Cluster, name: &str, count: usize) -> Vec<String> {
     until(name, async || {
         let text = fs::read_to_string(cluster.path(name)).unwrap_or_default();
@@ -78,7 +78,7 @@ fn runs(pid: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
-/// Somebody removes the key of whoever has the lock.
+/// Makes the holder lose the lock by deleting its key.
 async fn lose(client: &Client) {
     client.delete_keys(prefix("job/")).await.unwrap();
 }
@@ -117,11 +117,11 @@ async fn a_command_ends_though_quicraft_lock_was_killed_or_is_stopped() {
         let lock = lines(&cluster, "lock", 1).await[0].parse().unwrap();
         let lock = Pid::from_raw(lock).unwrap();
         kill_process(lock, signal).unwrap();
-        // The next one has its turn when the lock's time is up.
+        // The next waiter acquires the lock when the holder's lease expires.
         client.lock("job").await.unwrap().release().await.unwrap();
-        // After a kill nothing leads to a process whose parent had ended before.
+        // After SIGKILL, a process that had already been orphaned cannot be found, so it survives.
         let detached = usize::from(signal == Signal::KILL);
-        let left = until("the end of the command", async || {
+        let left = until("the command's processes exit", async || {
             let left: Vec<_> = pids.iter().filter(|pid| runs(pid)).collect();
             (left.len() <= detached).then_some(left)
         });
@@ -138,13 +138,13 @@ async fn a_command_ends_though_quicraft_lock_was_killed_or_is_stopped() {
 async fn a_command_that_ends_because_its_lock_is_in_danger_has_lost_it() {
     let cluster = Cluster::start(1).await;
     let polite = "sh -c 'trap \"exit 0\" TERM; echo $$ > pids; sleep 600 & wait'";
-    // The first lock still counts for a while when its node goes on.
+    // Use two lock names, because the first lock is still held for a while after the node resumes.
     for (name, command) in [("job", "sleep 600"), ("polite", polite)] {
         let line =
             format!("echo > pids; quicraft lock {name} --ttl 2s -- {command}; echo $? > code");
         let _shell = Shell::start(&cluster, false, &line);
         let client = cluster.client().await;
-        until("a holder", async || client.leader_of(name).await.unwrap()).await;
+        until("a lock holder", async || client.leader_of(name).await.unwrap()).await;
         lines(&cluster, "pids", 1).await;
         cluster.halt(0).await;
         assert_eq!(lines(&cluster, "code", 1).await, ["9"], "{command}");
@@ -155,7 +155,7 @@ async fn a_command_that_ends_because_its_lock_is_in_danger_has_lost_it() {
 #[tokio::test]
 async fn a_command_has_the_terminal_as_without_a_lock() {
     let cluster = Cluster::start(1).await;
-    // Standard input is something else. Ctrl-C comes once, at any moment.
+    // Standard input is not the terminal. Ctrl-C must be delivered exactly once, whenever it comes.
     let ask = "trap 'echo int >> ints' INT; read answer < /dev/tty; echo $answer > answer; \
                echo > pids; until [ -e ints ]; do sleep 0.1; done; sleep 0.2; exit 3";
     fs::write(cluster.path("ask.sh"), ask).unwrap();
@@ -191,7 +191,7 @@ async fn a_signal_to_quicraft_lock_reaches_its_command_wherever_it_runs() {
 async fn a_terminal_is_left_as_it_was_if_its_command_is_killed() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    // An interactive shell takes the terminal for itself.
+    // An interactive shell makes itself the terminal's foreground process group.
     let line = "stty -a > before; quicraft lock job -- bash --norc -i; echo $? > code; \
                 stty -a > after; read answer; echo $answer > answer";
     let mut shell = Shell::start(&cluster, true, line);
@@ -215,19 +215,21 @@ async fn a_command_that_ctrl_z_has_stopped_never_goes_on_without_its_lock() {
     let pids = lines(&cluster, "pids", PROCESSES).await;
     shell.types("\x1a");
     let next = client.lock("job").await.unwrap();
-    until("the end of the command", async || (!pids.iter().any(|pid| runs(pid))).then_some(()))
-        .await;
+    until("the command's processes exit", async || {
+        (!pids.iter().any(|pid| runs(pid))).then_some(())
+    })
+    .await;
     shell.types("fg; echo $? > code\n");
     assert_eq!(lines(&cluster, "code", 1).await, ["9"]);
     assert!(next.is_held());
-    // In time, it goes on.
+    // A command that is resumed before its lease expires runs to completion.
     next.release().await.unwrap();
     shell.types(&format!("{QUICRAFT} lock job -- sh -c 'echo > begun; sleep 1; exit 5'\n"));
     lines(&cluster, "begun", 1).await;
     shell.types("\x1a");
     shell.types("fg; echo $? > second\n");
     assert_eq!(lines(&cluster, "second", 1).await, ["5"]);
-    // Also at the very moment at which `quicraft lock` starts processes.
+    // Suspending also works while `quicraft lock` is still spawning its processes.
     for round in 0..10 {
         let job = format!("{QUICRAFT} lock job -- sh -c 'kill -TSTP 0; exit 6'");
         shell.types(&format!("{job}\nfg; echo $? > round-{round}\n"));

@@ -1,5 +1,5 @@
-//! Who joins is checked by the cluster that is joined: names, copied directories and mistyped
-//! addresses prove nothing, and clients notice a second cluster of the same authority.
+//! The cluster validates joining nodes: a reused name, a copied data directory or a mistyped
+//! address does not get a node admitted. Clients detect a second cluster that uses the same CA.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -10,13 +10,13 @@ use crate::harness::relay::Relay;
 use crate::harness::{Cluster, PATIENCE, free_ports, until};
 use quicraft::client::{Client, Error, Manage, MemberKind};
 
-/// The exit code of a command, and what it says.
+/// Returns a command's exit code and its combined standard output and standard error.
 fn said(output: &Output) -> (Option<i32>, String) {
     let text = [&output.stdout[..], &output.stderr].concat();
     (output.status.code(), String::from_utf8(text).unwrap())
 }
 
-/// Ids and names of the members.
+/// Returns the ID and name of each member.
 async fn members(cluster: &Cluster) -> Vec<(u64, String)> {
     let members = cluster.client().await.current_members().await.unwrap();
     members.into_iter().map(|member| (member.id, member.name)).collect()
@@ -30,7 +30,7 @@ async fn wait_for_voter(cluster: &Cluster, id: u64) {
     until("a new voter", is_voter).await;
 }
 
-/// Adds a member to a node's configuration, with its addresses for nodes and clients.
+/// Appends a member, with its peer and client addresses, to a node's configuration file.
 fn list(cluster: &Cluster, node: &str, (id, name): (u64, &str), (peer, client): (&str, &str)) {
     let path = cluster.path(&format!("{node}.toml"));
     let text = fs::read_to_string(&path).unwrap();
@@ -38,23 +38,23 @@ fn list(cluster: &Cluster, node: &str, (id, name): (u64, &str), (peer, client): 
     fs::write(&path, format!("{text}\n[[members]]\n{entry}")).unwrap();
 }
 
-/// The addresses at which a joining node listens: for nodes and for clients.
+/// Returns the peer and client addresses of a joining node.
 fn addresses(joiner: &Joiner<'_>) -> (String, String) {
     let (client, peer) = joiner.ports;
     (format!("127.0.0.1:{peer}"), format!("127.0.0.1:{client}"))
 }
 
-/// A client of a node that was just started.
+/// Connects to a node, retrying while the node starts.
 async fn client_at(cluster: &Cluster, endpoint: &str) -> Client {
     let builder = || {
         let builder =
             Client::builder().endpoints([endpoint]).certs(cluster.path("certs"), "client");
         builder.timeout(PATIENCE)
     };
-    until("an answer", async || builder().connect().await.ok()).await
+    until("a connection", async || builder().connect().await.ok()).await
 }
 
-/// The configuration of the book for a new node names only itself.
+/// As in the manual, the new node's configuration lists only the node itself.
 #[tokio::test]
 async fn a_forgotten_join_founds_no_second_cluster() {
     let cluster = Cluster::start(3).await;
@@ -80,7 +80,7 @@ async fn no_cluster_is_founded_beside_the_one_that_the_configuration_names() {
     assert!(code == Some(4) && text.contains("quicraft node --join 127.0.0.1:"), "{text}");
     assert!(!cluster.path("data/n4").exists());
     drop(n4);
-    // A member that has lost its data takes its own place again, also while nobody leads.
+    // A member that has lost its data is directed to `--rejoin`, even while there is no leader.
     cluster.kill9(1);
     fs::remove_dir_all(cluster.path("data/n2")).unwrap();
     let (code, text) = said(&output_in_time(cluster.node_command(1).arg("--init")));
@@ -115,20 +115,23 @@ async fn clients_notice_a_second_cluster_and_its_node_joins_the_first() {
     assert!(code == Some(76) && text.contains(&format!("--join {via} --rejoin")), "{text}");
     n4.spawn(&["--join", &via, "--rejoin"]);
     wait_for_voter(&cluster, 4).await;
-    assert!(cluster.path("data/n4/lost-1/wal").exists(), "the data of the lone cluster is kept");
+    assert!(
+        cluster.path("data/n4/lost-1/wal").exists(),
+        "the single-node cluster's data should be preserved"
+    );
     let (code, text) = said(&cluster.cli(&["put", "second", "2", "--endpoints", &both]));
     assert_eq!(code, Some(0), "{text}");
-    // It is a member now, with and without the flags.
+    // The node is now a member, so restarting it with the same flags does not add another one.
     n4.kill9();
     n4.spawn(&["--join", &via, "--rejoin"]);
-    until("a sound cluster", async || {
+    until("a healthy cluster", async || {
         (cluster.cli(&["status", "--check"]).status.code() == Some(0)).then_some(())
     })
     .await;
     assert_eq!(members(&cluster).await.len(), 4);
 }
 
-/// A member is made anew as a cluster of its own, at its old address.
+/// A member is wiped and bootstrapped as a separate cluster at its old address.
 #[tokio::test]
 async fn a_client_stays_with_its_cluster() {
     let mut cluster = Cluster::start(3).await;
@@ -176,14 +179,14 @@ async fn a_copy_of_a_running_node_does_not_get_its_place() {
             let replace = |text: String, (old, new): &(String, String)| text.replace(old, new);
             moved.iter().fold(text.to_owned(), replace)
         };
-        // On the same machine; on another one with the old addresses; with addresses of its own.
+        // Copies on the same machine, on another machine with the old addresses, and with new ones.
         let copies = [
             (config.clone(), 2, "in use"),
             (format!("{}[[members]]{list}", replace(settings)), 1, "another n"),
             (replace(&config), 1, "its place is not given away"),
         ];
         for (copy, code, why) in copies {
-            // The running node has read its own file.
+            // Overwriting the file is safe, because the running node has already read it.
             fs::write(cluster.path(&format!("{name}.toml")), copy).unwrap();
             let output = output_in_time(cluster.node_command(node).arg("--rejoin"));
             let (ended, text) = said(&output);
@@ -198,7 +201,7 @@ async fn a_copy_of_a_running_node_does_not_get_its_place() {
     assert_eq!(code, Some(0), "{text}");
 }
 
-/// A whole directory is copied to another machine, with its data.
+/// Simulates copying a complete data directory to another machine.
 #[tokio::test]
 async fn a_copied_data_directory_is_no_second_node() {
     let mut cluster = Cluster::start(3).await;
@@ -218,14 +221,14 @@ async fn a_copied_data_directory_is_no_second_node() {
         let is_clear = text.contains(&format!("it answers at {}", cluster.endpoint(2)));
         assert!(code == Some(4) && is_clear, "{flags:?}: {code:?}: {text}");
     }
-    // The node itself moves, once its process has ended.
+    // Once its process has exited, the node itself can move to the new addresses.
     cluster.kill9(2);
     fs::remove_dir_all(cluster.path("data/copy")).unwrap();
     fs::rename(cluster.path("data/n3"), cluster.path("data/copy")).unwrap();
     cluster.spawn(2);
     cluster.client().await.put("key", "2").await.unwrap();
     let moved = client_at(&cluster, &format!("127.0.0.1:{client}")).await;
-    until("the key", async || {
+    until("the moved node catches up", async || {
         let value = moved.get_local("key", Some(3)).await.ok()??;
         (&value.bytes[..] == b"2").then_some(())
     })
@@ -239,7 +242,7 @@ async fn a_mistyped_address_changes_nothing_and_is_named() {
     let (peer, client) = addresses(&n4);
     let wrong = format!("127.0.0.1:{}", free_ports(1)[0].1);
     let config = fs::read_to_string(cluster.path("n4.toml")).unwrap();
-    // Nobody is there, or another node.
+    // The peer address is either unused or belongs to another node.
     for wrong in [&wrong, &cluster.peer_endpoint(0)] {
         fs::write(cluster.path("n4.toml"), &config).unwrap();
         list(&cluster, "n4", (4, "n4"), (wrong, &client));
@@ -248,7 +251,7 @@ async fn a_mistyped_address_changes_nothing_and_is_named() {
         assert!(code == Some(1) && text.contains(wrong), "{code:?}: {text}");
         assert_eq!(members(&cluster).await.len(), 1);
     }
-    // Clients may find a node where other nodes do not.
+    // A wrong client address is only logged, because clients may use a different network.
     fs::write(cluster.path("n4.toml"), &config).unwrap();
     list(&cluster, "n4", (4, "n4"), (&peer, &wrong));
     n4.spawn(&["--join", &cluster.endpoint(0)]);
@@ -295,7 +298,7 @@ async fn a_name_of_two_members_removes_neither() {
     assert_eq!(code, Some(0), "{text}");
     cluster.spawn(lost);
     cluster.converge().await;
-    // While it runs, nobody else gets its place.
+    // While the member is running, no other node can replace it.
     let refused = cluster.client().await.manage(&add).await;
     assert!(matches!(refused, Err(Error::Invalid { .. })), "{refused:?}");
 }

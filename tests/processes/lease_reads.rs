@@ -1,4 +1,4 @@
-//! Reads by the leader's lease, in clusters whose nodes have different settings.
+//! Reads under the leader lease, in a cluster whose nodes have different election timeouts.
 
 use std::time::{Duration, Instant};
 
@@ -6,15 +6,15 @@ use quicraft::client::{Client, Manage};
 
 use crate::harness::{Cluster, PATIENCE, until};
 
-/// A client that asks only node `i`.
+/// Connects a client that is pinned to node `i`.
 async fn at(cluster: &Cluster, i: usize, timeout: Duration) -> Client {
     let client = Client::builder().endpoints([cluster.endpoint(i)]).pinned();
     let client = client.certs(cluster.path("certs"), "client").timeout(timeout);
     until("a connection", async || client.clone().connect().await.ok()).await
 }
 
-/// The first node leads, waits long before it would run itself, and is cut off. The others elect a
-/// leader and acknowledge a new value. From then on no read may return the old one.
+/// The first node is the leader, has a long election timeout, and is partitioned. The other nodes
+/// elect a new leader and acknowledge a new value. After that, no read may return the old value.
 #[tokio::test]
 async fn a_leader_that_is_cut_off_serves_nothing_old_however_long_its_own_timeout_is() {
     let mut cluster = Cluster::start_behind_relay(3, "lease_reads = true", Duration::ZERO).await;
@@ -25,8 +25,8 @@ async fn a_leader_that_is_cut_off_serves_nothing_old_however_long_its_own_timeou
     }
     for round in 0..3 {
         let all = cluster.client().await;
-        until("the first node leads", async || {
-            // It may have just come back, and is not up to date then.
+        until("n1 is the leader", async || {
+            // The transfer can fail while n1 is still catching up after the partition.
             let _ = all.manage(&Manage::Transfer { to: 1 }).await;
             (cluster.leader().await == 0).then_some(())
         })
@@ -42,14 +42,14 @@ async fn a_leader_that_is_cut_off_serves_nothing_old_however_long_its_own_timeou
             Instant::now()
         });
         let mut last_old = Instant::now();
-        // Long enough for the lease that the first node's own timeout would give.
+        // Keep reading for as long as a lease based on n1's own election timeout would last.
         let end = Instant::now() + Duration::from_secs(8);
         while Instant::now() < end {
             let begun = Instant::now();
             match reader.get("k").await {
                 Ok(Some(value)) if value.bytes[..] == *old.as_bytes() => last_old = begun,
                 Ok(other) => panic!("{other:?}"),
-                // Nobody can tell it what is new.
+                // The lease has expired, and the partitioned node cannot reach a quorum.
                 Err(_) if written.is_finished() => break,
                 Err(_) => {}
             }

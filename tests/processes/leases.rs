@@ -1,5 +1,5 @@
-//! Leases, locks and transactions on real processes: leaders that are killed, holders that are
-//! stopped, and input that makes no sense.
+//! Leases, locks and transactions on real processes, with killed leaders, suspended lock holders
+//! and invalid input.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use crate::harness::{Cluster, PATIENCE, QUICRAFT, until, without_variables};
 
 const SHORT: Duration = Duration::from_secs(4);
-/// Long enough for an election on a machine that runs all tests at once.
+/// A lease TTL that outlasts an election, even on a machine that runs all tests concurrently.
 const LONG: Duration = Duration::from_secs(20);
 
-/// Kills the leader, and starts it again once another one leads.
+/// Kills the leader and restarts it after a new leader has been elected.
 async fn replace_leader(cluster: &mut Cluster) {
     let leader = cluster.leader().await;
     cluster.kill9(leader);
@@ -40,8 +40,8 @@ async fn a_lease_outlives_its_leaders_and_never_ends_early() {
             client.write(name).lease(lease).put("").await.unwrap();
         }
         replace_leader(&mut cluster).await;
-        // Both end in one revision, so no transaction sees only one of them.
-        until("the end of the lease", async || {
+        // Both keys are deleted in one revision, so no transaction sees only one of them.
+        until("the lease expires", async || {
             let both = client.txn().then(key("a").get()).then(key("b").get());
             let found = both.commit().await.unwrap();
             assert_eq!(found.rows(0).len(), found.rows(1).len());
@@ -69,10 +69,8 @@ async fn a_lease_outlives_a_restart_of_all_nodes_and_ends_after_it() {
     client.write("long").lease(long).put("").await.unwrap();
     (0..3).for_each(|node| cluster.kill9(node));
     (0..3).for_each(|node| cluster.spawn(node));
-    until("the end of the lease", async || {
-        client.get("short").await.unwrap().is_none().then_some(())
-    })
-    .await;
+    until("the lease expires", async || client.get("short").await.unwrap().is_none().then_some(()))
+        .await;
     assert!(begun.elapsed() >= SHORT, "after {:?}", begun.elapsed());
     assert_eq!(client.leases().keys(long).await.unwrap(), ["long"]);
     assert_eq!(client.leases().list().await.unwrap().len(), 1);
@@ -82,7 +80,7 @@ async fn a_lease_outlives_a_restart_of_all_nodes_and_ends_after_it() {
 const ACCOUNTS: usize = 4;
 const MONEY: i64 = 100;
 
-/// Moves money between accounts, a different pair in each round.
+/// Transfers money between accounts, using a different pair of accounts in each round.
 async fn pay(client: Client, first: usize, rounds: usize) {
     for round in 0..rounds {
         let from = (first + round) % ACCOUNTS;
@@ -133,8 +131,8 @@ async fn money_that_several_clients_move_stays_the_same_while_leaders_are_killed
     cluster.converge().await;
 }
 
-/// Counts on under the lock, and notes its fencing revision. Returns the number of rounds in which
-/// it certainly counted.
+/// Increments a counter under a lock and records the fencing revision. Returns the number of
+/// increments that are known to have succeeded.
 async fn count(client: Client, rounds: usize) -> usize {
     let mut counted = 0;
     for _ in 0..rounds {
@@ -149,7 +147,7 @@ async fn count(client: Client, rounds: usize) -> usize {
         let note = key("fences").append(format!("{};", lock.fencing_revision()));
         let done = client.txn().when(lock.is_mine()).then(put).then(note).commit().await;
         counted += usize::from(done.is_ok_and(|done| done.succeeded));
-        // If this fails, the others wait for the end of the lease.
+        // If the release fails, the other workers wait for the lease to expire.
         let _ = lock.release().await;
     }
     counted
@@ -169,18 +167,18 @@ async fn a_counter_under_a_lock_loses_no_number_while_leaders_are_killed() {
     let counted: usize = workers.join_all().await.into_iter().sum();
     let client = cluster.client().await;
     let text = async |name: &str| {
-        let value = client.get(name).await.unwrap().expect("some rounds were counted");
+        let value = client.get(name).await.unwrap().expect("no increment succeeded");
         String::from_utf8(value.bytes.to_vec()).unwrap()
     };
     let fences: Vec<u64> =
         text("fences").await.split_terminator(';').map(|fence| fence.parse().unwrap()).collect();
-    assert!(fences.is_sorted_by(|a, b| a < b), "each holder has a higher one: {fences:?}");
-    assert_eq!(text("count").await, fences.len().to_string(), "no two have written at a time");
+    assert!(fences.is_sorted_by(|a, b| a < b), "fencing revisions must increase: {fences:?}");
+    assert_eq!(text("count").await, fences.len().to_string(), "an increment was lost");
     assert!((counted..=40).contains(&fences.len()) && counted > 0, "{counted}, {fences:?}");
     cluster.converge().await;
 }
 
-/// `quicraft lock`, which has the lock, and its fencing revision.
+/// Starts `quicraft lock` and waits for the lock. Returns the process and its fencing revision.
 fn holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
     let mut holder = Command::new(QUICRAFT);
     without_variables(&mut holder);
@@ -196,7 +194,7 @@ fn holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
 async fn a_holder_that_was_stopped_for_too_long_learns_that_it_lost_the_lock() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    // The command prints its fencing revision and its process, and runs for ever.
+    // The command prints its fencing revision, records its PID and runs forever.
     let script = "echo $LOCK_REVISION; echo $$ > pid; while :; do sleep 1; done";
     for command in [&[][..], &["--", "sh", "-c", script]] {
         let (child, fence) = holder(&cluster, command);
@@ -213,7 +211,7 @@ async fn a_holder_that_was_stopped_for_too_long_learns_that_it_lost_the_lock() {
     }
     let pid = fs::read_to_string(cluster.path("pid")).unwrap();
     let is_over = || !fs::exists(format!("/proc/{}", pid.trim())).unwrap();
-    until("the end of the command", async || is_over().then_some(())).await;
+    until("the command exits", async || is_over().then_some(())).await;
 }
 
 #[tokio::test]
@@ -224,13 +222,13 @@ async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on() {
     assert_eq!(run(&["--", "sh", "-c", "exit 42"]), Some(42));
     assert_eq!(run(&["--", "sh", "-c", "kill -TERM $$"]), Some(128 + 15));
     assert_eq!(run(&["--", "no such program"]), Some(2));
-    let lock = client.try_lock("job").await.unwrap().expect("each has given it back");
+    let lock = client.try_lock("job").await.unwrap().expect("the lock should be released");
     assert_eq!(run(&["--now", "--", "true"]), Some(8));
-    // Somebody removes the key of the holder: the next one has its turn.
+    // Deleting the holder's key lets the next client acquire the lock.
     client.delete(lock.key()).await.unwrap();
     timeout(PATIENCE, lock.lost()).await.unwrap();
     assert_eq!(run(&["--now", "--", "true"]), Some(0));
-    let next = client.try_lock("job").await.unwrap().expect("it is free again");
+    let next = client.try_lock("job").await.unwrap().expect("the lock should be free");
     assert!(next.fencing_revision() > lock.fencing_revision());
     for (lock, is_mine) in [(lock, false), (next, true)] {
         let written = client.txn().when(lock.is_mine()).then(key("a").put("")).commit().await;
@@ -283,15 +281,15 @@ async fn input_that_makes_no_sense_has_a_clear_answer() {
         assert!(error.contains(part) && !error.contains("panicked"), "{line}: {error}");
     }
     let output = cluster.cli(&["lock", "", "--", "true"]);
-    assert_eq!(output.status.code(), Some(2), "a lock has a name: {output:?}");
+    assert_eq!(output.status.code(), Some(2), "an empty lock name is invalid: {output:?}");
     let output = cluster.cli(&["scan", "--from", "b", "--to", "a", "--count"]);
-    assert_eq!(output.stdout, b"0\n", "a range that ends before it begins has no keys");
-    assert_eq!(cluster.cli(&["get", "a"]).stdout, b"1", "nothing was changed");
+    assert_eq!(output.stdout, b"0\n", "a reversed range should be empty");
+    assert_eq!(cluster.cli(&["get", "a"]).stdout, b"1", "the key was modified");
 }
 
 #[tokio::test]
 async fn removed_keys_come_back_page_by_page_and_present_ones_stay() {
-    // Fewer steps than a page has keys.
+    // The transaction limit is smaller than one page of keys.
     let cluster = Cluster::start_with(1, "txn_max = 50").await;
     let client = cluster.client().await;
     for i in 0..300 {

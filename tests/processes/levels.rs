@@ -1,5 +1,5 @@
-//! Feature levels that a node does not support, with real processes: in its own log, and in the
-//! words of others.
+//! Feature levels that a node does not support, whether it finds them in its own WAL or learns of
+//! them from a peer.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use quicraft::quic::{PortKind, accept, client_endpoint, dial, server_endpoint};
 use quicraft::raft::{EntryKind, HardState, NodeId};
 use quicraft::wal::{self, BatchBuilder, LogIo};
 
-/// The exit code of a node that needs a newer version.
+/// Exit code of a node that must be upgraded.
 const NEWER: Option<i32> = Some(77);
 
-/// Goes on with a log as a later version does: it raises the level.
+/// Appends a committed `RaiseLevel` entry to a WAL, as a newer version would.
 fn raise(dir: &Path, to: Level) {
     let identity = wal::identity(&OsDisk, dir).unwrap();
     let options = wal::Options { segment_bytes: 4 << 20, ..wal::Options::new(LogIo::Write) };
     let opened = wal::open(Arc::new(OsDisk), dir, identity, options).unwrap();
-    let wal::Opening::Whole(opened) = opened else { panic!("the log is damaged") };
+    let wal::Opening::Whole(opened) = opened else { panic!("the WAL is corrupt") };
     let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
     let index = log.last_index().next();
     let mut body = Principal::CLUSTER.to_bytes().to_vec();
@@ -85,7 +85,7 @@ async fn a_member_that_announces_less_than_the_cluster_has_is_refused() {
     let closed = tokio::time::timeout(Duration::from_secs(10), connection.closed()).await;
     let line = "it supports feature levels up to 0, and the cluster has level ";
     assert!(closed.unwrap().to_string().contains(line));
-    // Another thread writes the log.
+    // Log lines are written asynchronously.
     until(line, async || cluster.log(0).contains(line).then_some(())).await;
 }
 

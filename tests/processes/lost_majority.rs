@@ -1,4 +1,4 @@
-//! A majority is lost for good: what the last node still knows, and shows.
+//! Permanent loss of quorum: which data the surviving node can still serve and export.
 
 use std::fs;
 use std::time::Duration;
@@ -8,12 +8,12 @@ use crate::harness::{Cluster, until};
 
 const SHORT: Duration = Duration::from_secs(2);
 
-/// The number that `scan --local` counts at node `i`, and what it says beside that.
+/// Returns the key count that `scan --local` reports on node `i`, and the command's standard error.
 async fn shown(cluster: &Cluster, i: usize) -> (u64, String) {
     let endpoint = cluster.endpoint(i);
     let scan = ["scan", "--local", "--count", "--endpoints", &endpoint];
     let scan = async || Some(cluster.cli(&scan)).filter(|output| output.status.success());
-    let output = until("an answer of the last node", scan).await;
+    let output = until("a response from the surviving node", scan).await;
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout).trim().parse().unwrap(), text(output.stderr))
 }
@@ -21,7 +21,7 @@ async fn shown(cluster: &Cluster, i: usize) -> (u64, String) {
 #[tokio::test]
 async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
     let mut cluster = Cluster::start(3).await;
-    // From here on each acknowledged write is on the disks of both others.
+    // With one node down, every acknowledged write is on the disks of both remaining nodes.
     cluster.kill9(0);
     let work = Workload::start(&cluster, 8, 5000, SHORT).await;
     work.go_on(1000).await;
@@ -37,7 +37,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
         assert!(count > 500 && (told.is_empty() || is_told), "{count} keys, {told}");
         let salvage = ["log", "salvage", "data/n3", "--keys", "early.json"];
         let refused = cluster.cli(&salvage);
-        assert_eq!(refused.status.code(), Some(4), "the node runs: {refused:?}");
+        assert_eq!(refused.status.code(), Some(4), "the node is still running: {refused:?}");
         cluster.kill9(2);
     }
     let saved = cluster.cli(&["log", "salvage", "data/n3", "--keys", "left.json"]);
@@ -64,7 +64,7 @@ async fn a_node_that_was_stopped_knows_alone_what_was_committed() {
     }
     for i in 0..3 {
         cluster.spawn(i);
-        // A leader that was elected during the stop may have left an entry of its own.
+        // Compare only the key count: a leader elected during shutdown may have appended an entry.
         assert_eq!(shown(&cluster, i).await.0, 300, "n{}", i + 1);
         cluster.kill9(i);
     }

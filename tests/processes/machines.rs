@@ -1,5 +1,5 @@
-//! The pages that set up three machines and recover them, run as `documents` says. Neighbouring
-//! directories stand for the machines, and ports of this machine for their addresses.
+//! Runs the manual's procedures for deploying and recovering a three-machine cluster, using the
+//! `documents` harness. Directories simulate the machines, and local ports their addresses.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::harness::free_ports;
 const OPERATE: &str = include_str!("../../docs/operate.md");
 const RECOVER: &str = include_str!("../../docs/recover.md");
 
-/// A node that ends with the test. A test that fails shows what the node logged.
+/// A node process that is killed on drop. Its logs are printed if the test fails.
 struct Node {
     process: Child,
     log: PathBuf,
@@ -28,28 +28,28 @@ impl Drop for Node {
     }
 }
 
-/// The line of a page's `sh` blocks that begins like this.
+/// Returns the first line in the page's `sh` blocks that starts with `start`.
 fn line(page: &'static str, start: &str) -> &'static str {
     let lines = blocks(page, "sh").concat();
     let found = lines.iter().find(|line| line.starts_with(start));
-    found.unwrap_or_else(|| panic!("no line begins with {start}: {lines:?}"))
+    found.unwrap_or_else(|| panic!("no line starts with {start}: {lines:?}"))
 }
 
-/// The machines of `docs/operate.md`.
+/// The simulated machines of the deployment in `docs/operate.md`.
 struct Machines {
     dir: tempfile::TempDir,
     ports: Vec<(u16, u16)>,
 }
 
 impl Machines {
-    /// Makes the certificates, and starts the first three nodes.
+    /// Generates the certificates and bootstraps the first three nodes.
     fn found(count: usize) -> (Machines, Vec<Node>) {
         let machines = Machines { dir: tempfile::tempdir().unwrap(), ports: free_ports(count) };
         let dir = machines.path();
         follow(dir, &blocks(OPERATE, "console")[0]);
         let (config, endpoints) = (&blocks(OPERATE, "toml")[0], &blocks(OPERATE, "toml")[1]);
         let lines = [line(OPERATE, "quicraft node --init"), "quicraft node"];
-        assert!(blocks(OPERATE, "sh").contains(&vec![lines[1]]), "the page starts a node");
+        assert!(blocks(OPERATE, "sh").contains(&vec![lines[1]]), "the page should start a node");
         let nodes = (1..=3).map(|number| machines.start(number, config, &lines)).collect();
         let list = machines.text(0, &endpoints.join("\n"));
         fs::write(dir.join("certs/client.toml"), list).unwrap();
@@ -58,7 +58,7 @@ impl Machines {
         (machines, nodes)
     }
 
-    /// The directory of the machine with the authority.
+    /// Returns the directory of the machine that holds the CA.
     fn path(&self) -> &Path {
         self.dir.path()
     }
@@ -67,7 +67,7 @@ impl Machines {
         self.path().join(format!("n{number}"))
     }
 
-    /// A text of a page for one machine, with the ports that it has here.
+    /// Replaces the addresses in text from the manual with local ports, for machine `number`.
     fn text(&self, number: usize, text: &str) -> String {
         let mut text = text.to_owned();
         for (other, (client, peer)) in (1..).zip(&self.ports) {
@@ -80,8 +80,8 @@ impl Machines {
         text
     }
 
-    /// Copies the node's files to its machine, and runs the lines there. The last one keeps
-    /// running.
+    /// Copies a node's files to its machine and runs `lines` there. The last line starts the node
+    /// and is left running.
     fn start(&self, number: usize, config: &[&str], lines: &[&str]) -> Node {
         let name = format!("n{number}");
         let machine = self.machine(number);
@@ -91,7 +91,7 @@ impl Machines {
                 .unwrap();
         }
         let rest = self.text(number, &config[1..].join("\n"));
-        // Small files: preallocation of the default takes long on a slow disk.
+        // Use small segments, because preallocating the default size is slow on some disks.
         let config = format!("name = \"{name}\"\nsegment = \"4MiB\"\n{rest}\n");
         fs::write(machine.join("node.toml"), config).unwrap();
         let (last, before) = lines.split_last().unwrap();
@@ -102,7 +102,7 @@ impl Machines {
         self.run(number, last)
     }
 
-    /// Runs a node with a line of a page.
+    /// Starts a node with a command line from the manual.
     fn run(&self, number: usize, line: &str) -> Node {
         let machine = self.machine(number);
         let log = machine.join("log");
@@ -159,12 +159,12 @@ fn lost_disks_are_recovered_as_written() {
     nodes.push(machines.run(3, line(RECOVER, "quicraft node --rejoin")));
     run_until(dir, "quicraft status --check", |_| true);
     run_until(dir, "quicraft put shape round", |_| true);
-    // A leader that has answered a read has everything.
+    // A leader that has served a read has applied all committed writes.
     run_until(dir, "quicraft transfer n3", |_| true);
     run_until(dir, "quicraft get shape", |_| true);
 
-    // The majority is gone for good, and what the third node has goes into a new cluster. All nodes
-    // are killed, and that one is started and killed once more.
+    // Quorum is lost permanently, so the third node's data is salvaged into a new cluster. All
+    // nodes are killed first, and the third is then restarted and killed again.
     lose(nodes.remove(0), 1);
     lose(nodes.remove(0), 2);
     drop(nodes);

@@ -1,5 +1,5 @@
-//! Members of a running cluster: a node joins, is promoted by itself, loses its data and joins
-//! again, and is removed and fenced. Leadership is handed over by name.
+//! Membership changes in a running cluster: joining, automatic promotion, rejoining after data
+//! loss, removal and fencing. Also covers leadership transfer by node name.
 
 use std::fs;
 use std::process::{Command, Output};
@@ -14,7 +14,7 @@ fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap().trim().to_owned()
 }
 
-/// The members as a user sees them: name, id, part.
+/// Returns the name, ID and kind of each member, as reported by `member list`.
 fn members(cluster: &Cluster) -> Vec<(String, u64, String)> {
     let json: Value =
         serde_json::from_str(&text(&cluster.cli(&["member", "list", "-o", "json"]))).unwrap();
@@ -30,10 +30,11 @@ pub(crate) async fn wait_for(cluster: &Cluster, name: &str, id: u64, kind: &str)
     until(&format!("{wanted:?}"), async || members(cluster).contains(&wanted).then_some(())).await;
 }
 
-/// Waits until a node's own store holds a key.
+/// Waits until `key` is in the local store of node `id`.
 async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) {
     let client = cluster.client().await;
-    until("the key", async || client.get_local(key, Some(id)).await.ok().flatten()).await;
+    until("the key is replicated", async || client.get_local(key, Some(id)).await.ok().flatten())
+        .await;
 }
 
 #[tokio::test]
@@ -47,14 +48,14 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     wait_for(&cluster, "n4", 4, "voter").await;
     wait_for_key(&cluster, 4, "before").await;
 
-    // A crash: it is the same member, with or without the flag.
+    // After a crash, the node is still the same member, even if it is restarted with `--join`.
     n4.kill9();
     client.put("meanwhile", "2").await.unwrap();
     n4.spawn(&["--join", &via]);
     wait_for_key(&cluster, 4, "meanwhile").await;
 
-    // Its log is gone, then all its data. An error names the next step, and it takes its own place
-    // as a new member.
+    // After losing its WAL or all its data, the node refuses to start and suggests `--rejoin`,
+    // which replaces its old identity with a new member.
     n4.kill9();
     for lost in ["data/n4/wal", "data/n4"] {
         fs::remove_dir_all(cluster.path(lost)).unwrap();
@@ -67,7 +68,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     wait_for_key(&cluster, 5, "meanwhile").await;
     assert_eq!(members(&cluster).len(), 4, "{:?}", members(&cluster));
 
-    // After its removal it is refused, and names the reason, now and at each new start.
+    // A removed node exits and logs the reason, both immediately and on every restart.
     assert_eq!(text(&cluster.cli(&["member", "remove", "n4"])), "n4 is removed (id 5)");
     for _ in 0..2 {
         let (code, log) = n4.end().await;
@@ -84,7 +85,7 @@ async fn a_join_that_ends_before_its_log_is_made_is_continued() {
     let cluster = Cluster::start(3).await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
-    // A limit on the length of files acts like a full disk.
+    // A file size limit simulates a full disk.
     let node = format!("{QUICRAFT} node --config n4.toml --join {via}");
     let mut limited = Command::new("sh");
     without_variables(&mut limited);
@@ -108,9 +109,9 @@ async fn leaders_are_chosen_and_removed_by_name() {
     assert_eq!(none.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&none.stderr).contains("they are n1, n2, n3"), "{none:?}");
 
-    // With one of three gone, the remaining one could decide nothing without the second.
+    // With n3 down, removing n2 would leave the cluster without a quorum.
     cluster.kill9(2);
-    until("the leader misses n3", async || {
+    until("the leader sees n3 as down", async || {
         let statuses = cluster.statuses().await;
         let mut peers = statuses.iter().flat_map(|status| &status.peers);
         peers.any(|peer| peer.id == 3 && !peer.alive).then_some(())
@@ -124,7 +125,7 @@ async fn leaders_are_chosen_and_removed_by_name() {
     client.put("k", "2").await.unwrap();
     cluster.converge().await;
 
-    // The leader itself is removed. The others go on, and it ends.
+    // Removing the leader makes it exit, and the cluster stays available.
     assert_eq!(text(&cluster.cli(&["member", "remove", "n1"])), "n1 is removed (id 1)");
     assert!(!cluster.exit(0).await.success());
     assert!(cluster.log(0).contains("was removed from the cluster"), "{}", cluster.log(0));
@@ -150,7 +151,7 @@ async fn nobody_is_told_from_somebody() {
     }
     refused(&["member", "add", "n4\x1b[2J", "--peer", "n4:7104"], 4);
 
-    // Added and gone again: the second time it is nobody. Its id is one, and no name.
+    // Once a member is removed, its name is unknown, but its ID is still recognized.
     let peer = format!("127.0.0.1:{}", free_ports(1)[0].1);
     let added = text(&cluster.cli(&["member", "add", "green", "--peer", &peer, "--learner"]));
     assert_eq!(added, "green is announced as a learner (id 4)");
@@ -159,7 +160,7 @@ async fn nobody_is_told_from_somebody() {
     assert!(behind.contains("node 4") && behind.contains("green"), "{behind}");
     assert_eq!(text(&cluster.cli(&["member", "remove", "green"])), "green is removed (id 4)");
     assert!(refused(&["member", "remove", "green"], 2).contains("they are n1, n2, n3"));
-    // A retry of a completed change succeeds. A removal of an unknown member is refused.
+    // Retrying a completed removal succeeds. Removing an unknown member is rejected.
     assert_eq!(client.manage(&Manage::Remove { id: 4 }).await, Ok(4));
     let nobody = client.manage(&Manage::Remove { id: 9 }).await.unwrap_err().to_string();
     assert!(nobody.contains("node 9 is no member; they are n1, n2, n3"), "{nobody}");

@@ -1,4 +1,4 @@
-//! A leader without a majority serves no read and acknowledges no write.
+//! A leader without a quorum serves no linearizable reads and acknowledges no writes.
 
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ async fn a_leader_alone_serves_no_read_and_acknowledges_no_write() {
     let (read, written) = tokio::join!(alone.get("key"), alone.put("key", "new"));
     assert!(read.is_err(), "a read was served: {read:?}");
     assert!(written.is_err(), "a write was acknowledged: {written:?}");
-    // It still answers local reads.
+    // The isolated leader still serves local reads.
     let local = alone.get_local("key", Some(leader as u64 + 1)).await.unwrap().unwrap();
     assert_eq!(&local.bytes[..], b"old");
     for i in &others {
         cluster.resume(*i);
     }
-    // The write's outcome was unknown. It may be there now, but no other value may.
+    // The outcome of the write was unknown, so the key may have either the old or the new value.
     let now = client.get("key").await.unwrap().unwrap();
     assert!([&b"old"[..], b"new"].contains(&&now.bytes[..]));
     client.put("key", "last").await.unwrap();
@@ -45,7 +45,7 @@ async fn a_leader_that_was_replaced_while_it_was_halted_serves_no_old_value() {
     cluster.halt(old).await;
     assert_ne!(cluster.leader().await, old);
     client.put("key", "new").await.unwrap();
-    // Its first read after the pause arrives before it can know that it no longer leads.
+    // This read reaches the old leader before it can learn that it has been deposed.
     let read = tokio::spawn({
         let at_old = at_old.clone();
         async move { at_old.get("key").await }

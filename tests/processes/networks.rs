@@ -1,20 +1,20 @@
-//! Machines that reach each other by a network alone: namespaces of the kernel, joined by a bridge
-//! in one more of them. That needs root, and the program `ip`.
+//! Simulates separate machines with network namespaces, connected by a bridge in an additional
+//! namespace. Requires root and the `ip` command.
 
 use std::process::Command;
 
-/// The namespaces. They end with this.
+/// A set of bridged network namespaces that are deleted on drop.
 pub(crate) struct Networks {
-    /// The beginning of their names.
+    /// Common prefix of the namespace names.
     name: String,
     count: usize,
 }
 
 impl Networks {
-    /// Joins so many, from 1 on, each with an address that begins like this.
+    /// Creates `count` bridged namespaces, numbered from 1, with the addresses `{net}.{number}`.
     ///
     /// # Errors
-    /// Why this machine cannot have them.
+    /// Fails if an `ip` command fails, for example without root privileges.
     pub(crate) fn join(count: usize, net: &str) -> Result<Networks, String> {
         let networks = Networks { name: format!("quicraft-{}-", std::process::id()), count };
         let hub = networks.name_of(0);
@@ -34,7 +34,7 @@ impl Networks {
         Ok(networks)
     }
 
-    /// What stands before a command that runs in one of them.
+    /// Returns the command prefix that runs a command in namespace `number`.
     pub(crate) fn inside(&self, number: usize) -> String {
         format!("ip netns exec {} ", self.name_of(number))
     }

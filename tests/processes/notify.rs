@@ -1,4 +1,4 @@
-//! What systemd hears of a node, on a socket in its place.
+//! A node's systemd notifications (`sd_notify`), received on a socket that the test owns.
 
 use std::fs;
 use std::os::unix::net::UnixDatagram;
@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::harness::held::Held;
 use crate::harness::{Cluster, PATIENCE, until};
 
-/// A node under a service manager, killed at the end.
+/// A node running under a simulated service manager. It is killed on drop.
 struct Service {
     socket: UnixDatagram,
     node: Child,
@@ -25,7 +25,7 @@ impl Drop for Service {
 }
 
 impl Service {
-    /// Starts the first node. Its watchdog has this patience.
+    /// Starts the first node with the given watchdog timeout.
     fn start(cluster: &Cluster, watchdog: Duration) -> Service {
         let path = cluster.path("notify");
         let socket = UnixDatagram::bind(&path).unwrap();
@@ -34,7 +34,7 @@ impl Service {
         Service { socket, node: command.stderr(Stdio::piped()).spawn().unwrap() }
     }
 
-    /// The next message; `None` if there is none within this time.
+    /// Returns the next notification, or `None` on timeout.
     fn next(&self, patience: Duration) -> Option<String> {
         let mut message = [0; 4096];
         self.socket.set_read_timeout(Some(patience)).unwrap();
@@ -42,7 +42,7 @@ impl Service {
         Some(String::from_utf8(message[..length].to_vec()).unwrap())
     }
 
-    /// Waits for a message with this line, and returns all until then.
+    /// Waits for a notification with a line that starts with `line`. Returns all those received.
     fn hear(&self, line: &str) -> Vec<String> {
         let (deadline, mut heard) = (Instant::now() + PATIENCE, Vec::new());
         while Instant::now() < deadline {
@@ -51,7 +51,7 @@ impl Service {
                 return heard;
             }
         }
-        panic!("{line} was not told: {heard:?}");
+        panic!("{line} was not received: {heard:?}");
     }
 }
 
@@ -70,7 +70,7 @@ async fn a_node_is_ready_when_its_data_is_read_also_without_a_majority() {
 #[test]
 fn a_long_start_gets_more_time() {
     let cluster = Cluster::prepare(1, "");
-    // Opening a pipe without a writer takes for ever, as a long log would.
+    // Opening a FIFO without a writer blocks forever, which simulates a long WAL replay.
     let lock = cluster.path("data/n1/wal/LOCK");
     fs::remove_file(&lock).unwrap();
     assert!(Command::new("mkfifo").arg(&lock).status().unwrap().success());
@@ -89,7 +89,7 @@ async fn the_watchdog_starves_while_the_nodes_thread_hangs() {
     service.hear("STATUS=leader of 1, term");
     (0..3).for_each(|_| drop(service.hear("WATCHDOG=1")));
     let held = Held::take(service.node.id(), "quicraft");
-    until("silence", async || service.next(watchdog).is_none().then_some(())).await;
+    until("watchdog pings stop", async || service.next(watchdog).is_none().then_some(())).await;
     drop(held);
     service.hear("WATCHDOG=1");
 }
@@ -101,7 +101,7 @@ async fn a_node_goes_on_whose_log_lines_nobody_reads() {
     service.hear("STATUS=leader of 1, term");
     let client = cluster.client().await;
     client.set_log_level(1, None, LogLevel::Trace, 2 * PATIENCE).await.unwrap();
-    // Each has several lines, and a pipe and the queue hold a few thousand.
+    // Each put logs several lines, which overflows both the stderr pipe and the log queue.
     for _ in 0..5000 {
         client.put("key", "value").await.unwrap();
     }

@@ -1,9 +1,9 @@
-//! Every command with odd arguments and odd descriptors: it names the mistake, and ends with a code
-//! of the table.
+//! Fuzzes every command with unusual arguments and file descriptors. A command must not panic or
+//! hang, and must exit with a documented code.
 //!
-//! The commands and their flags come from `--help`, so a new one is tested from its first day. The
-//! arguments are drawn from a seed, which a failure prints. `QUICRAFT_LINES_SEED=N` draws the same
-//! again.
+//! Commands and flags are discovered from `--help`, so new ones are covered automatically. The
+//! arguments are generated from a seed that is printed on failure. To reproduce a failure, set
+//! `QUICRAFT_LINES_SEED=N`.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -17,35 +17,35 @@ use std::time::{Duration, Instant};
 use crate::harness::{QUICRAFT, free_ports, make_certs, without_variables};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// All codes that a command may end with: those of `cli/tools/failure.rs` and of `quicraft node`.
+/// All valid exit codes, from `EXIT_CODES` in the CLI and from `quicraft node`.
 const CODES: [i32; 13] = [0, 1, 2, 3, 4, 5, 6, 7, 74, 75, 76, 77, 130];
 /// The number of random command lines for each command.
 const LINES_PER_COMMAND: usize = 8;
-/// A command without a cluster ends long before, also on a busy machine.
+/// Time after which a command counts as hung. Generous even for a busy machine.
 const END_PATIENCE: Duration = Duration::from_secs(20);
-/// The longest value there can be, some times over.
+/// Memory limit for a command: several times the maximum value size.
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
-/// A server that has found no mistake by now is running, and is told to stop.
+/// Time after which a server command is assumed to have started, and is sent SIGTERM.
 const RUN_TIME: Duration = Duration::from_millis(500);
 
 #[test]
 fn no_line_makes_a_command_panic_or_hang() {
     let given = std::env::var("QUICRAFT_LINES_SEED").ok();
-    let given = given.map(|seed| seed.parse().expect("the seed is a number"));
+    let given = given.map(|seed| seed.parse().expect("the seed should be a number"));
     let seed = given.unwrap_or(1);
     println!("QUICRAFT_LINES_SEED={seed}");
     let mut draw = Draw(seed);
 
     let mut commands = Vec::new();
     find_commands(&[], &mut commands);
-    assert!(commands.len() > 25, "the help lists few commands: {commands:?}");
+    assert!(commands.len() > 25, "too few commands in the help: {commands:?}");
 
     let place = Place::new();
     for number in 0..LINES_PER_COMMAND * commands.len() {
         let line = draw.line(&commands[number % commands.len()]);
         let descriptors = draw.descriptors();
         let (status, text) = place.run(&line, descriptors);
-        // Only this test sends a signal, and a server may get it before it listens.
+        // Death by SIGTERM is fine: a server may receive it before installing its signal handler.
         let fine = status.code().is_some_and(|code| CODES.contains(&code))
             || status.signal() == Some(Signal::TERM.as_raw());
         assert!(
@@ -56,17 +56,17 @@ fn no_line_makes_a_command_panic_or_hang() {
     }
 }
 
-/// A command as its help describes it.
+/// A command's syntax, parsed from its `--help` output.
 #[derive(Debug)]
 struct Known {
     path: Vec<String>,
-    /// The number of its arguments without a name.
+    /// Number of positional arguments.
     arguments: usize,
-    /// Each flag, and whether it has a value.
+    /// Each flag, and whether it takes a value.
     flags: Vec<(String, bool)>,
 }
 
-/// Finds the command `path` and all below it.
+/// Collects the command at `path` and, recursively, all its subcommands.
 fn find_commands(path: &[String], found: &mut Vec<Known>) {
     let mut command = Command::new(QUICRAFT);
     without_variables(&mut command);
@@ -79,14 +79,14 @@ fn find_commands(path: &[String], found: &mut Vec<Known>) {
         let long = line.split_whitespace().find(|word| word.starts_with("--"));
         (long.unwrap_or(name).to_owned(), line.contains(" <"))
     });
-    let usage = help.lines().find(|line| line.starts_with("Usage:")).expect("a help has a usage");
+    let usage = help.lines().find(|line| line.starts_with("Usage:")).expect("no usage line");
     let arguments = usage.split_whitespace().filter(|word| {
         word.starts_with(['<', '[']) && !["[OPTIONS]", "[COMMAND]", "<COMMAND>"].contains(word)
     });
     found.push(Known { path: path.to_vec(), arguments: arguments.count(), flags: flags.collect() });
     let below = help.lines().skip_while(|line| *line != "Commands:").skip(1);
     for line in below.take_while(|line| !line.is_empty()) {
-        // A longer indentation continues the line above.
+        // A line with deeper indentation continues the previous description.
         let name = line.strip_prefix("  ").and_then(|line| line.split(' ').next());
         if let Some(name) = name.filter(|name| !name.is_empty() && *name != "help") {
             find_commands(&[path, &[name.to_owned()]].concat(), found);
@@ -94,7 +94,7 @@ fn find_commands(path: &[String], found: &mut Vec<Known>) {
     }
 }
 
-/// The same numbers for the same seed (SplitMix64).
+/// A seeded pseudorandom generator (SplitMix64).
 struct Draw(u64);
 
 impl Draw {
@@ -163,7 +163,7 @@ impl Draw {
             "16EiB",
             "0x10",
         ];
-        // Valid names lead further into a command than any number.
+        // Valid names get past argument parsing more often than numbers do.
         const WORDS: [&str; 24] = [
             "n1",
             "client",
@@ -208,7 +208,7 @@ impl Draw {
         }
     }
 
-    /// Redirections for a shell; most lines have the usual descriptors.
+    /// Picks shell redirections for stdin, stdout and stderr. An empty string means no redirection.
     fn descriptors(&mut self) -> [&'static str; 3] {
         [
             self.pick(&["", "", "<&-", "</dev/zero", "<."]),
@@ -218,7 +218,7 @@ impl Draw {
     }
 }
 
-/// A directory with everything that a node needs, and an endpoint without a process.
+/// A directory with a node's configuration and certificates, and an endpoint that never responds.
 struct Place {
     top: tempfile::TempDir,
     silent: UdpSocket,
@@ -241,7 +241,7 @@ impl Place {
         fs::write(dir.join("file"), "{\"key\": \"k\", \"value\": 1}\n\u{0}").unwrap();
         std::os::unix::fs::symlink("/dev/full", dir.join("full")).unwrap();
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-        // Apart from the ports of other tests, also those that a cluster derives from it.
+        // Neither the base port nor the ports derived from it overlap those of other tests.
         Place { top, silent, base_port: 11_000 + (std::process::id() % 900) as u16 }
     }
 
@@ -249,12 +249,12 @@ impl Place {
         self.top.path().join("here")
     }
 
-    /// Runs a line. Returns how it ended, and its standard error.
+    /// Runs a command line and returns its exit status and standard error.
     fn run(&self, line: &[OsString], [stdin, stdout, stderr]: [&str; 3]) -> (ExitStatus, String) {
         let errors = self.top.path().join("errors");
         let mut command = Command::new("sh");
         without_variables(&mut command);
-        // A closed reader: the pipe is closed before the command starts.
+        // Simulate a reader that has exited, by closing the pipe before the command starts.
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let (stdout, out) = match stdout {
@@ -282,11 +282,11 @@ fn read_lossy(path: &Path) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap()).into_owned()
 }
 
-/// A process that ends with the test.
+/// A child process that is killed on drop.
 struct Running(Child);
 
 impl Running {
-    /// Waits for the end. A server that runs is told to stop.
+    /// Waits for the process to exit. A server is sent SIGTERM after `RUN_TIME`.
     fn end(&mut self, is_server: bool) -> ExitStatus {
         let begin = Instant::now();
         let mut told = !is_server;
@@ -298,7 +298,7 @@ impl Running {
                 kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
                 told = true;
             }
-            // Before it uses the memory of other tests.
+            // Report a hung or runaway process as killed, before it starves other tests of memory.
             if begin.elapsed() > END_PATIENCE || self.memory_bytes() > MEMORY_BYTES_MAX {
                 return ExitStatus::from_raw(Signal::KILL.as_raw());
             }
@@ -308,7 +308,7 @@ impl Running {
 }
 
 impl Running {
-    /// The memory of the process; 0 if it has just ended.
+    /// Returns the resident memory of the process, or 0 if it has exited.
     fn memory_bytes(&self) -> u64 {
         let text = fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap_or_default();
         let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));

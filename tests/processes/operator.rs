@@ -1,5 +1,5 @@
-//! A node in its operator's hands: limits of the machine, signals at any time, and messages that
-//! name the problem.
+//! Operating a node: resource limits, signals during startup, configuration checks, and the error
+//! messages that explain each problem.
 
 use std::fs;
 use std::process::{Command, Output, Stdio};
@@ -9,7 +9,7 @@ use crate::harness::{Cluster, QUICRAFT, free_ports, until};
 use quicraft::client::Client;
 use rustix::process::Signal;
 
-/// Runs a command under a limit of the shell; it must end by itself.
+/// Runs a command to completion under a `ulimit` setting.
 fn limited(cluster: &Cluster, limit: &str, args: &str) -> Output {
     let mut command = shell(cluster, limit, args);
     command.output().unwrap()
@@ -23,7 +23,7 @@ fn shell(cluster: &Cluster, limit: &str, args: &str) -> Command {
     command
 }
 
-/// The one line of a command that must have failed.
+/// Checks that a command failed with a single error line, and returns that line.
 fn only_line(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(matches!(output.status.code(), Some(1 | 2)), "{:?}: {text}", output.status);
@@ -70,20 +70,21 @@ async fn a_store_fits_into_a_limited_address_space_or_says_what_is_too_much() {
 #[tokio::test]
 async fn a_node_that_joins_or_reads_its_log_ends_at_a_signal_and_not_at_a_hangup() {
     let mut cluster = Cluster::prepare(2, "");
-    // No process has this port.
+    // Nothing listens on this port.
     let nowhere = format!("127.0.0.1:{}", free_ports(1)[0].0);
     fs::remove_dir_all(cluster.path("data/n2")).unwrap();
     cluster.spawn_with(1, &["--join", &nowhere]);
-    until("a try", async || cluster.log(1).contains("not yet joined").then_some(())).await;
+    until("a join attempt", async || cluster.log(1).contains("not yet joined").then_some(())).await;
     cluster.signal(1, Signal::HUP);
     assert_eq!(cluster.term(1).await.code(), Some(0), "{}", cluster.log(1));
 
-    // Opening a pipe without a writer takes for ever, as a long log would.
+    // Opening a FIFO without a writer blocks forever, which simulates a long WAL replay.
     let lock = cluster.path("data/n1/wal/LOCK");
     fs::remove_file(&lock).unwrap();
     assert!(Command::new("mkfifo").arg(&lock).status().unwrap().success());
     cluster.spawn(0);
-    until("a start", async || cluster.log(0).contains("store_max is").then_some(())).await;
+    until("the node is starting", async || cluster.log(0).contains("store_max is").then_some(()))
+        .await;
     cluster.signal(0, Signal::HUP);
     assert_eq!(cluster.term(0).await.code(), Some(0), "{}", cluster.log(0));
     assert!(cluster.log(0).contains("stopping after SIGTERM"));
@@ -91,21 +92,21 @@ async fn a_node_that_joins_or_reads_its_log_ends_at_a_signal_and_not_at_a_hangup
 
 #[tokio::test]
 async fn a_lost_majority_and_a_clean_stop_are_told_once() {
-    // A busy machine is no alarm here.
+    // Disable slow-request warnings, which a busy machine could trigger.
     let mut cluster = Cluster::start_with(3, "slow_request = \"0s\"").await;
     let client: Client = cluster.client().await;
     client.put("key", "value").await.unwrap();
     cluster.kill9(1);
     cluster.kill9(2);
     let lost = "2 of 3 voters are down (n2, n3): writes wait";
-    until("a word", async || cluster.log(0).contains(lost).then_some(())).await;
+    until("quorum loss is logged", async || cluster.log(0).contains(lost).then_some(())).await;
     cluster.spawn(1);
     cluster.spawn(2);
     let back = "majority down (n2, n3) finding=majority_down";
-    until("a word", async || cluster.log(0).contains(back).then_some(())).await;
+    until("quorum is restored", async || cluster.log(0).contains(back).then_some(())).await;
     assert_eq!(cluster.log(0).matches(lost).count(), 1);
     let recovered = "recovered 1 keys at index";
-    until("a word", async || cluster.log(1).contains(recovered).then_some(())).await;
+    until("recovery is logged", async || cluster.log(1).contains(recovered).then_some(())).await;
 
     cluster.leader().await;
     (0..3).for_each(|i| cluster.signal(i, Signal::TERM));
@@ -127,7 +128,7 @@ async fn a_configuration_that_contradicts_the_cluster_gets_one_line() {
     fs::write(cluster.path("n1.toml"), text + other).unwrap();
     cluster.spawn(0);
     let word = "contradicts the cluster, whose word counts: n9 is no member";
-    until("a word", async || cluster.log(0).contains(word).then_some(())).await;
+    until("the mismatch is logged", async || cluster.log(0).contains(word).then_some(())).await;
 }
 
 #[test]
@@ -155,7 +156,7 @@ fn a_configuration_is_checked_and_printed_without_a_start() {
     };
     assert_eq!(held(&text(&again.stdout)), held(&printed));
 
-    // Without a file the defaults apply, and the first missing thing is named.
+    // Without a configuration file, the defaults apply.
     fs::remove_file(cluster.path("node.toml")).unwrap();
     let printed = text(&cluster.cli(&["node", "--print-config"]).stdout);
     assert!(printed.contains("heartbeat = \"50ms\" # default"), "{printed}");

@@ -1,4 +1,4 @@
-//! Nodes that an orchestrator starts, each time with the same arguments.
+//! `--init-or-join`: nodes that an orchestrator always starts with the same arguments.
 
 use std::fs;
 
@@ -24,8 +24,8 @@ async fn the_same_arguments_found_a_cluster_start_a_member_and_replace_one_that_
     cluster.kill9(follower);
     fs::remove_dir_all(cluster.path(&format!("data/n{}", follower + 1))).unwrap();
     cluster.spawn_with(follower, ARGS);
-    // The first new id: a new member has taken the place.
-    until("the key", async || {
+    // The replacement member gets the first unused ID, which is 4.
+    until("the new member has the key", async || {
         let client = cluster.client().await;
         client.get_local("key", Some(4)).await.ok().flatten()
     })
@@ -46,20 +46,20 @@ async fn a_node_that_lost_its_data_while_nobody_led_is_replaced_once_the_others_
     (0..3).for_each(|i| cluster.kill9(i));
     fs::remove_dir_all(cluster.path("data/n1")).unwrap();
     cluster.spawn_with(0, ARGS);
-    until("a second founding", async || {
+    until("a second bootstrap", async || {
         (cluster.log(0).matches("founder of a new cluster").count() == 2).then_some(())
     })
     .await;
     (1..3).for_each(|i| cluster.spawn_with(i, ARGS));
     cluster.leader().await;
-    until("the key", async || {
+    until("the new member has the key", async || {
         let client = cluster.client().await;
         client.get_local("key", Some(4)).await.ok().flatten()
     })
     .await;
 }
 
-/// A founder that reached none of the others at its start has no place in their cluster.
+/// A node that bootstrapped without reaching its peers must join their cluster as a new member.
 #[tokio::test]
 async fn a_founder_that_comes_too_late_becomes_a_member() {
     let mut cluster = Cluster::start(3).await;
@@ -72,7 +72,7 @@ async fn a_founder_that_comes_too_late_becomes_a_member() {
     wait_for_line(&cluster, follower, "joined the cluster as member 4").await;
 }
 
-/// The same when the cluster grows: the list of the new node is longer than that of the founders.
+/// When a cluster grows, the new node bootstraps with a longer member list than the original one.
 #[tokio::test]
 async fn a_founder_with_a_longer_list_becomes_a_member() {
     let mut cluster = Cluster::prepare_empty(2, "");
@@ -84,7 +84,7 @@ async fn a_founder_with_a_longer_list_becomes_a_member() {
     wait_for_line(&cluster, 1, "joined the cluster as member 2").await;
 }
 
-/// Its clients would write to a cluster of their own.
+/// If the node started, its clients would write to a separate single-node cluster.
 #[tokio::test]
 async fn a_later_node_that_knows_only_itself_does_not_start() {
     let cluster = Cluster::prepare_empty(2, "");

@@ -1,5 +1,5 @@
-//! Leases that a put makes for its key: they end with it. Those of users stay, until somebody ends
-//! them.
+//! Implicit leases, which a put with a TTL creates, are revoked when their last key is removed.
+//! Explicitly granted leases remain until they expire or are revoked.
 
 use std::fs;
 use std::time::Duration;
@@ -13,9 +13,9 @@ async fn count(client: &Client) -> usize {
     client.leases().list().await.unwrap().len()
 }
 
-/// The cluster begins at the first level, which does not know such leases.
+/// Waits for a feature level. A new cluster starts at level 1, which has no implicit leases.
 async fn until_level(client: &Client, level: u32) {
-    until("the level", async || {
+    until("the feature level", async || {
         let status = client.status(1).await.ok()?;
         (status.level.0 >= level).then_some(())
     })
@@ -27,27 +27,27 @@ async fn a_lease_that_was_made_for_keys_ends_with_the_last_one() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     until_level(&client, 2).await;
-    // Each takes the place of the one before.
+    // Each put's lease replaces the previous one.
     for beat in 0..5 {
         client.write("beat").ttl(HOUR).put(beat.to_string()).await.unwrap();
         assert_eq!(count(&client).await, 1);
     }
     let failed = client.write("beat").if_absent().ttl(HOUR).put("").await;
     assert!(failed.is_err());
-    assert_eq!(count(&client).await, 1, "a write that fails makes none");
+    assert_eq!(count(&client).await, 1, "a failed write should not create a lease");
     client.append("beat", "!").await.unwrap();
-    assert_eq!(count(&client).await, 1, "an append keeps it");
+    assert_eq!(count(&client).await, 1, "an append should keep the lease");
     client.put("beat", "").await.unwrap();
-    assert_eq!(count(&client).await, 0, "nobody has it any more");
+    assert_eq!(count(&client).await, 0, "a lease without keys should be revoked");
 
     let own = client.write("a").ttl(HOUR).put("").await.unwrap().own_lease;
     client.write("b").lease(own).put("").await.unwrap();
-    // It loses its last key and gets another one in the same transaction.
+    // The lease survives if it loses its last key and gains another in the same transaction.
     let moved = client.txn().then(prefix("b").delete()).then(key("a").delete());
     moved.then(key("c").put("").lease(own)).commit().await.unwrap();
     assert_eq!(client.leases().keys(own).await.unwrap(), ["c"]);
 
-    // What it is outlives a snapshot.
+    // The lease is still implicit after a restart from a snapshot.
     assert_eq!(cluster.term(0).await.code(), Some(0));
     cluster.spawn(0);
     cluster.leader().await;
@@ -87,7 +87,7 @@ async fn leases_of_users_stay_until_somebody_ends_the_unused_ones() {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (output.status.code(), text(output.stdout), text(output.stderr))
     };
-    assert_eq!(revoke(&["--unused", "30m", "--yes"]).1, "0 leases ended\n", "all are young");
+    assert_eq!(revoke(&["--unused", "30m", "--yes"]).1, "0 leases ended\n", "no lease is that old");
     let (code, _, error) = revoke(&["--unused", "0s"]);
     assert_eq!(code, Some(2));
     assert!(error.contains("add --yes to end 299 leases without keys"), "{error}");
@@ -95,7 +95,7 @@ async fn leases_of_users_stay_until_somebody_ends_the_unused_ones() {
         revoke(&["--unused", "0s", "--yes"]),
         (Some(0), "299 leases ended\n".into(), "".into())
     );
-    assert_eq!(client.leases().revoke_unused(granted[7]).await, Ok(false), "it has a key");
+    assert_eq!(client.leases().revoke_unused(granted[7]).await, Ok(false), "the lease is in use");
     assert_eq!(client.leases().keys(granted[7]).await.unwrap(), ["used"]);
     assert_eq!(revoke(&[]).0, Some(2));
 }

@@ -1,4 +1,4 @@
-//! What the status page reads from real nodes. `tests/browser` has the page itself.
+//! The HTTP API behind the status page, on real nodes. `tests/browser` tests the page itself.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,14 +8,14 @@ use serde_json::Value as Json;
 use crate::harness::web::{ask, free_address};
 use crate::harness::{Cluster, PATIENCE, until};
 
-/// A node that serves the page, with a token.
+/// A client for one node's status page API, with a UI token.
 pub(crate) struct Page {
     address: SocketAddr,
     token: String,
 }
 
 impl Page {
-    /// Of node `i`, which serves it at this address.
+    /// Obtains a UI token from node `i`, whose HTTP port is at `address`.
     pub(crate) fn of(cluster: &Cluster, i: usize, address: SocketAddr) -> Page {
         let printed = cluster.cli(&["ui", "--endpoints", &cluster.endpoint(i)]).stdout;
         let printed = String::from_utf8(printed).unwrap();
@@ -23,7 +23,7 @@ impl Page {
         Page { address, token: token.to_owned() }
     }
 
-    /// The lines of a question. The answer to this version of HTTP has no chunks.
+    /// Builds the request line and headers. Uses HTTP/1.0, so that the response is not chunked.
     fn lines(&self, path: &str, more: &str) -> String {
         let Page { address, token } = self;
         let path = format!("GET /api/v1/{path} HTTP/1.0\r\nhost: {address}\r\n");
@@ -35,7 +35,7 @@ impl Page {
         (answer.code, serde_json::from_str(&answer.body).unwrap_or(Json::Null))
     }
 
-    /// The lines of a stream of events.
+    /// Opens a server-sent event stream and returns its lines.
     fn follow(&self, path: &str, more: &str) -> impl Iterator<Item = String> + use<> {
         let mut stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -64,7 +64,7 @@ async fn each_node_tells_the_state_of_all_in_a_sentence() {
         .await
     };
     says("All 3 nodes answer").await;
-    // Figures of a node that serves no page of its own.
+    // The history includes samples from a node whose own HTTP port is disabled.
     until("a sample of n2", async || {
         let (_, history) = page.get("history");
         history["series"][1]["at_ms"].as_array()?.first().map(|_| ())

@@ -1,5 +1,5 @@
-//! Those who wait for a lock or an election: through faults of the cluster, beside keys that are no
-//! locks, and with a word about whom they wait for.
+//! Wait queues of locks and elections: cluster outages, unrelated keys under the lock's prefix, and
+//! messages that identify the current holder.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +14,7 @@ use crate::harness::{Cluster, PATIENCE, QUICRAFT, until, without_variables};
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(120);
 
-/// The keys below `job/`.
+/// Counts the keys with the prefix `job/`.
 async fn count(client: &Client) -> usize {
     let found = client.txn().then(prefix("job/").get()).commit().await.unwrap();
     found.rows(0).len()
@@ -38,14 +38,14 @@ async fn all_who_wait_outlive_a_pause_of_the_cluster_and_wait_once() {
         waiting.spawn(async move { client.lock("job").await.unwrap().release().await.unwrap() });
     }
     let program = start(&cluster, "elect job me --ttl 2s --timeout 2s -- echo leads");
-    until("all who wait", async || (count(&client).await == 5).then_some(())).await;
+    until("all waiters are queued", async || (count(&client).await == 5).then_some(())).await;
     for node in 0..3 {
         cluster.halt(node).await;
     }
-    // Much longer than any of their leases.
+    // Pause the cluster for much longer than the waiters' lease TTL.
     sleep(3 * SHORT).await;
     (0..3).for_each(|node| cluster.resume(node));
-    until("all who wait again", async || (count(&client).await == 5).then_some(())).await;
+    until("all waiters are requeued", async || (count(&client).await == 5).then_some(())).await;
     assert!(holder.is_held() && waiting.try_join_next().is_none());
     holder.release().await.unwrap();
     timeout(PATIENCE, waiting.join_all()).await.unwrap();
@@ -63,15 +63,15 @@ async fn a_place_that_somebody_removes_is_taken_again_at_the_end() {
         let client = client.clone();
         async move { client.lock("job").await.unwrap() }
     });
-    until("the one who waits", async || (count(&client).await == 2).then_some(())).await;
+    until("the waiter is queued", async || (count(&client).await == 2).then_some(())).await;
     let last = client.delete_keys(prefix("job/")).await.unwrap().revision;
     assert_eq!(timeout(PATIENCE, holder.lost()).await, Ok(()));
     let next = timeout(PATIENCE, waiting).await.unwrap().unwrap();
     assert!(next.fencing_revision() > last);
-    // Whoever gives up waiting leaves the queue, also in the middle of such a loss.
+    // A cancelled waiter leaves the queue, even right after the keys were deleted.
     let given_up = timeout(SHORT / 4, client.lock("job")).await;
     assert!(given_up.is_err());
-    until("the one who holds", async || (count(&client).await == 1).then_some(())).await;
+    until("only the holder is left", async || (count(&client).await == 1).then_some(())).await;
 }
 
 #[tokio::test]
@@ -86,12 +86,12 @@ async fn keys_that_are_no_places_hold_up_nobody() {
         client.write(name).lease(lease).put("busy").await.unwrap();
         client.write(name).lease(lease).put("busy").await.unwrap();
     }
-    let lock = client.try_lock("job").await.unwrap().expect("nobody has it");
+    let lock = client.try_lock("job").await.unwrap().expect("the lock should be free");
     assert!(client.try_lock("job").await.unwrap().is_none());
     assert_eq!(client.leader_of("job").await.unwrap().unwrap().key, lock.key());
     lock.release().await.unwrap();
     assert_eq!(client.leader_of("job").await.unwrap(), None);
-    // A client of etcd has a place, also after it gave its key another lease.
+    // An etcd-style lock key is a queue entry, even after it is attached to a different lease.
     let theirs = client.lease(LONG).await.unwrap();
     let key = format!("job/{}", theirs.id());
     client.write(&*key).lease(theirs.id()).put("").await.unwrap();
@@ -122,7 +122,7 @@ async fn whoever_waits_or_is_refused_learns_for_whom() {
     let client = cluster.client().await;
     client.put("job/last", "today").await.unwrap();
     let holder = start(&cluster, "lock job -- sleep 600");
-    let row = until("a holder", async || client.leader_of("job").await.unwrap()).await;
+    let row = until("a lock holder", async || client.leader_of("job").await.unwrap()).await;
     let process = format!("process {} ({})", holder.id(), String::from_utf8_lossy(&row.key));
     let refused = cluster.cli(&["lock", "job", "--now"]);
     let text = String::from_utf8_lossy(&refused.stderr);

@@ -1,5 +1,5 @@
-//! Snapshots with real processes: saved while clients write, inspected, and restored into another
-//! cluster. Also exports and imports of JSON lines, and reads of older revisions.
+//! Backups with real processes: saving under write load, inspecting, and restoring into another
+//! cluster. Also covers export and import of JSON lines, and reads at older revisions.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,7 +31,7 @@ fn inspected(cluster: &Cluster, file: &str) -> serde_json::Value {
     serde_json::from_str(&text(&cluster.cli(&["snapshot", "inspect", file, "-o", "json"]))).unwrap()
 }
 
-/// A new cluster of three from a snapshot.
+/// Restores a backup into a new three-node cluster.
 async fn restored(snapshot: &Path) -> Cluster {
     for _ in 0..START_TRIES {
         let mut cluster = Cluster::prepare_empty(3, "");
@@ -41,15 +41,15 @@ async fn restored(snapshot: &Path) -> Cluster {
             let args = ["snapshot", "restore", "cluster.snap", "--config", &config];
             text(&cluster.cli(&args));
             let again = cluster.cli(&args);
-            assert_eq!(again.status.code(), Some(4), "a directory in use is not restored into");
+            assert_eq!(again.status.code(), Some(4), "restoring into a used directory should fail");
         }
         (0..3).for_each(|node| cluster.spawn(node));
-        // Another process may take a free port before the node does.
+        // Retry if another process took a free port before the node could bind it.
         if cluster.leader_or_exit().await {
             return cluster;
         }
     }
-    panic!("no cluster started in {START_TRIES} tries");
+    panic!("no cluster started in {START_TRIES} attempts");
 }
 
 #[tokio::test]
@@ -162,7 +162,7 @@ async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another() {
     let lines = fs::read_to_string(first.path("all.json")).unwrap();
     assert_eq!(lines.lines().count(), 301);
     let second = Cluster::start(1).await;
-    // The later line of a key counts.
+    // If a key appears twice, the later line wins.
     let earlier = "{\"key\": \"text\", \"value\": \"overwritten\"}\n";
     fs::write(second.path("all.json"), format!("{earlier}{lines}")).unwrap();
     text(&second.cli(&["import", "all.json"]));
@@ -174,7 +174,7 @@ async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another() {
     assert!(String::from_utf8_lossy(&bad.stderr).contains("bad.json line 2"), "{bad:?}");
 }
 
-/// Their parts would fill the window of the connection if all were sent together.
+/// If all values were sent at once, their fragments would fill the QUIC flow-control window.
 #[tokio::test]
 async fn long_values_that_are_written_together_all_arrive() {
     const COUNT: u64 = 12;

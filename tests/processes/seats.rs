@@ -1,5 +1,5 @@
-//! Places in a cluster, with real processes: a node that lost its data, nodes founded with
-//! different lists, certificates without a seat, removed members, and members that move.
+//! Member identity with real processes: nodes that lost their data, mismatched bootstrap member
+//! lists, certificates of non-members, removed members, and members that change address.
 
 use std::fs;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use quicraft::quic::{PortKind, client_endpoint, dial};
 use quicraft::raft::{Body, DataId, Index, Message, NodeId, Term};
 use quinn::Connection;
 
-/// Removes a node's data directory and makes it anew with `quicraft node --init`.
+/// Deletes a node's data directory and reinitializes it with `quicraft node --init`.
 fn make_anew(cluster: &Cluster, i: usize) {
     fs::remove_dir_all(cluster.path(&format!("data/n{}", i + 1))).unwrap();
     init_unheard(cluster, i);
 }
 
-/// Waits until a node's own store holds a key, as a new client sees it. An older client knows the
-/// earlier members.
+/// Waits until `key` is in the local store of node `id`, and returns its value. Uses a new client
+/// for each attempt, because an existing client has a stale member list.
 async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) -> Vec<u8> {
-    let found = until("the key", async || {
+    let found = until("the key is replicated", async || {
         let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
         let client = cluster.client_of(endpoints, Duration::from_secs(5)).await;
         client.get_local(key, Some(id)).await.ok().flatten()
@@ -36,8 +36,8 @@ async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) -> Vec<u8> {
     found.await.bytes.to_vec()
 }
 
-/// This sequence once lost acknowledged writes. Leader L and A acknowledge, B is down, and A loses
-/// its data and is made anew.
+/// Regression test for lost writes: the leader and A acknowledge writes while B is down, then A
+/// loses its data and is reinitialized.
 #[tokio::test]
 async fn a_node_that_lost_its_data_elects_nobody_and_comes_back_by_rejoin_only() {
     let mut cluster = Cluster::start(3).await;
@@ -56,7 +56,7 @@ async fn a_node_that_lost_its_data_elects_nobody_and_comes_back_by_rejoin_only()
     let refused = output_in_time(&mut cluster.node_command(a));
     let message = String::from_utf8(refused.stderr).unwrap();
     let (rejoin, init) = (message.find("--rejoin"), message.find("--init"));
-    assert!(rejoin.is_some() && rejoin < init, "--rejoin is named first: {message}");
+    assert!(rejoin.is_some() && rejoin < init, "--rejoin should come first: {message}");
 
     assert!(cluster.node_command(a).arg("--init").status().unwrap().success());
     cluster.spawn(a);
@@ -68,10 +68,10 @@ async fn a_node_that_lost_its_data_elects_nobody_and_comes_back_by_rejoin_only()
     cluster.spawn(leader);
     cluster.leader().await;
     for key in 0..5 {
-        let found = client.get(format!("key{key}")).await.unwrap().expect("it was acknowledged");
+        let found = client.get(format!("key{key}")).await.unwrap().expect("a write was lost");
         assert_eq!(&found.bytes[..], b"acknowledged");
     }
-    // The directory that was made by mistake is set aside, and a new member takes the place.
+    // `--rejoin` sets aside the wrongly initialized directory, and a new member replaces the node.
     let mut command = cluster.node_command(a);
     let log = fs::File::create(cluster.path("rejoin.log")).unwrap();
     let mut rejoined = command.arg("--rejoin").stderr(log).spawn().unwrap();
@@ -124,7 +124,7 @@ async fn member_lists_that_differ_found_no_cluster_together() {
     for i in 0..3 {
         let log = cluster.log(i);
         let said = log.lines().filter(|line| line.contains("it was founded with")).count();
-        assert!(said <= 4, "it is said once for each other node, not again and again: {log}");
+        assert!(said <= 4, "the mismatch should be logged once per peer: {log}");
         assert!(cluster.is_running(i));
     }
 }
@@ -134,7 +134,7 @@ async fn a_cluster_is_founded_when_all_its_founders_have_met() {
     let mut cluster = Cluster::prepare(3, "");
     cluster.spawn(0);
     cluster.spawn(1);
-    until("who is waited for", async || {
+    until("the missing node is logged", async || {
         cluster.log(0).contains("n3 cannot be reached yet").then_some(())
     })
     .await;
@@ -143,7 +143,7 @@ async fn a_cluster_is_founded_when_all_its_founders_have_met() {
     cluster.leader().await;
 }
 
-/// A connection of a node that claims to be `from`, and its two streams' first bytes.
+/// Connects to node `i` as the peer `from`, and sends it vote requests and a forwarded command.
 async fn pretend(cluster: &Cluster, i: usize, name: &str, (from, data): (u64, u64)) -> Connection {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
     let connection = connect(cluster, i, PortKind::Peer, name).await;
@@ -173,7 +173,7 @@ async fn pretend(cluster: &Cluster, i: usize, name: &str, (from, data): (u64, u6
         encode_frame(&mut bytes, FrameKind::Raft, 0, |body| encode_message(&message, body));
     }
     let mut stream = connection.open_uni().await.unwrap();
-    // Fails if the other side closes the connection meanwhile, as it should.
+    // The write fails if the node has already closed the connection, as it should.
     let _ = stream.write_all(&bytes).await;
     let forward = {
         let (mut command, mut bytes) = (Vec::new(), Vec::new());
@@ -194,7 +194,7 @@ async fn pretend(cluster: &Cluster, i: usize, name: &str, (from, data): (u64, u6
 
 #[tokio::test]
 async fn a_certificate_without_a_seat_changes_nothing() {
-    // No election for the sake of a busy machine.
+    // A long election timeout prevents spurious elections on a busy machine.
     let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"").await;
     cluster.converge().await;
     let client = cluster.client().await;
@@ -204,8 +204,8 @@ async fn a_certificate_without_a_seat_changes_nothing() {
         authority.issue_node(name, &["127.0.0.1".to_owned()], Issue::default()).unwrap();
     }
     let before = cluster.converge().await;
-    // Names that never joined, invented ids, and clones of members with other ids and data
-    // directories.
+    // Impostors: names that never joined, made-up IDs, and a member's certificate with a different
+    // ID or data directory.
     let guises = [("n4", 4, 4), ("n4", 99, 1), ("n9", u64::MAX, 0), ("n2", 77, 5), ("n2", 2, 5)];
     for round in 0..8 {
         for (name, id, data) in guises {
@@ -213,7 +213,7 @@ async fn a_certificate_without_a_seat_changes_nothing() {
                 if name != format!("n{}", i + 1) {
                     let connection = pretend(&cluster, i, name, (id, data)).await;
                     let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed());
-                    closed.await.unwrap_or_else(|_| panic!("{name} as {id} is not refused"));
+                    closed.await.unwrap_or_else(|_| panic!("{name} as {id} was not rejected"));
                 }
             }
         }
@@ -227,8 +227,8 @@ async fn a_certificate_without_a_seat_changes_nothing() {
     for i in 0..3 {
         let log = cluster.log(i);
         let refused = log.lines().filter(|line| line.contains("refused node")).count();
-        assert!((1..=12).contains(&refused), "each is told once a minute: {log}");
-        assert!(!log.contains("203.0.113.1"), "its address is dialled: {log}");
+        assert!((1..=12).contains(&refused), "rejections should be logged once a minute: {log}");
+        assert!(!log.contains("203.0.113.1"), "the impostor's address was dialed: {log}");
     }
 }
 
@@ -247,7 +247,7 @@ async fn a_removed_node_is_fenced_on_both_ports_until_an_operator_lets_it_in() {
         members.iter().any(|m| m["name"] == "n4" && m["kind"] == "voter").then_some(())
     })
     .await;
-    // An open connection of n4's certificate on the clients' port.
+    // Open a connection to the client port with n4's certificate.
     let credentials = Credentials::load(&cluster.path("certs"), "n4").unwrap();
     let dial_client = async || {
         let (endpoint, address) = (client_endpoint().unwrap(), cluster.endpoint(0));
@@ -258,12 +258,12 @@ async fn a_removed_node_is_fenced_on_both_ports_until_an_operator_lets_it_in() {
     let (code, log) = n4.end().await;
     assert_eq!(code, Some(76), "{log}");
     let closed = tokio::time::timeout(Duration::from_secs(10), live.closed()).await;
-    assert!(closed.expect("the live connection ends").to_string().contains("removed"));
+    assert!(closed.expect("the connection should be closed").to_string().contains("removed"));
     if let Ok(connection) = dial_client().await {
         let closed = tokio::time::timeout(Duration::from_secs(10), connection.closed()).await;
-        assert!(closed.expect("a new one ends too").to_string().contains("removed"));
+        assert!(closed.expect("a new connection should be closed").to_string().contains("removed"));
     }
-    // Its name does not come back by itself, neither with new data nor as its own successor.
+    // A removed name cannot join again on its own, with either `--join` or `--rejoin`.
     fs::remove_dir_all(cluster.path("data/n4")).unwrap();
     for flags in [&["--join", &via][..], &["--join", &via, "--rejoin"]] {
         let refused = output_in_time(&mut n4.command(flags));
@@ -289,7 +289,7 @@ async fn a_node_s_certificate_reads_and_writes_nothing_on_the_clients_port() {
     assert!(node.status_all().await[0].status.is_ok());
 }
 
-/// A replaced member moves. Its address in the configuration counts, whatever the log has.
+/// After a rejoined member moves, its configured address takes precedence over the Raft log's.
 #[tokio::test]
 async fn a_replaced_member_moves_to_a_new_address() {
     let cluster = Cluster::start(3).await;
@@ -304,7 +304,7 @@ async fn a_replaced_member_moves_to_a_new_address() {
     n4.spawn(&["--join", &via, "--rejoin"]);
     wait_for_key(&cluster, 5, "first").await;
     n4.kill9();
-    // It has another address now, and knows the others only from its log.
+    // The node now has a new address, and knows its peers only from its Raft log.
     n4.configure(free_ports(1)[0]);
     client.put("second", "2").await.unwrap();
     n4.spawn(&[]);

@@ -1,6 +1,6 @@
-//! Sessions belong to their owner. A client that guesses the session of another one can neither use
-//! nor close it, at the leader or through a follower. A client that opens sessions without end ends
-//! only its own.
+//! Session ownership. A client that guesses another client's session ID can neither use nor close
+//! that session, whether on the leader or through a follower. A client that opens too many sessions
+//! evicts only its own.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use quicraft::quic::{FrameReader, PortKind, client_endpoint, dial};
 use quinn::Connection;
 use tokio::time::timeout;
 
-/// The client that owns the sessions, and the one that attacks them.
+/// Names of the client that owns the sessions and of the client that tries to hijack them.
 const VICTIM: &str = "victim";
 const THIEF: &str = "thief";
 const FLOOD: usize = 70_000;
-/// Requests that are sent before their answers are read.
+/// Number of requests that are pipelined before their responses are read.
 const BURST: usize = 1000;
 
 async fn cluster() -> Cluster {
-    // The leader shall stay, also on a busy machine.
+    // A long election timeout prevents leader changes on a busy machine.
     let cluster = Cluster::start_with(3, "election_timeout = \"3s\"").await;
     let authority = Authority::load(&cluster.path("certs")).unwrap();
     for name in [VICTIM, THIEF] {
@@ -56,12 +56,12 @@ async fn ask(connection: &Connection, kind: FrameKind, commands: &[Command<'_>])
     send.finish().unwrap();
     let (mut reader, mut frames) = (FrameReader::new(receive, 1 << 20), Vec::new());
     let read = async { while let Ok(true) = reader.read_batch(&mut frames).await {} };
-    timeout(Duration::from_secs(30), read).await.expect("the node answers");
+    timeout(Duration::from_secs(30), read).await.expect("no response from the node");
     assert_eq!(frames.len(), commands.len());
     frames.iter().filter_map(outcome).collect()
 }
 
-/// The outcome, or none if the request was refused for now.
+/// Decodes the outcome in a response. Returns `None` if the request failed with a retryable error.
 fn outcome(frame: &Frame) -> Option<Outcome> {
     match decode(&frame.body, "reply").unwrap() {
         Reply::Outcome(outcome) => Some(outcome),
@@ -70,7 +70,7 @@ fn outcome(frame: &Frame) -> Option<Outcome> {
     }
 }
 
-/// Commands that use up and close the sessions with the ids `ids`.
+/// Builds commands that use up the sequence numbers of the sessions `ids` and then close them.
 fn theft(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'static>> {
     let of_one = |id: u64| {
         let (session, op) = (SessionId(id), Op::Put { key: b"stolen", value: b"x" });
@@ -91,7 +91,7 @@ async fn who_guesses_a_session_neither_uses_nor_closes_it() {
     let leader = cluster.leader().await;
     let client = victim(&cluster).await;
     client.append("log", "0;").await.unwrap();
-    // The first write has no session.
+    // The first write uses no session, so write again to open one.
     client.put("second", "").await.unwrap();
     let session = client.session().unwrap();
     let direct = (thief(&cluster, leader).await, FrameKind::Write);
@@ -99,8 +99,8 @@ async fn who_guesses_a_session_neither_uses_nor_closes_it() {
     let mut expected = b"0;".to_vec();
     let mut denied = 0;
     for round in 0..50_u64 {
-        // Any answer at that time reveals the id roughly: tries all possible ones, or exactly this
-        // one.
+        // Any response from that time reveals the approximate session ID, so try both a range of
+        // IDs and the exact ID.
         let first = session.0.saturating_sub(if round < 5 { 3 } else { 0 }).max(1);
         let commands = theft(first..=session.0, round);
         let (connection, kind) = if round % 2 == 0 { &direct } else { &forwarded };
@@ -116,7 +116,7 @@ async fn who_guesses_a_session_neither_uses_nor_closes_it() {
         }
     }
     assert!(denied > 100, "{denied} denied");
-    assert_eq!(client.session(), Some(session), "the session lives");
+    assert_eq!(client.session(), Some(session), "the victim's session was closed");
     assert_eq!(client.get("log").await.unwrap().unwrap().bytes, expected);
     assert!(client.get("stolen").await.unwrap().is_none());
     cluster.converge().await;
@@ -128,14 +128,14 @@ async fn sessions_without_end_end_none_of_another() {
     let leader = cluster.leader().await;
     let client = victim(&cluster).await;
     client.append("log", "0;").await.unwrap();
-    // The first write has no session.
+    // The first write uses no session, so write again to open one.
     client.put("second", "").await.unwrap();
     let session = client.session().unwrap();
     let connection = thief(&cluster, leader).await;
     let (mut opened, mut oldest) = (0, None);
     let burst = vec![Command::OpenSession; BURST];
     while opened < FLOOD {
-        // Any node takes these. After an election a plain write would be refused without end.
+        // Unlike `Write`, `WriteAnywhere` still succeeds on this node after a leader change.
         for outcome in ask(&connection, FrameKind::WriteAnywhere, &burst).await {
             let Outcome::SessionOpened(id) = outcome else { panic!("{outcome:?}") };
             oldest = Some(oldest.map_or(id, |oldest: SessionId| oldest.min(id)));
@@ -143,9 +143,9 @@ async fn sessions_without_end_end_none_of_another() {
         }
     }
     client.append("log", "1;").await.unwrap();
-    assert_eq!(client.session(), Some(session), "the session lives");
+    assert_eq!(client.session(), Some(session), "the victim's session was evicted");
     assert_eq!(&client.get("log").await.unwrap().unwrap().bytes[..], b"0;1;");
-    // Its own oldest session has ended.
+    // The flooding client's own oldest session has been evicted.
     let op = Op::Put { key: b"k", value: b"v" };
     let write = Command::Write { session: oldest.unwrap(), seq: 1, answered_below: 1, op };
     let outcomes = ask(&connection, FrameKind::WriteAnywhere, &[write]).await;

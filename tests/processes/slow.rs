@@ -1,4 +1,4 @@
-//! Slow requests, and what the log says of their cause.
+//! The slow-request log, and how it attributes a delay to the network, a disk or the client.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -13,7 +13,7 @@ use crate::harness::held::Held;
 use crate::harness::web::{free_address, get};
 use crate::harness::{Cluster, PATIENCE, until};
 
-/// A follower that the leader needs for each write, because the other one is gone.
+/// Kills one follower and returns the other, which the leader then needs for every quorum.
 async fn needed_follower(cluster: &mut Cluster) -> usize {
     cluster.converge().await;
     let leader = cluster.leader().await;
@@ -23,12 +23,12 @@ async fn needed_follower(cluster: &mut Cluster) -> usize {
     needed
 }
 
-/// Writes until the log of some node has a line with all these words.
+/// Writes until some node logs a line that contains all of `words`, and returns that line.
 async fn write_until(cluster: &Cluster, words: &[&str]) -> String {
     let client = cluster.client().await;
     until(words[0], async || {
         client.put("customer/7", "a secret").await.unwrap();
-        // On a busy machine another node may lead by now.
+        // Search the logs of all nodes, because the leader may change on a busy machine.
         let logs = (0..3).map(|i| cluster.log(i)).collect::<String>();
         let mut lines = logs.lines().filter(|line| words.iter().all(|word| line.contains(word)));
         lines.next().map(str::to_owned)
@@ -41,7 +41,7 @@ async fn a_long_way_between_the_nodes_is_named_as_the_cause() {
     let delay = Duration::from_millis(150);
     let timeouts = "heartbeat = \"200ms\"\nelection_timeout = \"2s\"\n";
     let cluster = Cluster::start_behind_relay(3, timeouts, delay).await;
-    // The processor may be the cause for some of them.
+    // Some slow requests may be attributed to the CPU, so wait for one attributed to the network.
     let words = [" WARN slow put took_ms=", " cause=network at=n"];
     let line = write_until(&cluster, &words).await;
     assert!(line.contains(" key=customer/7 client=client "), "{line}");
@@ -70,8 +70,8 @@ async fn a_followers_disk_is_named_by_its_leader() {
     let (slow, lasting) =
         (format!(" cause=disk at={name} "), format!("the disk of {name} is slow: syncs take"));
     let leader = cluster.leader().await;
-    until("both lines", async || {
-        // The thread that writes and syncs the log.
+    until("both log lines", async || {
+        // Suspend the thread that writes and fsyncs the WAL.
         let held = Held::take(cluster.pid(follower), "sync");
         let writer = client.clone();
         let put = tokio::spawn(async move { writer.put("key", "value").await });
@@ -82,13 +82,13 @@ async fn a_followers_disk_is_named_by_its_leader() {
         (log.contains(&slow) && log.contains(&lasting)).then_some(())
     })
     .await;
-    // Only leaders hear of the disks of others.
+    // Only the leader receives the disk latencies of other nodes.
     client.manage(&Manage::Transfer { to: follower as u64 + 1 }).await.unwrap();
     let closing = format!("the disk of {name} is no longer watched from here: this node does not");
     until(&closing, async || cluster.log(leader).contains(&closing).then_some(())).await;
 }
 
-/// One node with long values, and its addresses for clients of etcd and for probes.
+/// Starts a node with large values. Returns the cluster and its etcd and HTTP addresses.
 async fn node_with_long_values() -> (Cluster, SocketAddr, SocketAddr) {
     let (etcd, http) = (free_address(), free_address());
     let extra = format!("etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nhttp_listen = \"{http}\"\n");
@@ -100,7 +100,7 @@ async fn node_with_long_values() -> (Cluster, SocketAddr, SocketAddr) {
     (cluster, etcd, http)
 }
 
-/// Waits for a line about a client, which may come a second later.
+/// Waits for a slow-request log line that blames `client`. The line may be delayed by a second.
 async fn line_about(cluster: &Cluster, what: &str, client: &str) {
     let client = format!(" cause=client client={client} ");
     let has_line = |log: String| log.lines().any(|it| it.contains(what) && it.contains(&client));
@@ -109,7 +109,7 @@ async fn line_about(cluster: &Cluster, what: &str, client: &str) {
 
 const SENDING: &str = " WARN slow sending of a request took_ms=";
 const TAKING: &str = " WARN slow taking of an answer took_ms=";
-/// Much longer than `slow_request`, since a busy machine holds up the node, too.
+/// A client delay far above `slow_request`, because a busy machine also delays the node.
 const PAUSE: Duration = Duration::from_secs(1);
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn a_slow_client_is_named_as_the_cause() {
     let (mut send, receive) = connection.open_bi().await.unwrap();
     send.write_all(&scan()).await.unwrap();
     send.finish().unwrap();
-    // The node sends as much as the client has room for, and waits.
+    // The node fills the client's flow-control window and then blocks.
     sleep(PAUSE).await;
     let mut reader = FrameReader::new(receive, 8 << 20);
     while timeout(PATIENCE, reader.read_batch(&mut frames)).await.unwrap().unwrap() {
@@ -150,7 +150,7 @@ async fn a_slow_client_of_etcd_is_named_as_the_cause() {
         let (bytes, ends) = (body.len(), "connection: close\r\n\r\n");
         format!("POST /v3/kv/{path} HTTP/1.1\r\nhost: a\r\ncontent-length: {bytes}\r\n{ends}{body}")
     };
-    // All keys from `l` on: 12 MiB, and a third more as text.
+    // The range covers all keys from `l`: 12 MiB, or 16 MiB in base64.
     for (request, pauses_after) in [
         (post("put", r#"{"key":"YQ==","value":"Yg=="}"#), 20),
         (post("range", r#"{"key":"bA==","range_end":"AA=="}"#), 0),
@@ -161,7 +161,7 @@ async fn a_slow_client_of_etcd_is_named_as_the_cause() {
         stream.write_all(begin.as_bytes()).unwrap();
         sleep(PAUSE).await;
         stream.write_all(end.as_bytes()).unwrap();
-        // The answer has begun to come.
+        // Wait for the first byte of the response.
         stream.peek(&mut [0]).unwrap();
         sleep(PAUSE).await;
         let mut answer = Vec::new();

@@ -1,10 +1,10 @@
-//! A follower that needs a snapshot, because the log that it missed is gone.
+//! Followers that need a snapshot because the entries they missed have been compacted.
 
 use crate::harness::{Cluster, until};
 
 const SMALL_LOG: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
 
-/// Any node but the leader.
+/// Returns a node other than the leader.
 async fn follower(cluster: &mut Cluster) -> usize {
     (cluster.leader().await + 1) % cluster.len()
 }
@@ -22,7 +22,7 @@ async fn a_follower_that_was_down_while_the_log_was_cut_catches_up_by_snapshot()
         client.put(format!("key/{k:04}"), &value).await.unwrap();
     }
     client.delete("before").await.unwrap();
-    until("a snapshot at all running nodes", async || {
+    until("a snapshot on all running nodes", async || {
         let all = cluster.statuses().await;
         let done = all.len() == 2 && all.iter().all(|status| status.snapshot_index > missing);
         done.then_some(())
@@ -37,8 +37,8 @@ async fn a_follower_that_was_down_while_the_log_was_cut_catches_up_by_snapshot()
     assert!(client.get_local("before", Some(id)).await.unwrap().is_none());
 }
 
-/// A follower whose present store and the new one do not fit into `store_max` together starts again
-/// with the new one.
+/// If the current store and the received one together exceed `store_max`, the follower restarts
+/// from the received snapshot.
 #[tokio::test]
 async fn a_follower_without_memory_for_two_stores_gives_up_the_old_one() {
     let extra = format!("{SMALL_LOG}\nstore_max = \"8MiB\"\nhistory_revisions = 1");
@@ -56,13 +56,13 @@ async fn a_follower_without_memory_for_two_stores_gives_up_the_old_one() {
     for number in 0..300 {
         client.put(key(number), value(2)).await.unwrap();
     }
-    until("a snapshot at the others", async || {
+    until("a snapshot on the other nodes", async || {
         let all = cluster.statuses().await;
         (all.iter().filter(|status| status.snapshot_index > missing).count() == 2).then_some(())
     })
     .await;
     cluster.resume(behind);
-    until("a new start", async || {
+    until("the follower restarts", async || {
         cluster.log(behind).contains("starts again with the snapshot").then_some(())
     })
     .await;
@@ -89,7 +89,7 @@ async fn a_node_whose_directory_was_wiped_is_refused() {
     let log = cluster.log(wiped);
     let last = log.lines().last().unwrap_or_default();
     assert!(last.starts_with("error: "), "{log}");
-    // The others go on, and their state counts.
+    // The other nodes stay available and keep the data.
     client.put("b", "2").await.unwrap();
     assert_eq!(&client.get("a").await.unwrap().unwrap().bytes[..], b"1");
 }

@@ -1,4 +1,4 @@
-//! `quicraft status` shows people and scripts the state of the cluster.
+//! `quicraft status`: its text output, JSON output and exit codes.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -7,7 +7,7 @@ use crate::harness;
 use crate::harness::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Exit code and output of `status` with these flags.
+/// Runs `status` with `flags`. Returns its exit code, standard output and standard error.
 fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
     let output = cluster.cli(&[&["status"], flags].concat());
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -63,7 +63,7 @@ async fn a_watch_ends_with_its_last_state_and_the_code_for_it() {
         }
         while !line.contains(wanted) {
             line.clear();
-            assert!(lines.read_line(&mut line).unwrap() > 0, "the output ended");
+            assert!(lines.read_line(&mut line).unwrap() > 0, "unexpected end of output");
         }
         kill_process(Pid::from_child(&child), signal).unwrap();
         let mut rest = String::new();

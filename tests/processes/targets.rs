@@ -1,5 +1,5 @@
-//! Input and output files of commands, with real processes: devices, pipes, links, full disks,
-//! paused readers.
+//! Input and output files of commands, with real processes: devices, pipes, symlinks, full disks
+//! and stalled readers.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{Read, Write};
@@ -19,7 +19,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
     command
 }
 
-/// Runs a line in a shell, where `quicraft` is the program.
+/// Runs a line in bash, where `quicraft` calls the binary under test.
 fn shell(cluster: &Cluster, line: &str) -> Output {
     let mut command = Command::new("bash");
     without_variables(&mut command);
@@ -50,7 +50,7 @@ async fn fill(client: &Client, count: usize, bytes: usize) {
 }
 
 async fn end_of(mut child: Child) -> Output {
-    until("the end of a process", async || child.try_wait().unwrap()).await;
+    until("the process exits", async || child.try_wait().unwrap()).await;
     child.wait_with_output().unwrap()
 }
 
@@ -96,12 +96,12 @@ async fn an_existing_file_is_safe_until_the_new_one_is_complete() {
     let nobody = ["--endpoints", "127.0.0.1:1", "--timeout", "300ms"];
     for args in [&["export", "old"][..], &["snapshot", "save", "old"]] {
         fs::write(cluster.path("old"), "old").unwrap();
-        // Refused before any request to the cluster.
+        // The command fails before it sends any request to the cluster.
         let refused = cluster.cli(&[args, &nobody].concat());
         assert!(ended(&refused, 2).contains("--overwrite"));
         let overwrite = [args, &["--overwrite"]].concat();
         ended(&cluster.cli(&[&overwrite[..], &nobody].concat()), 3);
-        // A limit on the length of files acts like a full disk.
+        // A file size limit simulates a full disk.
         let line = format!("trap '' XFSZ; ulimit -f 8; {QUICRAFT} {}", overwrite.join(" "));
         let text = ended(&shell(&cluster, &line), 2);
         assert!(text.contains("cannot write old: File too large"), "{text}");
@@ -115,7 +115,7 @@ async fn an_existing_file_is_safe_until_the_new_one_is_complete() {
 #[tokio::test]
 async fn overlapping_saves_do_not_touch_each_other_and_nothing_is_left_of_one_that_is_ended() {
     let cluster = Cluster::start_with(1, "transfer_rate = \"2MiB\"").await;
-    // A save takes five seconds, so that a busy machine interrupts it in the middle.
+    // A save takes five seconds, so that even a busy machine can interrupt it midway.
     fill(&cluster.client().await, 200, 50_000).await;
     let (out, about_to) = (cluster.path("out"), ["snapshot", "save", "out/x", "--overwrite"]);
     fs::create_dir(&out).unwrap();
@@ -129,9 +129,9 @@ async fn overlapping_saves_do_not_touch_each_other_and_nothing_is_left_of_one_th
     for signal in signals.into_iter().filter(|&signal| !is_ignored(signal)) {
         let mut tries = 0;
         while let Some(code) = end_in_the_middle(&cluster, signal).await {
-            // This test was held up for longer than the save took.
+            // The save finished before the signal arrived, because this test was delayed.
             tries += 1;
-            assert!(code == 0 && tries < 5, "{signal:?} does not end a save: {code}");
+            assert!(code == 0 && tries < 5, "{signal:?} did not stop the save: {code}");
             fs::remove_file(out.join("y")).unwrap();
         }
         assert_eq!(names(&out), ["x", "x.tmp"]);
@@ -139,20 +139,20 @@ async fn overlapping_saves_do_not_touch_each_other_and_nothing_is_left_of_one_th
     assert_eq!(fs::read(out.join("x.tmp")).unwrap(), b"a user's own");
 }
 
-/// Whether this process ignores a signal, and so do the programs that it starts. Shells make the
-/// programs that they run in the background ignore some.
+/// Whether this process, and therefore its children, ignores `signal`. Shells make background jobs
+/// ignore some signals.
 fn is_ignored(signal: Signal) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
     u64::from_str_radix(mask.trim(), 16).unwrap() >> (signal.as_raw() - 1) & 1 == 1
 }
 
-/// Begins a save and sends it a signal in the middle. Returns its exit code, if it has one.
+/// Starts a save and sends it `signal` midway. Returns its exit code, or `None` if it was killed.
 async fn end_in_the_middle(cluster: &Cluster, signal: Signal) -> Option<i32> {
     let save = command(cluster, &["snapshot", "save", "out/y"]).spawn().unwrap();
     let open = format!("/proc/{}/fd", save.id());
-    // The unfinished file grows.
-    until("the middle of a save", async || {
+    // Wait until the incomplete output file has grown.
+    until("a partially written backup", async || {
         let mut files = fs::read_dir(&open).unwrap().flatten();
         let is_new = |about: Metadata| about.is_file() && about.len() > 100_000;
         files.any(|file| fs::metadata(file.path()).is_ok_and(is_new)).then_some(())
@@ -171,7 +171,7 @@ async fn what_only_reads_follows_links_and_needs_no_right_to_write() {
     symlink("real.snap", cluster.path("link.snap")).unwrap();
     ended(&cluster.cli(&["snapshot", "inspect", "link.snap"]), 0);
     cluster.term(0).await;
-    // Every file of this copy is a link, and no file can be made beside them.
+    // Make a copy of the WAL directory that has only symlinks and no `LOCK` file.
     fs::create_dir_all(cluster.path("copy/wal")).unwrap();
     for name in names(&cluster.path("data/n1/wal")) {
         let real = cluster.path("data/n1/wal").join(&name);
@@ -185,7 +185,7 @@ async fn what_only_reads_follows_links_and_needs_no_right_to_write() {
     assert!(!cluster.path("copy/wal/LOCK").exists());
     let restore = ["snapshot", "restore", "link.snap", "--config", "n1.toml", "--data", "new"];
     let text = ended(&cluster.cli(&restore), 4);
-    assert!(text.contains("new authority"), "the file was read: {text}");
+    assert!(text.contains("new authority"), "the backup should have been read: {text}");
 }
 
 #[tokio::test]
@@ -205,7 +205,7 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
     ];
     for (number, (bad, reason)) in bads.into_iter().enumerate() {
         let before: String = (0..300).map(|line| good(&format!("{number} {line}"))).collect();
-        // Windows editors write both.
+        // Windows editors write a byte order mark and CRLF line endings.
         let before = format!("\u{feff}{}", before.replace('\n', "\r\n"));
         fs::write(cluster.path("x.json"), [before.as_bytes(), bad, good("z").as_bytes()].concat())
             .unwrap();
@@ -256,7 +256,7 @@ async fn full_output_is_told_apart_from_a_change_that_was_not_made() {
 async fn a_scan_whose_reader_rests_goes_on_also_when_its_node_was_away_meanwhile() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    // More than all buffers on the way can hold.
+    // Write more than all the buffers between the node and the reader can hold.
     fill(&client, 60, 50_000).await;
     let mut scan = command(&cluster, &["scan", "--timeout", "30s"]).spawn().unwrap();
     let mut out = scan.stdout.take().unwrap();
@@ -285,8 +285,8 @@ async fn an_import_waits_for_a_source_that_rests() {
     let mut stdin = import.stdin.take().unwrap();
     for key in ["a", "b"] {
         writeln!(stdin, "{{\"key\": \"{key}\", \"value\": \"\"}}").unwrap();
-        // Written although no further line arrives.
-        until("the line", async || client.get(key).await.unwrap()).await;
+        // The key is written without waiting for more input.
+        until("the line is imported", async || client.get(key).await.unwrap()).await;
     }
     drop(stdin);
     ended(&end_of(import).await, 0);

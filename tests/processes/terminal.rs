@@ -1,16 +1,16 @@
-//! What a person at a terminal sees. `script` gives the commands one, of 80 columns.
+//! Command output on a terminal. `script` provides a terminal that is 80 columns wide.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
 use crate::harness::{Cluster, QUICRAFT, without_variables};
 
-/// What a line shows on a terminal, standard error included, and its exit code.
+/// Runs a command on a terminal. Returns its output, including standard error, and its exit code.
 fn shown(cluster: &Cluster, line: &str) -> (String, i32) {
     shown_typing(cluster, line, "")
 }
 
-/// The same while somebody types this.
+/// Runs a command on a terminal with `typed` as keyboard input. Returns its output and exit code.
 fn shown_typing(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
     let mut command = Command::new("script");
     without_variables(&mut command);
@@ -18,12 +18,12 @@ fn shown_typing(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
     command.current_dir(cluster.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    // At the end of its input, `script` would type an end of file.
+    // Keep the input open, because `script` would forward its end as an EOF character.
     let mut input = child.stdin.take().unwrap();
     input.write_all(typed.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();
     drop(input);
-    let text = String::from_utf8(output.stdout).expect("a terminal gets text");
+    let text = String::from_utf8(output.stdout).expect("terminal output should be UTF-8");
     (text.replace("\r\n", "\n"), output.status.code().unwrap())
 }
 
@@ -53,7 +53,7 @@ async fn no_byte_of_the_data_commands_a_terminal() {
         assert!(!text.is_empty() && text.chars().all(is_shown), "{line}: {text:?}");
     }
     assert!(shown(&cluster, "ls").0.contains("plain\t\\xff\\x00\\x1b[2J\\x07\\xc2\\x9b\n"));
-    // Into a pipe all of it goes as it is.
+    // Output to a pipe is not escaped.
     let piped = cluster.cli(&["ls", "--prefix", "plain"]).stdout;
     assert_eq!(piped, [b"plain\t", &value[..], b"\n"].concat());
     assert_eq!(cluster.cli(&["get", "plain"]).stdout, value);

@@ -1,5 +1,5 @@
-//! Machines that join by tokens, as `docs/machines.md` says. Each has a directory, and an address
-//! of this machine alone.
+//! Setting up a cluster with join tokens, as described in `docs/machines.md`. Each simulated
+//! machine has its own directory and loopback address.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -15,20 +15,20 @@ use crate::networks::Networks;
 
 const PAGE: &str = include_str!("../../docs/machines.md");
 
-/// Machines, from 1 on.
+/// A set of simulated machines, numbered from 1.
 pub(crate) struct Machines {
     dir: tempfile::TempDir,
-    /// The beginning of their addresses.
+    /// The first three octets of the machines' IPv4 addresses.
     pub(crate) net: String,
-    /// The networks of machines that are apart.
+    /// The machines' network namespaces, or `None` if they use loopback addresses.
     apart: Option<Networks>,
 }
 
-/// A node that ends with the test, and shows its log if that fails.
+/// A node process that is killed on drop. Its logs are printed if the test fails.
 pub(crate) struct Node {
     pub(crate) process: Child,
     pub(crate) dir: PathBuf,
-    /// The command for the next machine.
+    /// The join command that the node printed for the next machine.
     pub(crate) next: String,
 }
 
@@ -45,21 +45,21 @@ impl Drop for Node {
 
 impl Machines {
     pub(crate) fn new() -> Machines {
-        // Apart from those of other tests.
+        // Use a loopback subnet that differs from those of other tests.
         let net = format!("127.{}.{}", 64 + std::process::id() % 128, number_of_test());
         Machines { dir: tempfile::tempdir().unwrap(), net, apart: None }
     }
 
-    /// So many machines, each with a network of its own and the address that the page names.
+    /// Creates `count` machines in separate network namespaces, with the manual's addresses.
     ///
     /// # Errors
-    /// Why this machine cannot have them.
+    /// Fails if the namespaces cannot be created, for example without root privileges.
     pub(crate) fn apart(count: usize) -> Result<Machines, String> {
         let (net, apart) = ("10.0.0".to_owned(), Networks::join(count, "10.0.0")?);
         Ok(Machines { net, apart: Some(apart), ..Machines::new() })
     }
 
-    /// What stands before a command that runs on this machine.
+    /// Returns the command prefix that runs a command on machine `number`.
     pub(crate) fn on(&self, number: usize) -> String {
         self.apart.as_ref().map_or_else(String::new, |networks| networks.inside(number))
     }
@@ -70,15 +70,15 @@ impl Machines {
         dir
     }
 
-    /// Runs a node's command until it prints the one for the next machine.
+    /// Starts a node and waits until it prints the join command for the next machine.
     pub(crate) fn start(&self, number: usize, line: &str) -> Node {
         let dir = self.machine(number);
         let mut line = line.replace("10.0.0", &self.net);
         if !line.contains("--host") && self.apart.is_none() {
-            // From this machine all others are reached from one address.
+            // Set the host explicitly, because all loopback connections share one source address.
             line += &format!(" --host {}.{number}", self.net);
         }
-        // Small files: preallocation of the default takes long on a slow disk.
+        // Use small segments, because preallocating the default size is slow on some disks.
         let mut command = shell(&dir, &format!("exec {}{line} --segment 4MiB", self.on(number)));
         let log = fs::File::options().create(true).append(true).open(dir.join("log")).unwrap();
         let mut process = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
@@ -86,14 +86,14 @@ impl Machines {
         let mut node = Node { process, dir, next: String::new() };
         let (sender, printed) = sync_channel(1);
         thread::spawn(move || sender.send(output.lines().next()));
-        let next = printed.recv_timeout(PATIENCE).expect("it prints a command in time");
+        let next = printed.recv_timeout(PATIENCE).expect("the node should print a join command");
         node.next = next.and_then(Result::ok).unwrap_or_default();
         assert!(node.next.starts_with("quicraft node --join "), "machine {number}: {}", node.next);
         node
     }
 }
 
-/// A number for the addresses of one test.
+/// Hashes the name of the current test to the third octet of its loopback subnet.
 fn number_of_test() -> u8 {
     let name = std::thread::current().name().unwrap_or_default().to_owned();
     name.bytes().fold(1, |sum: u8, byte| sum.wrapping_mul(31).wrapping_add(byte))
@@ -103,7 +103,7 @@ pub(crate) fn voters(list: &str) -> usize {
     list.lines().filter(|line| line.contains("voter") || line.contains("leader")).count()
 }
 
-/// The text of a token in a command.
+/// Returns the join token in a command line, which is its last word.
 fn token(line: &str) -> &str {
     line.split(' ').next_back().unwrap()
 }
@@ -120,12 +120,12 @@ fn three_commands_make_a_cluster_and_a_fourth_lets_a_client_in() {
     run_until(&home, "quicraft member list", |list| voters(list) == 3);
     run_until(&home, "quicraft put greeting hello", |_| true);
 
-    // A token counts once.
+    // A join token is single-use.
     let (joined, output) =
         run(&machines.machine(4), &format!("{} --host {}.4", first.next, machines.net));
     assert!(!joined && output.contains("another machine has used the token"), "{output}");
 
-    // The same command starts the node again, also after a crash.
+    // Running the original join command again restarts the node, even after a crash.
     third.process.kill().unwrap();
     third.process.wait().unwrap();
     let line = format!("exec {} --host {}.3", second.next, machines.net);
@@ -136,7 +136,7 @@ fn three_commands_make_a_cluster_and_a_fourth_lets_a_client_in() {
     let (made, line) = run(&home, "quicraft token client app --role readonly 2>/dev/null");
     assert!(made && line.starts_with("quicraft login "), "{line}");
     let laptop = machines.machine(9);
-    // Any node takes it.
+    // Any node accepts the token.
     let (done, output) = run(&laptop, &line.replace(".1:7001", ".2:7001"));
     assert!(done && output.starts_with("certs/app.crt\n"), "{output}");
     assert_eq!(run_until(&laptop, "quicraft get greeting --name app", |_| true), "hello");
@@ -159,7 +159,7 @@ fn a_wrong_token_changes_nothing_and_says_why() {
     let good = token(&first.next);
     let join = |token: &str| first.next.replace(good, token);
     refused(&other, &join(&good[..20]), "this is no token");
-    // Another secret, and the token of another cluster.
+    // Try a token with a wrong secret, then a token from another cluster.
     let secret = format!("qcj_{}{}", "0".repeat(32), &good[36..]);
     refused(&other, &join(&secret), "does not know the token");
     let pin = format!("{}{}", &good[..36], "0".repeat(32));
@@ -172,11 +172,11 @@ fn a_wrong_token_changes_nothing_and_says_why() {
     let (_, line) = run(&home, "quicraft token client 2>/dev/null");
     refused(&other, &join(token(line.trim())), "is for a client");
     refused(&other, "quicraft node --new", "--host");
-    // The token still counts.
+    // The failed attempts have not consumed the token.
     machines.start(2, &first.next);
 }
 
-/// The configuration of the first machine names no other node.
+/// The first machine's configuration lists no peers, so it must find them in its own data.
 #[test]
 fn the_first_machine_mends_its_log_from_those_that_joined() {
     let machines = Machines::new();
@@ -235,7 +235,7 @@ fn data_of_another_node_is_not_taken_for_a_new_cluster() {
     assert!(!begun && output.contains("holds a node already"), "{output}");
 }
 
-/// As the page says, on machines that reach each other by a network alone.
+/// Follows `docs/machines.md` on machines that are isolated in separate network namespaces.
 #[test]
 #[ignore = "privileged: needs root to create network namespaces"]
 fn machines_with_networks_of_their_own_join_are_replaced_and_leave() {
@@ -262,7 +262,7 @@ fn machines_with_networks_of_their_own_join_are_replaced_and_leave() {
     let mut fourth = machines.start(4, line.trim());
     has_voters(4);
 
-    // The second machine is lost with all its files, and another one comes in its place.
+    // The second machine is lost with all its files, and a new machine replaces it.
     let name = member_at(2);
     drop(second);
     fs::remove_dir_all(machines.machine(2)).unwrap();
@@ -273,7 +273,7 @@ fn machines_with_networks_of_their_own_join_are_replaced_and_leave() {
 
     let name = member_at(4);
     run_until(&home, &on_first(&format!("quicraft member remove {name}")), |_| true);
-    assert!(!fourth.process.wait().unwrap().success(), "a removed node ends");
+    assert!(!fourth.process.wait().unwrap().success(), "a removed node should exit with an error");
     has_voters(3);
 
     let (_, line) = run(&home, &on_first("quicraft token client app 2>/dev/null"));

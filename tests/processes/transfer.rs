@@ -1,18 +1,18 @@
-//! Snapshots on their way to a follower that lags. After a broken connection only the rest is sent,
-//! and a kill loses nothing.
+//! Snapshot transfer to a lagging follower. A transfer resumes after a broken connection, and
+//! killing either side loses no data.
 
 use std::fs;
 
 use crate::harness::{Cluster, until};
 use quicraft::client::Client;
 
-/// A snapshot of 2 MB takes about four seconds.
+/// Settings under which transferring a 2 MB snapshot takes about four seconds.
 const SLOW: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\ntransfer_rate = \
     \"512KiB\"\nhistory_revisions = 1";
 const KEYS: u64 = 500;
 
-/// Three nodes. One lacks entries that only the others' snapshots have. It runs again, and has
-/// received a part.
+/// Starts three nodes and waits until a lagging follower has received part of a snapshot. Returns
+/// the cluster, a client and the index of that follower.
 async fn in_transfer() -> (Cluster, Client, usize) {
     let mut cluster = Cluster::start_with(3, SLOW).await;
     let client = cluster.client().await;
@@ -23,7 +23,7 @@ async fn in_transfer() -> (Cluster, Client, usize) {
     for number in 0..KEYS {
         client.put(format!("key {number}"), vec![number as u8; 4096]).await.unwrap();
     }
-    until("snapshots at the others", async || {
+    until("snapshots on the other nodes", async || {
         let all = cluster.statuses().await;
         let done = all.iter().filter(|status| status.snapshot_index > missing + KEYS / 2).count();
         (done == 2).then_some(())
@@ -36,7 +36,7 @@ async fn in_transfer() -> (Cluster, Client, usize) {
 
 async fn some_arrived(cluster: &Cluster, behind: usize) {
     let path = cluster.path(&format!("data/n{}/snapshots/incoming.values.tmp", behind + 1));
-    until("a part of the snapshot", async || {
+    until("part of the snapshot arrives", async || {
         let bytes = fs::metadata(&path).map_or(0, |file| file.len());
         (bytes > 200_000).then_some(())
     })
@@ -56,14 +56,14 @@ async fn assert_all_there(mut cluster: Cluster, client: &Client, behind: usize) 
 async fn a_transfer_goes_on_where_its_connection_broke() {
     let (mut cluster, client, behind) = in_transfer().await;
     let sender = cluster.leader().await;
-    // The lost transfer is no sign, because a warning about an earlier one may stand for it.
+    // Wait for the lost peer to be logged: the failed-transfer warning may be rate-limited.
     let given_up = || cluster.log(sender).matches(&format!("lost n{}", behind + 1)).count();
     let before = given_up();
     cluster.halt(behind).await;
-    until("the sender has given up", async || (given_up() > before).then_some(())).await;
+    until("the sender loses the connection", async || (given_up() > before).then_some(())).await;
     cluster.resume(behind);
-    until("it goes on", async || {
-        // After an election, another leader begins with a snapshot of its own.
+    until("the transfer resumes", async || {
+        // After an election, the new leader starts over with its own snapshot.
         let is_other = cluster.leader_now().await.is_some_and(|leader| leader != sender);
         (is_other || cluster.log(behind).contains("goes on with the snapshot")).then_some(())
     })
@@ -76,11 +76,11 @@ async fn a_kill_of_either_side_during_a_transfer_loses_nothing() {
     let (mut cluster, client, behind) = in_transfer().await;
     cluster.kill9(behind);
     cluster.spawn(behind);
-    // The keys came before the values, and are not sent again, unless the disk is short of room.
+    // The keys arrived before the values and are not sent again, unless disk space is low.
     let disk = rustix::fs::statvfs(cluster.path("")).unwrap();
     if disk.f_bavail * disk.f_frsize > 9 << 30 {
         let goes_on = async || cluster.log(behind).contains("bytes are here").then_some(());
-        until("it goes on", goes_on).await;
+        until("the transfer resumes", goes_on).await;
     }
     some_arrived(&cluster, behind).await;
     let leader = cluster.leader().await;

@@ -1,5 +1,5 @@
-//! Programs that speak other versions of the protocol, played by the test: newer and older ones,
-//! nodes and clients, on both ends of a connection.
+//! Protocol version negotiation. The tests simulate newer and older nodes and clients, on both ends
+//! of a connection.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const NEWER: Versions = Versions { min: VERSIONS.max + 1, max: VERSIONS.max + 2 
 const OLDER: Versions = Versions { min: 0, max: VERSIONS.min - 1 };
 const BOTH: Versions = Versions { min: VERSIONS.min, max: VERSIONS.max + 5 };
 
-/// A greeting's first bytes and, in the place of this version's empty tail, a long one.
+/// Encodes a hello message with a long extension tail, which is empty in the current version.
 fn greeting(versions: Versions, fields: &[u8]) -> Vec<u8> {
     let mut bytes = versions.to_bytes();
     bytes.extend(fields);
@@ -32,7 +32,7 @@ fn greeting(versions: Versions, fields: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The greeting of a node that looks for any, to ask it for the members.
+/// Encodes the hello of a node that contacts an arbitrary peer to request the member list.
 fn node_greeting(versions: Versions) -> Vec<u8> {
     let hello = PeerHello {
         versions,
@@ -48,7 +48,7 @@ fn node_greeting(versions: Versions) -> Vec<u8> {
     };
     let mut bytes = Vec::new();
     encode(&hello, &mut bytes);
-    // Without the versions and the empty tail.
+    // Strip the version range and the empty tail.
     let fields = &bytes[versions.to_bytes().len()..bytes.len() - 1];
     greeting(versions, fields)
 }
@@ -59,7 +59,7 @@ async fn greet_as_node(connection: &Connection, versions: Versions, then: &[u8])
     stream.write_all(&bytes).await.unwrap();
 }
 
-/// Waits for the refusal, whose form is the same in all versions.
+/// Waits for a version-mismatch close, whose format is the same in all protocol versions.
 async fn refusal(connection: &Connection) {
     let closed = timeout(Duration::from_secs(5), connection.closed()).await.unwrap();
     let ConnectionError::ApplicationClosed(closed) = closed else { panic!("{closed}") };
@@ -77,7 +77,7 @@ async fn a_greeting_of_a_later_version_is_understood_if_both_have_one_in_common(
     let client = connect(&cluster, 0, PortKind::Client, "client").await;
     let answers = say(&client, &frame(FrameKind::Hello, &greeting(BOTH, &[]))).await;
     let Reply::Hello(hello) = decode(&answers[0].body, "reply").unwrap() else {
-        panic!("another answer");
+        panic!("expected a hello reply");
     };
     assert_eq!(hello.version, VERSIONS.max);
 
@@ -97,7 +97,7 @@ async fn who_speaks_no_common_version_is_told_so_and_logged_once() {
             say(&client, &frame(FrameKind::Hello, &greeting(versions, b"fields of later"))).await;
             refusal(&client).await;
             let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
-            // What follows the greeting is no frame here.
+            // The bytes after the hello are not a valid frame in this version.
             greet_as_node(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
             refusal(&node).await;
         }
@@ -112,8 +112,8 @@ async fn who_speaks_no_common_version_is_told_so_and_logged_once() {
     serves(&cluster, "after").await;
 }
 
-/// Plays a node that refuses everybody, for as long as the program runs: on a thread of its own,
-/// since a test waits for the processes that it starts.
+/// Simulates a newer node that rejects every connection until the test binary exits. It runs on a
+/// separate thread, because the test blocks while it waits for subprocesses.
 fn refuse_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
     let address = address.parse().unwrap();
@@ -125,7 +125,7 @@ fn refuse_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
         ready.send(()).unwrap();
         while let Some(incoming) = endpoint.accept().await {
             tokio::spawn(async move {
-                // Who gives up a handshake tries again.
+                // Ignore an abandoned handshake: the other side will retry.
                 let Ok((connection, _)) = quic::accept(incoming).await else { return };
                 let reason = [NEWER.to_bytes(), b" and more".to_vec()].concat();
                 connection.close(Closing::OtherVersions.into(), &reason);
@@ -152,7 +152,7 @@ async fn a_node_and_a_client_that_are_refused_say_which_versions_both_speak() {
     );
     until("the log line", async || cluster.log(0).contains(&line).then_some(())).await;
     serves(&cluster, "meanwhile").await;
-    // Once as "cannot reach", once as "lost": it is dialled several times a second.
+    // The node is redialed several times per second, but the mismatch is logged at most twice.
     assert!(count(&cluster, &line) <= 2, "{}", cluster.log(0));
 
     refuse_all(&cluster, "n3", PortKind::Client, &client);
@@ -164,7 +164,7 @@ async fn a_node_and_a_client_that_are_refused_say_which_versions_both_speak() {
     );
     assert!(said.contains(&expected) && said.lines().count() == 1, "{said}");
     assert_eq!(output.status.code(), Some(4));
-    // The others still serve a client that meets this node first.
+    // A client that contacts the incompatible node first falls back to the other nodes.
     let both = format!("{client},{}", cluster.endpoint(0));
     assert!(
         cluster.cli(&["--timeout", "30s", "--endpoints", &both, "get", "before"]).status.success()

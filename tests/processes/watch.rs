@@ -1,5 +1,5 @@
-//! Watches on real processes: nodes that are killed, restarted and overtaken by a snapshot, and
-//! `quicraft watch` as people use it.
+//! Watches on real processes: across kills, restarts and snapshot installation, and through the
+//! `quicraft watch` command.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,14 +16,14 @@ use tokio::time::timeout;
 use crate::harness::{Cluster, QUICRAFT, until, without_variables};
 
 const WATCHERS: u64 = 20;
-/// The logs are cut soon, so a node that was away needs a snapshot.
+/// Settings that compact the Raft log early, so that a node that was down needs a snapshot.
 const SHORT_LOGS: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
 const PATIENCE: Duration = Duration::from_secs(120);
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Follows all changes up to that of the key `end`. Checks that no revision is missing, doubled or
-/// divided, and returns the rows that the changes lead to.
+/// Consumes a watch until the key `end` changes. Checks that no revision is missing, duplicated or
+/// split, and returns the resulting rows.
 async fn follow(watch: Watch) -> Result<Rows, Error> {
     let (mut rows, mut newest) = (Rows::new(), 1);
     let mut changes = watch.since(2).start().await?;
@@ -46,7 +46,7 @@ async fn follow(watch: Watch) -> Result<Rows, Error> {
     }
 }
 
-/// Writes until it is told to end.
+/// Writes until the task is aborted.
 async fn write(client: Client) {
     for number in 0_u64.. {
         let (place, value) = (number % 50, vec![number as u8; 16_000]);
@@ -58,7 +58,7 @@ async fn write(client: Client) {
             1 => client.delete(format!("one/{}", place + 1)).await.map(|_| ()),
             _ => client.put(format!("one/{place}"), &value).await.map(|_| ()),
         };
-        // The cluster may be down for longer than a write waits.
+        // A write may time out while the cluster is down.
         assert!(written.as_ref().err().is_none_or(|error| !error.outcome_known()), "{written:?}");
     }
 }
@@ -69,7 +69,7 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     let mut watchers = JoinSet::new();
     for number in 0..WATCHERS {
         let watch = cluster.client().await.watch(prefix(""));
-        // Some ask the leader, some any node, and some stay with one.
+        // Mix watches on the leader, on any node, and on one specific node.
         watchers.spawn(follow(match number % 5 {
             0 => watch,
             1 => watch.local(None),
@@ -92,7 +92,7 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     let missing = all.iter().map(|status| status.last_log_index).max().unwrap();
     cluster.kill9(behind);
     cluster.until_inactive(behind).await;
-    until("snapshots at the others", async || {
+    until("snapshots on the other nodes", async || {
         let all = cluster.statuses().await;
         let newer = all.iter().filter(|status| status.snapshot_index > missing + 50);
         (newer.count() == 2).then_some(())
@@ -114,19 +114,19 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     while let Some(row) = stream.next().await.unwrap() {
         rows.insert(row.key.to_vec(), row.value.to_vec());
     }
-    while let Some(seen) = timeout(PATIENCE, watchers.join_next()).await.expect("all get there") {
-        assert!(seen.unwrap().unwrap() == rows, "the changes lead to other rows");
+    while let Some(seen) = timeout(PATIENCE, watchers.join_next()).await.expect("a watch stalled") {
+        assert!(seen.unwrap().unwrap() == rows, "the watched changes do not match the scan");
     }
 }
 
-/// `quicraft watch`, and the lines that it prints.
+/// A running `quicraft watch` process and its output lines.
 struct Watching {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl Watching {
-    /// A watch from the beginning of the history on.
+    /// Starts a watch from the first revision in the history.
     fn start(cluster: &Cluster, words: &[&str]) -> Watching {
         let mut command = Command::new(QUICRAFT);
         without_variables(&mut command);
@@ -143,12 +143,12 @@ impl Watching {
             None => {
                 let mut errors = String::new();
                 self.child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
-                panic!("the watch has ended: {errors}");
+                panic!("the watch exited: {errors}");
             }
         }
     }
 
-    /// Ends it with Ctrl-C. Returns its exit code and its messages.
+    /// Stops the watch with SIGINT. Returns its exit code and standard error.
     fn end(self) -> (Option<i32>, String) {
         kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
         let output = self.child.wait_with_output().unwrap();
@@ -166,7 +166,7 @@ async fn a_watch_prints_a_line_for_each_change_through_a_restart() {
     client.put("b", "x").await.unwrap();
     client.put("a", "2").await.unwrap();
     assert_eq!([all.next(), all.next()], ["2\tput\ta\t1\\n", "4\tput\ta\t2\t1\\n"]);
-    // Both have begun before the restart. A watch whose node does not listen yet ends at once.
+    // Make sure both watches have started: a watch that cannot connect initially exits immediately.
     let first = json.next();
     cluster.kill9(0);
     cluster.spawn(0);
@@ -234,7 +234,7 @@ async fn a_watch_behind_the_history_says_so_once_and_one_without_a_reader_ends()
     }
 }
 
-/// Changes of some keys, as lines of `quicraft watch` without the revisions.
+/// Strips the revision column from `quicraft watch` output lines.
 fn short(lines: &[String]) -> Vec<&str> {
     lines.iter().map(|line| line.split_once('\t').unwrap().1).collect()
 }
@@ -250,7 +250,7 @@ async fn a_gap_is_closed_by_what_the_missing_changes_have_led_to() {
     client.compact(client.put("other", "").await.unwrap()).await.unwrap();
     client.put("a/new", "3").await.unwrap();
 
-    // A watch from the beginning knows none of the keys, one from revision 3 on the first one.
+    // The watch starts before all keys were written, so it resynchronizes every existing key.
     let mut all = Watching::start(&cluster, &["--prefix", "a/"]);
     let lines = [all.next(), all.next(), all.next()];
     assert_eq!(lines, ["2\tput\ta/old\t1", "4\tput\ta/new\t2", "8\tput\ta/new\t3"]);
@@ -310,7 +310,7 @@ async fn a_slow_watcher_hears_of_keys_that_were_removed_in_a_gap() {
     };
     let both = [b"k/gone".to_vec(), b"k/left".to_vec()];
     assert_eq!(follow("k/left").await, (0, both.to_vec()));
-    // More than a connection holds for a client that reads nothing.
+    // Write more than the connection can buffer for a client that is not reading.
     for _ in 0..40 {
         client.put("k/long", vec![b'v'; 2 << 20]).await.unwrap();
     }
@@ -331,14 +331,14 @@ async fn a_change_waits_until_its_command_can_be_started() {
     let mut command = Command::new(QUICRAFT);
     without_variables(&mut command);
     command.args(["watch", "a", "--rev", "2", "--", "./hook"]).current_dir(cluster.path(""));
-    // Its values need no directory for files.
+    // Passing a value to the command does not need a temporary directory.
     command.env("TMPDIR", "/nowhere").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
     let mut errors = BufReader::new(child.stderr.take().unwrap()).lines();
     let error = errors.next().unwrap().unwrap();
     assert!(error.starts_with("revision 2: cannot start ./hook: "), "{error}");
     assert!(error.ends_with(": trying again"), "{error}");
-    // The first run reads nothing.
+    // The first run of the hook does not read its standard input.
     let script = "#!/bin/sh\n[ $WATCH_REVISION = 2 ] || cat\necho \" $WATCH_REVISION\"\n";
     fs::write(cluster.path("new"), script).unwrap();
     fs::set_permissions(cluster.path("new"), fs::Permissions::from_mode(0o755)).unwrap();

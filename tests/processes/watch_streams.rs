@@ -1,5 +1,5 @@
-//! Watches as raw frames, each on a stream of its own: what they report, bad input, very many of
-//! them, and a client that reads nothing.
+//! Watches at the frame level, one per stream: reported changes, invalid requests, very many
+//! watches, and a client that does not read.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use tokio::time::timeout;
 use crate::harness::{Cluster, until};
 use crate::wire::{connect, frame, say};
 
-/// The stream of a watch.
+/// The receiving side of a watch's QUIC stream.
 struct Watching {
     reader: FrameReader,
-    /// Frames that have arrived, the next one last.
+    /// Received frames in reverse order, so that `pop` returns the next one.
     frames: Vec<Frame>,
 }
 
@@ -31,12 +31,12 @@ impl Watching {
         let mut body = Vec::new();
         encode(watch, &mut body);
         send.write_all(&frame(FrameKind::Watch, &body)).await.unwrap();
-        // Nothing more is asked here.
+        // No further requests are sent on this stream.
         send.finish().unwrap();
         Watching { reader: FrameReader::new(receive, 1 << 26), frames: Vec::new() }
     }
 
-    /// A watch that was confirmed, and the first revision that it reports.
+    /// Opens a watch and waits for its confirmation. Returns the stream and its start revision.
     async fn begin(connection: &Connection, watch: &Watch<'_>) -> (Watching, u64) {
         let mut watching = Watching::open(connection, watch).await;
         let first = watching.next().await.unwrap();
@@ -46,33 +46,33 @@ impl Watching {
         }
     }
 
-    /// The next frame; `None` at the end of the stream.
+    /// Returns the next frame, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Frame> {
         if self.frames.is_empty() {
             let read = self.reader.read_batch(&mut self.frames);
-            timeout(Duration::from_secs(60), read).await.expect("an answer").unwrap();
+            timeout(Duration::from_secs(60), read).await.expect("no response").unwrap();
             self.frames.reverse();
         }
         self.frames.pop()
     }
 
-    /// The refusal that ends it.
+    /// Skips to the `Refusal` that ends the stream, and returns it.
     async fn refusal(&mut self) -> Refusal {
         loop {
-            let frame = self.next().await.expect("a refusal");
+            let frame = self.next().await.expect("the stream ended without a refusal");
             if let Reply::Refused(refusal) = decode(&frame.body, "reply").unwrap() {
-                assert!(self.next().await.is_none(), "something follows");
+                assert!(self.next().await.is_none(), "a frame follows the refusal");
                 return refusal;
             }
         }
     }
 
-    /// The changes up to this revision, one line for each, with a bar after each answer that has
-    /// some.
+    /// Formats the changes up to revision `last` as `revision:key=value`, with a `|` after each
+    /// complete, non-empty response.
     async fn changes(&mut self, last: u64) -> String {
         let mut lines = String::new();
         loop {
-            let frame = self.next().await.expect("the watch goes on");
+            let frame = self.next().await.expect("the watch ended early");
             let Reply::Changes { until, goes_on, changes } = decode(&frame.body, "reply").unwrap()
             else {
                 panic!("{frame:?}")
@@ -94,7 +94,7 @@ impl Watching {
     }
 }
 
-/// A connection whose first stream, which all short requests share, is there.
+/// Connects to node `i` and opens the first stream, which is reserved for short requests.
 async fn connection(cluster: &Cluster, i: usize) -> Connection {
     let connection = connect(cluster, i, PortKind::Client, "client").await;
     say(&connection, &frame(FrameKind::Status, b"")).await;
@@ -129,7 +129,7 @@ async fn a_watch_reports_what_changes_from_its_beginning_on() {
     assert_eq!(one.changes(third).await.replace("| ", ""), expected);
     assert_eq!(gone.changes(third).await, format!("{third}:b=- | "));
 
-    // From the history, on another node.
+    // Replay the history on another node.
     let second = connection(&cluster, 2).await;
     let (mut again, _) = Watching::begin(&second, &Watch { from: Some(1), ..PLAIN }).await;
     let found = again.changes(third).await;
@@ -162,7 +162,7 @@ async fn a_watch_that_makes_no_sense_is_refused_with_a_reason() {
         let compacted = Refusal::Compacted { oldest: 4 };
         assert_eq!(refusal(&Watch { from: Some(from), ..PLAIN }).await, compacted);
     }
-    // The oldest revision can be watched, and one that is yet to come.
+    // A watch can start at the oldest revision or at a future one.
     let (mut oldest, _) = Watching::begin(&connection, &Watch { from: Some(4), ..PLAIN }).await;
     assert_eq!(oldest.changes(6).await, "4:k=v 5:k=v 6:k=v | ");
     let (mut future, _) = Watching::begin(&connection, &Watch { from: Some(9), ..PLAIN }).await;
@@ -197,7 +197,7 @@ async fn ten_thousand_watches_on_one_connection_hear_each_their_own_key() {
         assert!(heard.starts_with(&format!("{revision}:")), "{heard}");
     }
     drop(watches);
-    until("the end of the watches", async || {
+    until("the watches are closed", async || {
         (client.status(1).await.unwrap().watches == 0).then_some(())
     })
     .await;
@@ -217,9 +217,9 @@ async fn a_watch_that_nobody_reads_holds_up_neither_writes_nor_other_watches() {
         let revision = revision(&client).await;
         assert!(reads.changes(revision).await.len() > value.len());
     }
-    // The node keeps one answer at most, beside what QUIC holds for the client.
+    // The node buffers at most one response, in addition to QUIC's send buffer.
     let held = client.status(1).await.unwrap().doors.reply_bytes;
-    assert!(held < 300_000, "{held} bytes wait");
+    assert!(held < 300_000, "{held} bytes are buffered");
     let last = revision(&client).await;
     let heard = stuck.changes(last).await;
     assert_eq!(heard.matches(":k=").count(), 100);

@@ -1,5 +1,5 @@
-//! Garbage frames from a client with a valid certificate. The client is cut off or refused, and no
-//! other client notices.
+//! Malformed frames from a client or peer with a valid certificate. The node rejects the request or
+//! closes the connection, and other clients are not affected.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use quicraft::quic::{Error, FrameReader, PortKind, client_endpoint, dial};
 use quinn::Connection;
 use tokio::time::timeout;
 
-/// Random numbers that are the same in each run.
+/// A deterministic pseudorandom generator.
 struct Rng(u64);
 
 impl Rng {
@@ -35,7 +35,7 @@ pub(crate) async fn connect(cluster: &Cluster, i: usize, kind: PortKind, who: &s
     };
     let address = address.parse().unwrap();
     let (endpoint, name) = (client_endpoint().unwrap(), format!("n{}", i + 1));
-    // A dial between nodes is given up after a second, and a busy machine may take longer.
+    // Peer handshakes time out after one second, which a busy machine can exceed, so retry.
     until("a connection", async || {
         match dial(&endpoint, address, &name, &credentials, kind).await {
             Err(Error::TimedOut { .. }) => None,
@@ -45,16 +45,16 @@ pub(crate) async fn connect(cluster: &Cluster, i: usize, kind: PortKind, who: &s
     .await
 }
 
-/// Sends bytes on a new stream. Returns the frames that come back until the stream or the
-/// connection ends.
+/// Sends `bytes` on a new stream. Returns the frames received until the stream or the connection
+/// closes.
 pub(crate) async fn say(connection: &Connection, bytes: &[u8]) -> Vec<Frame> {
     let Ok((mut send, receive)) = connection.open_bi().await else { return Vec::new() };
-    // Fails if the other side closes the connection meanwhile, as it may.
+    // The write fails if the node has already closed the connection, which is allowed.
     let _ = send.write_all(bytes).await;
     let _ = send.finish();
     let (mut reader, mut frames) = (FrameReader::new(receive, 1 << 24), Vec::new());
     let read = async { while let Ok(true) = reader.read_batch(&mut frames).await {} };
-    timeout(Duration::from_secs(5), read).await.expect("the node answers or hangs up");
+    timeout(Duration::from_secs(5), read).await.expect("the node should respond or close");
     frames
 }
 
@@ -86,7 +86,7 @@ async fn what_is_no_frame_costs_a_client_its_connection() {
     for bytes in &cases {
         let connection = connect(&cluster, 0, PortKind::Client, "client").await;
         assert_eq!(say(&connection, bytes).await.len(), 0, "{bytes:?}");
-        timeout(Duration::from_secs(5), connection.closed()).await.expect("it is cut off");
+        timeout(Duration::from_secs(5), connection.closed()).await.expect("not disconnected");
     }
     serves(&cluster, "frames").await;
 }
@@ -103,7 +103,7 @@ async fn a_request_that_is_taken_back_half_way_costs_no_other_one() {
         send.reset(0_u32.into()).unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
         let frames = say(&connection, &frame(FrameKind::Status, b"")).await;
-        assert_eq!(frames.len(), 1, "the connection is gone");
+        assert_eq!(frames.len(), 1, "the connection was closed");
     }
 }
 
@@ -129,7 +129,7 @@ async fn what_is_no_request_is_refused_with_a_reason() {
         (FrameKind::Hello, Vec::new()),
     ];
     for kind in [FrameKind::Write, FrameKind::Scan, FrameKind::Get] {
-        // The first byte is far beyond every variant and length: none of these decodes.
+        // The leading bytes exceed every valid variant tag and length, so decoding always fails.
         cases.extend((0..50).map(|i| (kind, [vec![0xFF; 11], rng.bytes(i * 20)].concat())));
     }
     for (kind, body) in cases {
@@ -166,7 +166,7 @@ async fn a_peer_that_sends_garbage_is_cut_off_and_the_others_go_on() {
         let snapshot = frame(FrameKind::Snapshot, &bytes);
         for answer in say(&connection, &snapshot).await {
             let done: SnapshotDone = decode(&answer.body, "done").unwrap();
-            assert!(!done.installed, "garbage is no snapshot");
+            assert!(!done.installed, "garbage was installed as a snapshot");
         }
         connection.close(0_u32.into(), b"");
     }
@@ -184,7 +184,7 @@ async fn a_long_value_does_not_stand_before_short_ones() {
     client.put("short", "s").await.unwrap();
     assert_eq!(client.get("long").await.unwrap().unwrap().bytes, long);
 
-    // As on the first stream of a connection, which all requests share.
+    // Request both keys on the connection's first stream, which all short requests share.
     let connection = connect(&cluster, 0, PortKind::Client, "client").await;
     let get = |key: &[u8]| {
         let mut body = Vec::new();

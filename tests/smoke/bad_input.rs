@@ -1,5 +1,5 @@
-//! Bad input of every kind gets one clear line or a counted refusal, and the cluster goes on
-//! serving.
+//! Invalid input of every kind is rejected, with a single clear error line where a user is
+//! involved, and the cluster stays available.
 
 use std::fs::{self, Permissions};
 use std::net::UdpSocket;
@@ -10,18 +10,18 @@ use std::time::Duration;
 use crate::harness::{Cluster, QUICRAFT, free_ports, make_certs, until};
 use quicraft::client::{Client, Error, ScanRequest, TIMEOUT_MAX};
 
-/// Runs a node that must end by itself because what it was given is wrong, and gives its last line.
+/// Runs a node that must reject its input with exit code 2, and returns its error line.
 fn refused_node(command: Command) -> String {
     ended_node(command, 2)
 }
 
-/// Runs a node that must end by itself with this exit code, and gives its last line.
+/// Runs a node that must exit with `code`, and returns its error line.
 fn ended_node(mut command: Command, code: i32) -> String {
     let output = command.stderr(Stdio::piped()).output().unwrap();
     refusal(&output, code)
 }
 
-/// The last line of a command that must have failed with this code and without a panic.
+/// Checks that a command failed with `code` and did not panic, and returns its error line.
 fn refusal(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
@@ -68,7 +68,7 @@ fn wrong_and_missing_certificates_are_refused_by_name() {
     fs::write(&certificate, "garbage").unwrap();
     assert!(refused_node(cluster.node_command(0)).contains("n1.crt"));
     fs::remove_file(&certificate).unwrap();
-    // Its disk may be mounted late, so a supervisor tries again.
+    // Exit code 1 lets a supervisor retry, because the certificate volume may be mounted late.
     assert!(ended_node(cluster.node_command(0), 1).contains("n1.crt"));
     fs::write(&certificate, of_n1).unwrap();
 
@@ -115,7 +115,7 @@ async fn the_data_of_another_node_or_cluster_is_refused() {
 #[test]
 fn a_full_disk_at_the_start_is_one_clear_line() {
     let cluster = Cluster::prepare(1, "");
-    // A limit on the length of files acts like a full disk: preallocation of the log fails.
+    // A file size limit simulates a full disk: WAL preallocation fails.
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' XFSZ; ulimit -f 8; exec \"$0\" node --config n1.toml", QUICRAFT]);
     command.current_dir(cluster.path("")).stdin(Stdio::null()).stdout(Stdio::null());
@@ -184,10 +184,10 @@ async fn garbage_at_both_ports_changes_nothing() {
             *byte = (state >> 56) as u8;
         }
         if i % 3 == 0 {
-            datagram[0] |= 0xC0; // a long header: looks like the start of a connection
+            datagram[0] |= 0xC0; // QUIC long header, as in the first packet of a connection
         }
         for endpoint in [cluster.endpoint(leader), cluster.peer_endpoint(leader)] {
-            // A full socket buffer equals a lost datagram.
+            // Ignore errors: a full socket buffer is equivalent to a lost datagram.
             let _ = socket.send_to(&datagram, endpoint);
         }
     }

@@ -1,4 +1,4 @@
-//! The commands that people type, against a real node: their output and their exit codes.
+//! Everyday CLI commands against a real node: their output and exit codes.
 
 use std::fs::File;
 use std::io::Write;
@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::harness::{Cluster, QUICRAFT, without_variables};
 
-/// The output of a command and its exit code.
+/// Returns the standard output, standard error and exit code of a command.
 fn told(output: &Output) -> (&str, &str, Option<i32>) {
     let text = |bytes| std::str::from_utf8(bytes).unwrap();
     (text(&output.stdout), text(&output.stderr), output.status.code())
@@ -18,7 +18,7 @@ fn run(cluster: &Cluster, line: &str) -> (String, String, i32) {
     (out.to_owned(), error.to_owned(), code.unwrap())
 }
 
-/// Runs the shell with a script.
+/// Runs `quicraft shell` with `text` as its standard input.
 fn script(cluster: &Cluster, args: &[&str], text: &[u8]) -> Output {
     let mut command = Command::new(QUICRAFT);
     without_variables(&mut command);
@@ -46,7 +46,7 @@ async fn several_keys_are_a_row_each_and_the_missing_ones_are_named() {
     assert_eq!((rows.len(), code), (2, 0));
     assert_eq!((&rows[1]["key"], &rows[1]["value"]), (&"c".into(), &"3".into()));
 
-    // What is printed was removed, and nothing else.
+    // `del` prints exactly the keys that it removed.
     assert_eq!(run("del x"), (String::new(), "not found: x\n".into(), 1));
     let (removed, missing, code) = run("del a x b");
     let keys: Vec<_> = removed.lines().map(|row| row.split_once('\t').unwrap().0).collect();
@@ -72,7 +72,7 @@ async fn a_prefix_is_removed_only_with_yes() {
     assert!(error.contains("add --yes to remove 600 keys with 'user/'"), "{error}");
     assert_eq!(run(&cluster, "rm --prefix user/ --yes").0, "600 keys removed at revision 603\n");
     assert_eq!(run(&cluster, "ls").0, "users\tx\n");
-    // Nothing is there to ask for.
+    // No confirmation is needed if no key matches.
     assert_eq!(run(&cluster, "del --prefix user/").0, "0 keys removed\n");
     let json = run(&cluster, "del --prefix u --yes -o json").0;
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
@@ -96,13 +96,13 @@ async fn a_script_goes_on_after_a_line_that_fails() {
     let wrong: Vec<_> = errors.lines().map(|line| line.split(':').next().unwrap()).collect();
     assert_eq!(wrong, ["line 6", "line 7", "line 8", "line 9"], "{errors}");
     assert!(errors.contains("line 6: not found") && errors.contains("'pug'"), "{errors}");
-    assert_eq!(output.status.code(), Some(2), "the highest code of all lines");
+    assert_eq!(output.status.code(), Some(2), "expected the highest exit code of all lines");
     assert_eq!(
         told(&script(&cluster, &[], b"get missing\nget a")),
         ("x y\n", "line 1: not found\n", Some(1))
     );
     assert_eq!(told(&script(&cluster, &["-o", "json"], b"exit\nput a")), ("", "", Some(0)));
-    // A key that is missing must be able to save another one.
+    // With `--stop`, a `get` of a missing key prevents the `del` that follows it.
     let output = script(&cluster, &["--stop"], b"get a\nget missing\ndel a");
     let (out, error, code) = told(&output);
     assert_eq!((out, code), ("x y\n", Some(1)));
@@ -123,7 +123,7 @@ async fn the_lines_of_a_transaction_belong_to_it() {
     let (out, error, code) = told_of("txn\nputt a 2\nput a 3\ncommit\ntxn\nput a 4\nabort\nget a");
     assert_eq!((out.as_str(), code), ("1\n", 2));
     assert!(error.starts_with("line 1: nothing was done, because of line 2: "), "{error}");
-    // The end of the script may have been cut off.
+    // A transaction without `commit` is not run, because the script may have been truncated.
     let (out, error, code) = told_of("txn\nput a 5\n");
     assert!(out.is_empty() && code == 2 && error.contains("no `commit`"), "{error}");
     assert_eq!(run(&cluster, "get a").0, "1");

@@ -1,4 +1,4 @@
-//! The leader is killed again and again while clients write.
+//! The leader is killed repeatedly while clients write.
 
 use std::time::Duration;
 
@@ -21,14 +21,14 @@ async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
         let next = cluster.leader().await;
         assert_ne!(leader, next);
         cluster.spawn(leader);
-        harness::until("the killed node back", async || {
+        harness::until("the killed node is back", async || {
             (cluster.statuses().await.len() == 3).then_some(())
         })
         .await;
     }
     let records = load.finish().await;
     let acknowledged = check(&mut cluster, &records).await;
-    // A client outlives any leader: with its deadline of a minute nothing fails.
+    // Clients retry across leader changes, so with a one-minute timeout no write fails.
     assert_eq!(acknowledged as u64, KEYS);
 }
 

@@ -1,4 +1,4 @@
-//! All nodes are killed at once while clients write, and started again.
+//! All nodes are killed simultaneously while clients write, and are then restarted.
 
 use std::time::Duration;
 
