@@ -129,7 +129,7 @@ async fn a_client_that_does_not_read_holds_up_nobody() {
     // The stalled watch has not missed any event.
     let (mut body, mut bytes) = (watch.into_body(), 0);
     while bytes < 24 << 20 {
-        let frame = timeout(PATIENCE, body.frame()).await.expect("timed out waiting for an event");
+        let frame = timeout(PATIENCE, body.frame()).await.expect("the watch timed out");
         bytes += frame.unwrap().unwrap().data_ref().map_or(0, |data| data.len());
     }
 }

@@ -55,9 +55,7 @@ impl Server {
 
     /// Returns the number of response bytes that the node has buffered for its clients.
     pub(crate) async fn unread(&self) -> u64 {
-        let Process::Node(cluster) = &self.process else {
-            unreachable!("requires a Quicraft node")
-        };
+        let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
         let nodes = cluster.client().await.status_all().await;
         nodes[0].status.as_ref().ok().unwrap().doors.reply_bytes
     }
@@ -66,7 +64,7 @@ impl Server {
     pub(crate) fn memory(&self) -> u64 {
         match &self.process {
             Process::Node(cluster) => floods::memory(cluster, 0),
-            Process::Etcd(..) => unreachable!("requires a Quicraft node"),
+            Process::Etcd(..) => unreachable!("not a Quicraft node"),
         }
     }
 }

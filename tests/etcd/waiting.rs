@@ -100,10 +100,7 @@ async fn nothing_comes_between_the_parts_of_a_long_revision() {
     while events < 2 * KEYS {
         let answer = next(&mut answers).await;
         let is_second = answer.contains("watch_id:1");
-        assert!(
-            unfinished.is_none_or(|it| it == is_second),
-            "a response interleaves two fragments"
-        );
+        assert!(unfinished.is_none_or(|it| it == is_second), "fragments are interleaved");
         unfinished = answer.contains("fragment:true").then_some(is_second);
         events += answer.matches("type:DELETE").count();
     }

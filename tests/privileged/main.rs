@@ -136,7 +136,7 @@ async fn full_disk(way: &str) {
     for _ in 0..40 {
         put(&client).await.unwrap();
     }
-    assert_ne!(cluster.leader().await, leader, "the leader with a full disk did not step down");
+    assert_ne!(cluster.leader().await, leader, "no step-down on a full disk");
     // With all disks full, reads succeed, writes that add data are rejected, and no node exits.
     (0..3).filter(|i| *i != leader).for_each(|i| fill(&other_file(i)));
     // A snapshot may free some space on one node. If that node is the leader, writes block on the

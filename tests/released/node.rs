@@ -32,8 +32,8 @@ impl Node {
         Node { cluster, etcd, http }
     }
 
-    /// Bootstraps a cluster with `quicraft node --new`, which generates the CA, the certificates and
-    /// `node.toml`. The low `store_max` makes the node split even a small store into shards.
+    /// Bootstraps a cluster with `quicraft node --new`, which generates the CA, the certificates
+    /// and `node.toml`. The low `store_max` makes the node split even a small store into shards.
     pub(crate) async fn bootstrap() -> Node {
         let mut node = Node::prepare();
         let cluster = &mut node.cluster;

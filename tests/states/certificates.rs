@@ -15,8 +15,7 @@ async fn a_certificate_ends() {
     let certs = site.cluster.path("certs");
     shorten(&certs, "n3", DAY * 10);
     let soon = ["certificate_expiring: n3's certificate expires in … days", WELL.findings[0]];
-    let found =
-        site.is(State { name: "a certificate expires soon", findings: &soon, ..WELL }).await;
+    let found = site.is(State { name: "expiry is near", findings: &soon, ..WELL }).await;
     site.type_next(&found[0]);
     site.is(State { name: "renewed with the suggested command", ..WELL }).await;
 

@@ -108,8 +108,7 @@ async fn a_follower_has_no_room_for_the_snapshot() {
         "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
         NO_RESERVE,
     ];
-    let found =
-        site.is(State { name: "a follower cannot catch up", findings: &never, ..WELL }).await;
+    let found = site.is(State { name: "a follower is stuck", findings: &never, ..WELL }).await;
     let says_why = |it: &Finding| {
         it.name == "behind" && it.reasons.concat().contains("do not fit on the disk")
     };

@@ -240,12 +240,8 @@ pub(crate) const RESERVED: &[Reserved] = &[
         reason: "hash table iteration order is not deterministic",
         places: &["cli", "client", "quic", "server"],
     },
-    Reserved {
-        path: "std::sync::mpsc::channel",
-        reason: "every queue must be bounded",
-        places: &[],
-    },
-    Reserved { path: "unbounded_channel", reason: "every queue must be bounded", places: &[] },
+    Reserved { path: "std::sync::mpsc::channel", reason: "queues must be bounded", places: &[] },
+    Reserved { path: "unbounded_channel", reason: "queues must be bounded", places: &[] },
     Reserved {
         path: "tokio",
         reason: "this module is synchronous and driven by its caller",
