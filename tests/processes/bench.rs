@@ -61,8 +61,7 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
         command.args(["bench", "put", "--keys", "200", "--duration", "1h"]);
         command.current_dir(cluster.path("")).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().unwrap();
-        harness::until("the first benchmark keys", async || (keys(&cluster) > 0).then_some(()))
-            .await;
+        harness::until("the first keys", async || (keys(&cluster) > 0).then_some(())).await;
         kill_process(Pid::from_child(&child), signal).unwrap();
         let output = child.wait_with_output().unwrap();
         let message = String::from_utf8_lossy(&output.stderr);

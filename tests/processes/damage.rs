@@ -323,10 +323,7 @@ async fn a_part_that_is_damaged_in_all_snapshots_comes_from_another_node() {
     let (mut cluster, client) = without_keys("").await;
     fill(&client, 2).await;
     cluster.spawn(2);
-    until("the snapshot repair", async || {
-        cluster.log(2).contains("snapshot is mended").then_some(())
-    })
-    .await;
+    until("the repair", async || cluster.log(2).contains("snapshot is mended").then_some(())).await;
     cluster.converge().await;
     assert!(!cluster.path("data/n3/lost-1").exists(), "the node should keep its member identity");
     for key in 0..KEYS {
@@ -351,7 +348,7 @@ async fn a_damaged_part_comes_from_a_member_that_is_newer_than_its_snapshot() {
     spoil_keys(&cluster, "n2");
     n2.spawn(&[]);
     let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
-    until("the snapshot repair", async || log().contains("snapshot is mended").then_some(())).await;
+    until("the repair", async || log().contains("snapshot is mended").then_some(())).await;
 }
 
 #[tokio::test]
@@ -368,7 +365,7 @@ async fn a_node_becomes_a_new_member_if_the_history_of_its_damaged_part_is_gone(
     })
     .await;
     cluster.spawn(2);
-    until("n3 has rejoined", async || cluster.log(2).contains("as the new member 4").then_some(()))
+    until("n3 rejoins", async || cluster.log(2).contains("as the new member 4").then_some(()))
         .await;
     assert!(cluster.log(2).contains("does not reach back"), "{}", cluster.log(2));
     check(&client, 2).await;

@@ -70,8 +70,7 @@ fn a_node_whose_address_is_missing_may_start_again_and_says_why_in_its_form() {
     let (code, error) = end(&cluster, line);
     assert!(code == 1 && error.contains(&format!("error: {why}")), "{code}: {error}");
     let (code, error) = end(&cluster, &format!("{line} --log-format json"));
-    let lines =
-        error.lines().map(|line| serde_json::from_str(line).expect("every line should be JSON"));
+    let lines = error.lines().map(|line| serde_json::from_str(line).expect("invalid JSON"));
     let lines: Vec<Value> = lines.collect();
     let last = lines.last().unwrap();
     let message = last["message"].as_str().unwrap();

@@ -121,7 +121,7 @@ async fn a_command_ends_though_quicraft_lock_was_killed_or_is_stopped() {
         client.lock("job").await.unwrap().release().await.unwrap();
         // After SIGKILL, a process that had already been orphaned cannot be found, so it survives.
         let detached = usize::from(signal == Signal::KILL);
-        let left = until("the command's processes exit", async || {
+        let left = until("the command exits", async || {
             let left: Vec<_> = pids.iter().filter(|pid| runs(pid)).collect();
             (left.len() <= detached).then_some(left)
         });
@@ -215,10 +215,7 @@ async fn a_command_that_ctrl_z_has_stopped_never_goes_on_without_its_lock() {
     let pids = lines(&cluster, "pids", PROCESSES).await;
     shell.types("\x1a");
     let next = client.lock("job").await.unwrap();
-    until("the command's processes exit", async || {
-        (!pids.iter().any(|pid| runs(pid))).then_some(())
-    })
-    .await;
+    until("the command exits", async || (!pids.iter().any(|pid| runs(pid))).then_some(())).await;
     shell.types("fg; echo $? > code\n");
     assert_eq!(lines(&cluster, "code", 1).await, ["9"]);
     assert!(next.is_held());

@@ -115,10 +115,7 @@ async fn clients_notice_a_second_cluster_and_its_node_joins_the_first() {
     assert!(code == Some(76) && text.contains(&format!("--join {via} --rejoin")), "{text}");
     n4.spawn(&["--join", &via, "--rejoin"]);
     wait_for_voter(&cluster, 4).await;
-    assert!(
-        cluster.path("data/n4/lost-1/wal").exists(),
-        "the single-node cluster's data should be preserved"
-    );
+    assert!(cluster.path("data/n4/lost-1/wal").exists(), "the old data was not preserved");
     let (code, text) = said(&cluster.cli(&["put", "second", "2", "--endpoints", &both]));
     assert_eq!(code, Some(0), "{text}");
     // The node is now a member, so restarting it with the same flags does not add another one.

@@ -33,8 +33,7 @@ pub(crate) async fn wait_for(cluster: &Cluster, name: &str, id: u64, kind: &str)
 /// Waits until `key` is in the local store of node `id`.
 async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) {
     let client = cluster.client().await;
-    until("the key is replicated", async || client.get_local(key, Some(id)).await.ok().flatten())
-        .await;
+    until("replication", async || client.get_local(key, Some(id)).await.ok().flatten()).await;
 }
 
 #[tokio::test]

@@ -83,8 +83,7 @@ async fn a_node_that_joins_or_reads_its_log_ends_at_a_signal_and_not_at_a_hangup
     fs::remove_file(&lock).unwrap();
     assert!(Command::new("mkfifo").arg(&lock).status().unwrap().success());
     cluster.spawn(0);
-    until("the node is starting", async || cluster.log(0).contains("store_max is").then_some(()))
-        .await;
+    until("startup", async || cluster.log(0).contains("store_max is").then_some(())).await;
     cluster.signal(0, Signal::HUP);
     assert_eq!(cluster.term(0).await.code(), Some(0), "{}", cluster.log(0));
     assert!(cluster.log(0).contains("stopping after SIGTERM"));
