@@ -1,12 +1,12 @@
-//! Replication over a distance: `cargo bench --bench distance`.
+//! Benchmarks replication over a high-latency link: `cargo bench --bench distance`.
 //!
-//! A relay between the nodes holds each packet back for half of `DISTANCE_MS` (70). For
-//! `DISTANCE_SECONDS` (10) many tasks put values of 256 KiB. Before and meanwhile one task reads
-//! linearizably, which takes a round of heartbeats. The output is the number of acknowledged bytes
-//! a second, and the time of heartbeat rounds without and with the load. `DISTANCE_NODES` is 2, so
-//! that each byte crosses the distance.
+//! A relay between the nodes simulates a round-trip time of `DISTANCE_MS` (70). For
+//! `DISTANCE_SECONDS` (10), many tasks put 256 KiB values. Before and during that load, one task
+//! issues linearizable reads, each of which takes one heartbeat round. The benchmark reports write
+//! throughput, and heartbeat round latency with and without load. `DISTANCE_NODES` defaults to 2,
+//! so that every write must cross the link to commit.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;
@@ -19,11 +19,11 @@ use harness::Cluster;
 use hdrhistogram::Histogram;
 use quicraft::client::Client;
 
-/// Puts under way: more bytes than the distance holds.
+/// Number of concurrent puts, chosen to exceed the link's bandwidth-delay product.
 const TASKS: usize = 96;
 const VALUE_BYTES: usize = 256 << 10;
 const WARM_UP: Duration = Duration::from_secs(2);
-/// For elections at this distance; no history, for memory.
+/// Node settings: timeouts suited to the link's latency, and minimal history to save memory.
 const CONFIG: &str = "heartbeat = \"150ms\"\nelection_timeout = \"1500ms\"\nhistory_revisions = 1\n\
                       segment = \"64MiB\"\nsnapshot_after = \"1GiB\"";
 
@@ -31,7 +31,7 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
-/// Times of reads for as long as `stop` is not set.
+/// Records the latency of linearizable reads until `stop` is set.
 async fn rounds(client: Client, stop: Arc<AtomicBool>) -> Histogram<u64> {
     let mut seen = Histogram::new(3).unwrap();
     while !stop.load(Ordering::Relaxed) {
@@ -67,7 +67,7 @@ async fn measure() {
     let mut cluster = Cluster::start_behind_relay(nodes, CONFIG, delay).await;
     let (client, reader) = (cluster.client().await, cluster.client().await);
     client.put("small", "value").await.unwrap();
-    println!("{nodes} nodes, {ms} ms apart, there and back");
+    println!("{nodes} nodes, {ms} ms round-trip time");
     show("heartbeat rounds, idle", &timed(&reader, seconds / 2).await);
 
     let (stop, bytes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));

@@ -1,10 +1,10 @@
-//! The pause of writes after the leader is killed or stopped: `cargo bench --bench failover`.
+//! Measures write downtime after the leader is killed or stopped: `cargo bench --bench failover`.
 //!
-//! Clients write to three nodes all the time. The leader is killed with signal 9, or stopped with
-//! signal 15. The pause ends with the first write that is acknowledged to a client that keeps
-//! trying. Then the node is started again. `FAILOVER_KILLS` and `FAILOVER_STOPS` change how often.
+//! Clients write continuously to three nodes, and retry on failure. The leader receives SIGKILL or
+//! SIGTERM, and the downtime lasts until the next acknowledged write. The node is then restarted.
+//! `FAILOVER_KILLS` and `FAILOVER_STOPS` set the number of repetitions.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;
@@ -18,14 +18,14 @@ use hdrhistogram::Histogram;
 use quicraft::client::Client;
 use tokio::task::JoinSet;
 
-/// Clients that write, each with a connection of its own.
+/// Number of writing clients, each with its own connection.
 const CLIENTS: usize = 8;
-/// A client's operation may take this long in all.
+/// Timeout of one client operation, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two ends of leaders: a follower needs it to catch up.
+/// Delay between two failovers, so that the restarted node can catch up.
 const CALM: Duration = Duration::from_millis(700);
 
-/// The observations of the clients.
+/// Results collected from all clients.
 #[derive(Default)]
 struct Seen {
     /// When each write was acknowledged, in order.
@@ -77,7 +77,7 @@ async fn main() {
     seen.errors.iter().take(5).for_each(|error| println!("  {error}"));
 }
 
-/// Ends the leader. Returns the longest pause between two acknowledgements around that time.
+/// Kills or stops the leader. Returns the longest gap between acknowledgements during the failover.
 async fn once(cluster: &mut Cluster, end: End, seen: &Mutex<Seen>) -> Duration {
     tokio::time::sleep(CALM).await;
     let leader = cluster.leader().await;
@@ -88,8 +88,8 @@ async fn once(cluster: &mut Cluster, end: End, seen: &Mutex<Seen>) -> Duration {
         End::Stop => assert!(cluster.term(leader).await.success()),
     }
     let over = Instant::now();
-    // An acknowledgement from before the end may still have been on its way.
-    until("writes after the end of the leader", async || {
+    // Wait 50 ms, because an acknowledgement from the old leader may still be in flight.
+    until("writes to resume after the failover", async || {
         let last = seen.lock().unwrap().acknowledged.last().copied();
         last.filter(|&last| last > over + Duration::from_millis(50))
     })
@@ -101,14 +101,14 @@ async fn once(cluster: &mut Cluster, end: End, seen: &Mutex<Seen>) -> Duration {
         pauses.map(|pair| pair[1] - pair[0].max(begun)).max().unwrap_or_default()
     };
     cluster.spawn(leader);
-    until("all nodes", async || {
+    until("all nodes to catch up", async || {
         let all = cluster.statuses().await;
         let behind = all.iter().map(|status| status.applied_index).min()? + 10_000
             < all.iter().map(|status| status.commit_index).max()?;
         (all.len() == cluster.len() && !behind).then_some(())
     })
     .await;
-    assert!(pause < PATIENCE, "a pause of {pause:?}");
+    assert!(pause < PATIENCE, "writes were blocked for {pause:?}");
     pause
 }
 

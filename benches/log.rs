@@ -1,14 +1,14 @@
-//! The cost of the log: `cargo bench --bench log`.
+//! Benchmarks the WAL: `cargo bench --bench log`.
 //!
-//! - One append of 1 KiB and its sync, by pwrite and by map, in turn with a bare pwrite and
-//!   fdatasync: latencies, and the bytes that the device was told to write for each appended byte.
-//! - A cluster of three nodes under puts, by pwrite and by map, in turn.
-//! - Recovery of 1 GiB of log beside a plain reading of the same files.
+//! - A 1 KiB append and its fsync, with pwrite and with mmap, interleaved with a raw pwrite and
+//!   fdatasync as the baseline. Reports latency and write amplification at the block device.
+//! - Put throughput of a three-node cluster, alternating between pwrite and mmap.
+//! - Recovery of a 1 GiB WAL, compared with a sequential read of the same files.
 //!
-//! Everything lies under `target/tmp`. `LOG_BENCH_APPENDS`, `LOG_BENCH_MIB` and `LOG_BENCH_SECONDS`
-//! change how much.
+//! All files are stored under `target/tmp`. `LOG_BENCH_APPENDS`, `LOG_BENCH_MIB` and
+//! `LOG_BENCH_SECONDS` set the size of each measurement.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;
@@ -27,7 +27,7 @@ use quicraft::wal::{self, BatchBuilder, Identity, LogIo, Opened, Opening, Option
 
 const OWNER: Identity = Identity { cluster: [1; 16], node: NodeId(1), data: DataId(1) };
 const BODY_BYTES: usize = 1024;
-/// Appends between two changes of the way.
+/// Number of appends before switching to the next I/O mode.
 const LOT: usize = 100;
 const ROUNDS: usize = 5;
 const WAYS: [(&str, LogIo); 2] = [("write", LogIo::Write), ("map", LogIo::Map)];
@@ -47,11 +47,11 @@ fn main() {
 
 fn open(dir: &Path, io: LogIo) -> Opened {
     let opening = wal::open(Arc::new(OsDisk), dir, OWNER, Options::new(io)).unwrap();
-    let Opening::Whole(opened) = opening else { panic!("the log is damaged") };
+    let Opening::Whole(opened) = opening else { panic!("the WAL is corrupt") };
     *opened
 }
 
-/// Appends `count` entries of `bytes` in one batch, and syncs.
+/// Appends one batch of `count` entries of `bytes` bytes each, and fsyncs it.
 fn append(log: &mut Opened, count: usize, bytes: usize) {
     let mut builder = BatchBuilder::new(log.log.last_index().next());
     let body = vec![0x5a; bytes];
@@ -63,7 +63,7 @@ fn append(log: &mut Opened, count: usize, bytes: usize) {
     log.log.on_persisted(persisted);
 }
 
-/// The bytes that the device of `dir` was told to write so far.
+/// Total bytes written so far to the block device that stores `dir`.
 fn device_bytes(dir: &Path) -> Option<u64> {
     let device = fs::metadata(dir).ok()?.dev();
     let (major, minor) = (libc::major(device), libc::minor(device));
@@ -71,7 +71,7 @@ fn device_bytes(dir: &Path) -> Option<u64> {
     Some(stat.split_whitespace().nth(6)?.parse::<u64>().ok()? * 512)
 }
 
-/// One way to append, with its results.
+/// An append method under test, and its results.
 struct Subject<'a> {
     name: &'static str,
     append: Box<dyn FnMut() + 'a>,
@@ -80,7 +80,7 @@ struct Subject<'a> {
 }
 
 fn appends(dir: &Path, count: usize) {
-    println!("{count} appends of {BODY_BYTES} B, each with its sync, in turn");
+    println!("{count} appends of {BODY_BYTES} B with one fsync each, modes interleaved");
     let bare = fs::File::create(dir.join("bare")).unwrap();
     for page in 0..16 << 10 {
         bare.write_all_at(&[0; 4096], page * 4096).unwrap();
@@ -97,7 +97,7 @@ fn appends(dir: &Path, count: usize) {
     for (name, log) in &mut logs {
         subjects.push(subject(name, Box::new(|| append(log, 1, BODY_BYTES))));
     }
-    // The segments that are made in advance are not part of an append.
+    // Wait for segment preallocation to finish, so that it is not counted as append cost.
     std::thread::sleep(Duration::from_secs(3));
     for _ in 0..count.div_ceil(LOT) {
         for subject in &mut subjects {
@@ -120,8 +120,8 @@ fn appends(dir: &Path, count: usize) {
             |bytes| format!("{:.1}", bytes as f64 / appended),
         );
         println!(
-            "  {name:<6} p50 {p50:>5} us, p99 {p99:>6} us, {:.2} times the bare p50; the device \
-             wrote {written} bytes per byte",
+            "  {name:<6} p50 {p50:>5} us, p99 {p99:>6} us, {:.2} times the bare p50; write \
+             amplification {written}",
             p50 as f64 / bare_p50
         );
     }
@@ -141,7 +141,7 @@ fn recovery(dir: &Path, mebibytes: usize) {
     let last = log.log.last_index();
     log.writer.idle().unwrap();
     drop(log);
-    println!("recovery of {mebibytes} MiB of log, {last} entries, in turn");
+    println!("recovery of a {mebibytes} MiB WAL with {last} entries");
     let (mut best_read, mut best_open) = (f64::MAX, f64::MAX);
     let mut bytes = 0;
     for _ in 0..3 {
@@ -154,14 +154,14 @@ fn recovery(dir: &Path, mebibytes: usize) {
     }
     let rate = |seconds: f64| bytes as f64 / seconds / 1e9;
     println!(
-        "  opened in {best_open:.2} s, {:.2} GB/s; a plain reading of the same files from the \
-         device {:.2} GB/s",
+        "  opened in {best_open:.2} s, {:.2} GB/s; uncached sequential read of the same files \
+         {:.2} GB/s",
         rate(best_open),
         rate(best_read)
     );
 }
 
-/// Reads all files from the device. Returns their length and the shortest time.
+/// Reads all files uncached. Returns their total size, and the lower of `best` and the time taken.
 fn read_all(path: &Path, best: f64) -> (u64, f64) {
     let mut bytes = 0;
     let begin = Instant::now();
@@ -183,7 +183,7 @@ fn read_all(path: &Path, best: f64) -> (u64, f64) {
 
 fn cluster(seconds: usize) {
     println!(
-        "puts of 256 B by 64 clients on 8 connections, three nodes, {seconds} s each, in turn"
+        "256 B puts by 64 clients on 8 connections, three nodes, {seconds} s per run, interleaved"
     );
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut rates = [const { Vec::new() }; 2];
@@ -206,5 +206,5 @@ fn cluster(seconds: usize) {
             rates[ROUNDS - 1]
         );
     }
-    println!("  write by map {:.2}", rates[0][ROUNDS / 2] / rates[1][ROUNDS / 2]);
+    println!("  write / map ratio {:.2}", rates[0][ROUNDS / 2] / rates[1][ROUNDS / 2]);
 }

@@ -1,17 +1,17 @@
-//! Clients that ask for twice the capacity of the cluster: `cargo bench --bench overload`.
+//! Benchmarks the cluster under floods and at twice its capacity: `cargo bench --bench overload`.
 //!
-//! First come floods, `FLOOD_SECONDS` (5) each: unread answers, unread scans, requests without
-//! their last byte, unfinished handshakes, and noise. For each the output has the throughput of
-//! honest clients with and without the flood. It also has the leader's memory beside its data, and
-//! the number of new terms. `OVERLOAD_ROUNDS=0` ends there.
+//! The first phase runs each flood for `FLOOD_SECONDS` (5): unread responses, unread scans,
+//! incomplete requests, unfinished handshakes and garbage datagrams. It reports the throughput of
+//! well-behaved clients, the leader's memory excluding the store, and the number of new terms.
+//! `OVERLOAD_ROUNDS=0` stops after this phase.
 //!
-//! Then closed loops run until the history has its full length, so that compactions are part of the
-//! work. Two loads follow in turn, `OVERLOAD_ROUNDS` (3) times for `OVERLOAD_SECONDS` (8) each. One
-//! has as many closed loops as gave the best rate. The other has twice as many writes a second, due
-//! whether or not earlier ones are answered. At most 20,000 are under way, and further ones are
-//! dropped before they are sent. At the end no key may be older than its last acknowledged write.
+//! The second phase warms up until the history is full, so that compaction is part of the load. It
+//! then alternates two loads `OVERLOAD_ROUNDS` (3) times, for `OVERLOAD_SECONDS` (8) each: a closed
+//! loop with the client count that gave the best throughput, and an open loop at twice that
+//! throughput. The open loop keeps at most 20,000 writes in flight and drops the excess unsent.
+//! Finally, the benchmark checks that no acknowledged write was lost.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "overload/floods.rs"]
 mod floods;
@@ -29,15 +29,15 @@ use quicraft::client::{Client, ScanRequest};
 use tokio::task::JoinSet;
 
 const CONNECTIONS: usize = 16;
-/// Clients of the closed loops.
+/// Client counts to try in the closed loop.
 const LOOPS: [usize; 3] = [256, 1000, 4000];
-/// Writes that are under way at once.
+/// Maximum number of in-flight writes in the open loop.
 const IN_FLIGHT_MAX: usize = 20_000;
 const FIRST: Duration = Duration::from_secs(6);
 const VALUE: [u8; 256] = [7; 256];
 const KEYS: u64 = 100_000;
 
-/// The observations of the clients.
+/// Results collected from all clients.
 #[derive(Default)]
 struct Seen {
     next: AtomicU64,
@@ -64,15 +64,15 @@ impl Seen {
         }
     }
 
-    /// Prints the results of this time, and returns the rate.
+    /// Prints and resets the results of one run. Returns its throughput.
     fn report(&self, what: &str, took: Duration, memory: &str) -> f64 {
         let latencies = self.latencies.lock().unwrap().take().unwrap_or_else(histogram);
         let errors = std::mem::take(&mut *self.errors.lock().unwrap());
         let rate = latencies.len() as f64 / took.as_secs_f64();
         let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1000.0;
         println!(
-            "{what}: {rate:.0} acknowledged a second, p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms, {} \
-             errors; MiB of the nodes {memory}",
+            "{what}: {rate:.0} acknowledged/s, p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms, {} \
+             errors; memory per node (MiB) {memory}",
             ms(0.5),
             ms(0.99),
             ms(1.0),
@@ -88,7 +88,7 @@ fn histogram() -> Histogram<u64> {
 }
 
 fn key(number: u64) -> String {
-    // Scattered, and of one length.
+    // Fixed-length keys, scattered over the key space.
     format!("{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 
@@ -112,31 +112,34 @@ async fn main() {
     let mut best = (0.0, 0);
     for clients in LOOPS {
         let took = closed(clients, FIRST, &connections, &seen).await;
-        let rate = seen.report(&format!("{clients} closed loops"), took, &memory(&cluster));
+        let rate = seen.report(&format!("closed loop, {clients} clients"), took, &memory(&cluster));
         best = if rate > best.0 { (rate, clients) } else { best };
     }
     let (rate, clients) = (2.0 * best.0, best.1);
     let mut rates = Vec::new();
     for _ in 0..rounds {
         let took = closed(clients, duration, &connections, &seen).await;
-        let best = seen.report(&format!("{clients} closed loops"), took, &memory(&cluster));
+        let best = seen.report(&format!("closed loop, {clients} clients"), took, &memory(&cluster));
         let (turned_away, took) = open(rate, duration, &connections, &seen).await;
-        let kept = seen.report(&format!("{rate:.0} a second begun"), took, &memory(&cluster));
-        println!("  {:.2} of the closed loops; {turned_away} turned away unsent", kept / best);
+        let kept = seen.report(&format!("open loop, {rate:.0} writes/s"), took, &memory(&cluster));
+        println!("  {:.2} of closed-loop throughput; {turned_away} dropped unsent", kept / best);
         rates.push((best, kept));
     }
     let sum = |of: fn(&(f64, f64)) -> f64| rates.iter().map(of).sum::<f64>();
-    println!("in all {:.2} of the closed loops", sum(|rates| rates.1) / sum(|rates| rates.0));
+    println!(
+        "overall {:.2} of closed-loop throughput",
+        sum(|rates| rates.1) / sum(|rates| rates.0)
+    );
     cluster.converge().await;
     let there = revisions(&connections[0]).await;
     let newest = std::mem::take(&mut *seen.newest.lock().unwrap());
     let is_lost = |(key, revision): &(&String, &u64)| there.get(*key) < Some(*revision);
     let lost = newest.iter().filter(is_lost).count();
-    println!("{} keys, {lost} older than what was acknowledged", newest.len());
-    assert_eq!(lost, 0, "acknowledged writes are lost");
+    println!("{} keys, {lost} older than their last acknowledged write", newest.len());
+    assert_eq!(lost, 0, "acknowledged writes were lost");
 }
 
-/// So many clients, each of which begins its next write when the last is answered.
+/// Runs a closed loop: each client sends its next write when the previous one completes.
 async fn closed(
     clients: usize,
     duration: Duration,
@@ -160,8 +163,8 @@ async fn closed(
     begun.elapsed()
 }
 
-/// Writes become due at a rate. Each is begun by a free task, or dropped if there is none. Returns
-/// the number of dropped ones, and the time until all others were answered.
+/// Runs an open loop: writes are scheduled at `rate`, and dropped if no task is free to send them.
+/// Returns the number of dropped writes, and the time until all other writes completed.
 async fn open(
     rate: f64,
     duration: Duration,
@@ -176,7 +179,7 @@ async fn open(
         tasks.spawn(async move {
             let mut turned_away = 0;
             loop {
-                // All other writes that were due until now found no free task.
+                // Overdue writes that no task was free to send are counted as dropped.
                 let due = (begun.elapsed().as_secs_f64() * rate) as u64;
                 let mine = next.fetch_max(due, Ordering::Relaxed);
                 turned_away += due.saturating_sub(mine);
@@ -194,7 +197,7 @@ async fn open(
     (turned_away, begun.elapsed())
 }
 
-/// The revision of each key.
+/// Returns the current revision of each key.
 async fn revisions(client: &Client) -> HashMap<String, u64> {
     let mut scan = client.scan(ScanRequest::default()).await.unwrap();
     let mut revisions = HashMap::new();
@@ -204,7 +207,7 @@ async fn revisions(client: &Client) -> HashMap<String, u64> {
     revisions
 }
 
-/// Memory of the nodes that they share with no other process.
+/// Formats the anonymous resident memory of each node, in MiB.
 fn memory(cluster: &Cluster) -> String {
     let of = |i| {
         let text = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(i))).unwrap();

@@ -3,7 +3,7 @@
 //! Measures how soon a follower rejoins after a network partition, without and with load, and how
 //! soon a single node stops. The benchmark fails if a median exceeds its limit.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;

@@ -1,22 +1,22 @@
-//! A day in the life of a cluster: `cargo bench --bench soak`. Memory, descriptors, disk and
-//! latency must stay flat, and every answer is checked.
+//! Soak test: `cargo bench --bench soak`. Memory, file descriptors, disk usage and latency must
+//! stay flat, and every response is checked.
 //!
-//! Clients read and write keys of their own. Beside them others make transactions, watch, take
-//! locks and leases, and compact. Now and then a node is killed and starts again, and a backup is
-//! saved and checked. One line is printed per tenth of the time. In the end all nodes have the same
-//! state.
+//! Register clients read and write private keys, while other clients run transactions, watches,
+//! locks, leases and compactions. Periodically, a node is killed and restarted, and a backup is
+//! saved and verified. The test prints ten progress lines, and finally checks that all nodes have
+//! the same state.
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
-//! | `SOAK_SECONDS` | 60 | how long |
-//! | `SOAK_CLIENTS` | 64 | clients with keys of their own; 4000 are an overload |
-//! | `SOAK_RATE` | 0 | operations a second that they begin; 0: each begins its next one after the last answer, and so do those with transactions |
-//! | `SOAK_KEYS` | 100000 | their keys; all are written before the time begins |
-//! | `SOAK_VALUE` | 256 | bytes of a value |
-//! | `SOAK_KILL` | 20 | seconds from kill to kill; 0: none |
-//! | `SOAK_BACKUP` | 15 | seconds from backup to backup; 0: none |
+//! | `SOAK_SECONDS` | 60 | duration of the test |
+//! | `SOAK_CLIENTS` | 64 | number of register clients; 4000 overload the cluster |
+//! | `SOAK_RATE` | 0 | their total operations per second, which also paces the transaction clients; 0: closed loop |
+//! | `SOAK_KEYS` | 100000 | number of register keys, all written before the measurement starts |
+//! | `SOAK_VALUE` | 256 | value size in bytes |
+//! | `SOAK_KILL` | 20 | seconds between kills; 0: disabled |
+//! | `SOAK_BACKUP` | 15 | seconds between backups; 0: disabled |
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;
@@ -40,19 +40,19 @@ use tokio::task::JoinSet;
 
 const CONNECTIONS: usize = 8;
 const LINES: u32 = 10;
-/// How often the nodes are looked at.
+/// Interval at which the nodes' resource usage is sampled.
 const SAMPLE: Duration = Duration::from_millis(250);
 /// These settings cause frequent checkpoints, and a history that soon reaches its limit.
 const SETTINGS: &str =
     "segment = \"32MiB\"\nsnapshot_after = \"64MiB\"\nhistory_revisions = 100000\n";
 
-/// Something that is due again and again.
+/// A periodic timer. It never fires if `every` is `None`.
 struct Due {
     every: Option<Duration>,
     next: Instant,
 }
 
-/// The most that each node had at a time.
+/// Peak resource usage of each node during one reporting interval.
 struct Nodes {
     memory_mib: Vec<u64>,
     descriptors: Vec<usize>,
@@ -102,7 +102,7 @@ async fn main() {
     tasks.join_all().await;
     cluster.converge().await;
     let wrong = &seen.counts().wrong;
-    assert!(wrong.is_empty(), "{} wrong answers, the first one: {}", wrong.len(), wrong[0]);
+    assert!(wrong.is_empty(), "{} wrong responses, first: {}", wrong.len(), wrong[0]);
 }
 
 /// Starts all clients.
@@ -157,7 +157,7 @@ fn report(seen: &Seen, at: Duration, step: Duration, nodes: &Nodes) {
     counts.latencies.reset();
 }
 
-/// Saves all data, and lets the program check them, while the clients go on.
+/// Saves and verifies a backup in the background, while the clients continue.
 fn save_backup(cluster: &Cluster, seen: &Seen) {
     let (mut command, seen) = (Command::new(env!("CARGO_BIN_EXE_quicraft")), seen.clone());
     without_variables(&mut command);
@@ -166,7 +166,7 @@ fn save_backup(cluster: &Cluster, seen: &Seen) {
         let output = command.output().unwrap();
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            seen.counts().errors.push(format!("no backup: {said}"));
+            seen.counts().errors.push(format!("backup failed: {said}"));
         }
     });
 }
@@ -203,7 +203,7 @@ impl Nodes {
     }
 }
 
-/// Memory that a process shares with no other. Pages of the page cache do not count.
+/// Anonymous resident memory of a process, in MiB. This excludes the page cache.
 fn memory_mib(pid: u32) -> u64 {
     let text = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:"));
@@ -211,7 +211,7 @@ fn memory_mib(pid: u32) -> u64 {
     kib.unwrap_or(0) >> 10
 }
 
-/// The lengths of all files there. Some may go meanwhile.
+/// Total size of all files under `dir`. Tolerates files that are deleted concurrently.
 fn bytes_in(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {

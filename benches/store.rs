@@ -1,19 +1,19 @@
-//! The cost of the store, beside other stores that do the same: `cargo bench --bench store`.
+//! Benchmarks the store and compares it with alternatives: `cargo bench --bench store`.
 //!
-//! - One million keys (16 B + 64 B) in this store, `crossbeam-skiplist` and `BTreeMap`, side by
-//!   side: sorted load, random insert, scan, get, overwrite, and bytes per key.
-//! - Restart: a snapshot loaded into a store, a node process from its start to its first served
-//!   read, and Redis loading the same keys from its RDB file, if `redis-server` is there.
-//! - A checkpoint of 1 GB beside puts, with values of 100 B to 100 kB: latencies of puts with and
-//!   without, reads, memory.
-//! - Ten million overwrites of a thousand keys, and the history of one key: memory.
+//! - `others`: one million keys (16 B + 64 B) in the store, `crossbeam-skiplist` and `BTreeMap`.
+//!   Measures sorted load, random insert, scan, get, overwrite, and bytes per key.
+//! - `restart`: time to load a snapshot, and from a node's start to its first read. If
+//!   `redis-server` is installed, also the time for Redis to load the same keys from an RDB file.
+//! - `checkpoint`: put latency, reads and memory during a 1 GB checkpoint, with values of 100 B to
+//!   100 kB.
+//! - `overwrite`: memory usage of ten million overwrites of 1,000 keys, and of one key's history.
 //!
-//! Arguments choose parts: `others`, `restart`, `checkpoint`, `overwrite`. `STORE_BENCH_KEYS`
-//! (1000000) and `STORE_BENCH_MANY_KEYS` (10000000) change how much, and `STORE_BENCH_GB` (1) the
-//! data of a checkpoint. `STORE_BENCH_LEVEL` is the feature level; before 4 a compaction copies
-//! long values too.
+//! Pass these names as arguments to run a subset. `STORE_BENCH_KEYS` (1000000) and
+//! `STORE_BENCH_MANY_KEYS` (10000000) set the key counts, and `STORE_BENCH_GB` (1) the checkpoint
+//! size. `STORE_BENCH_LEVEL` sets the feature level; below level 4, compaction also copies large
+//! values.
 
-#![allow(clippy::unwrap_used, reason = "a measurement that cannot be made fails by panicking")]
+#![allow(clippy::unwrap_used, reason = "a benchmark panics on failure")]
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;

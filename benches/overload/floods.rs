@@ -1,4 +1,4 @@
-//! The effect of floods on honest clients, on the leader's memory and on its heartbeats.
+//! Measures how floods affect well-behaved clients, the leader's memory and its heartbeats.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,19 +13,19 @@ use super::harness::floods::{
     Datagrams, Flood, Hostile, first_packets, garbage, gets, half_frame, memory, scan,
 };
 
-/// Honest clients, half of which write.
+/// Number of well-behaved clients. Half of them write, and half read.
 const HONEST: usize = 32;
 const LONG: usize = 1 << 20;
 const LONG_KEYS: usize = 64;
 
-/// The observations of honest clients, and the leader's memory.
+/// Results of the well-behaved clients during one flood, and the leader's memory usage.
 struct Seen {
     rate: f64,
     latencies: Histogram<u64>,
-    /// Of one client that reads, which takes a round of heartbeats.
+    /// Latencies of a dedicated reader. Each of its reads takes one heartbeat round.
     rounds: Histogram<u64>,
     errors: usize,
-    /// The greatest memory of the leader beside its store.
+    /// Peak memory usage of the leader, excluding the store.
     memory: u64,
 }
 
@@ -42,23 +42,23 @@ pub(crate) async fn run(duration: Duration) {
     let ask = async |connections, streams, questions: Vec<u8>| {
         hostile.ask(connections, streams, &questions).await
     };
-    measure("nothing", &mut cluster, leader, duration, ()).await;
+    measure("no flood", &mut cluster, leader, duration, ()).await;
     for connections in [1, 3, 100] {
         let flood = ask(connections, 30, gets(b"long7", 150)).await;
-        let what = format!("{connections} connections that read no answers");
+        let what = format!("{connections} connections with unread responses");
         measure(&what, &mut cluster, leader, duration, flood).await;
     }
     let flood = ask(100, 30, scan()).await;
-    measure("3000 scans that nobody reads", &mut cluster, leader, duration, flood).await;
+    measure("3000 unread scans", &mut cluster, leader, duration, flood).await;
     let flood = ask(30, 30, half_frame(4 << 20)).await;
-    measure("900 requests without their end", &mut cluster, leader, duration, flood).await;
+    measure("900 incomplete requests", &mut cluster, leader, duration, flood).await;
     let flood: Flood = ask(500, 1, gets(b"long7", 1)).await;
     measure("500 connections of one principal", &mut cluster, leader, duration, flood).await;
-    // The cost of a core that is busy sending.
+    // Baseline: the CPU cost of generating the flood, without a node receiving it.
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let flood = Datagrams::start(&nobody.local_addr().unwrap().to_string(), garbage(999));
-    let flood = measure("garbage to nobody", &mut cluster, leader, duration, flood).await;
-    println!("  {:.0} datagrams a second", flood.end() as f64 / duration.as_secs_f64());
+    let flood = measure("garbage to an unread socket", &mut cluster, leader, duration, flood).await;
+    println!("  {:.0} datagrams/s", flood.end() as f64 / duration.as_secs_f64());
     for (port, address) in
         [("client", cluster.endpoint(leader)), ("peer", cluster.peer_endpoint(leader))]
     {
@@ -66,15 +66,15 @@ pub(crate) async fn run(duration: Duration) {
             let flood = Datagrams::start(&address, datagrams);
             let what = format!("{what} on the {port} port");
             let flood = measure(&what, &mut cluster, leader, duration, flood).await;
-            println!("  {:.0} datagrams a second", flood.end() as f64 / duration.as_secs_f64());
+            println!("  {:.0} datagrams/s", flood.end() as f64 / duration.as_secs_f64());
         }
     }
-    measure("nothing", &mut cluster, leader, duration, ()).await;
+    measure("no flood", &mut cluster, leader, duration, ()).await;
     let doors = cluster.statuses().await.swap_remove(leader).doors;
-    println!("  the leader's doors: {doors:?}");
+    println!("  frontend statistics of the leader: {doors:?}");
 }
 
-/// Prints the results of honest clients during `flood`, and the memory afterwards.
+/// Runs well-behaved clients during `flood`, and prints their results and the leader's peak memory.
 async fn measure<F>(
     what: &str,
     cluster: &mut Cluster,
@@ -87,8 +87,8 @@ async fn measure<F>(
     let after = cluster.statuses().await.iter().map(|status| status.term).max();
     let ms = |of: &Histogram<u64>, quantile| of.value_at_quantile(quantile) as f64 / 1000.0;
     println!(
-        "{what}: {:.0} operations a second, p50 {:.2} ms, p99 {:.2} ms, max {:.1} ms, {} errors; a \
-         lone read p50 {:.2} ms, p99 {:.2} ms, max {:.1} ms; {} MiB beside the store; {} new terms",
+        "{what}: {:.0} op/s, p50 {:.2} ms, p99 {:.2} ms, max {:.1} ms, {} errors; dedicated \
+         reader p50 {:.2} ms, p99 {:.2} ms, max {:.1} ms; {} MiB excluding the store; {} new terms",
         seen.rate,
         ms(&seen.latencies, 0.5),
         ms(&seen.latencies, 0.99),
@@ -103,7 +103,7 @@ async fn measure<F>(
     flood
 }
 
-/// Honest clients for so long.
+/// Runs the well-behaved clients for `duration`, while sampling the leader's memory.
 async fn honest(cluster: &mut Cluster, leader: usize, duration: Duration) -> Seen {
     let stop = Arc::new(AtomicBool::new(false));
     let (client, lone) = (cluster.client().await, cluster.client().await);
@@ -136,7 +136,7 @@ async fn honest(cluster: &mut Cluster, leader: usize, duration: Duration) -> See
     Seen { rate, latencies, rounds, errors: errors + wrong, memory: most }
 }
 
-/// One honest client: the time of each operation in microseconds, and the number of failures.
+/// Runs one well-behaved client. Returns its latencies in microseconds and its error count.
 async fn work(
     client: Client,
     writes: bool,

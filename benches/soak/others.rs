@@ -1,5 +1,5 @@
-//! Clients with other work, one at a time: transactions, watches, locks, leases, compactions. Each
-//! checks its answers.
+//! Soak-test clients for transactions, watches, locks, leases and compactions. Each client runs one
+//! operation at a time and checks the responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use quicraft::client::{Client, Error, ScanRequest, key, prefix};
 use crate::registers;
 use crate::seen::Seen;
 
-/// Moves money between accounts, with this pause if there is one. Their sum stays.
+/// Transfers money between accounts, preserving the total. Sleeps for `pause` between transfers.
 pub(crate) async fn transfers(client: Client, number: u64, pause: Option<Duration>, seen: Seen) {
     for turn in 1_u64.. {
         if seen.is_over() {
@@ -46,7 +46,7 @@ async fn transfer(client: &Client, from: &str, to: &str, amount: u64) -> Result<
 }
 
 async fn balance(client: &Client, account: &str) -> Result<(u64, u64), Error> {
-    let found = client.get(account).await?.expect("all accounts were opened");
+    let found = client.get(account).await?.expect("all accounts were created");
     Ok((amount(&found.bytes), found.revision))
 }
 
@@ -60,7 +60,7 @@ pub(crate) async fn open_accounts(client: &Client) {
     }
 }
 
-/// Counts the money, also in the past, and then compacts it.
+/// Periodically checks the total balance, rereads it at the same revision, and compacts history.
 pub(crate) async fn audits(client: Client, seen: Seen) {
     while !seen.is_over() {
         tokio::time::sleep(PAUSE).await;
@@ -73,14 +73,14 @@ pub(crate) async fn audits(client: Client, seen: Seen) {
 async fn audit(client: &Client, seen: &Seen) -> Result<(), Error> {
     let mut now = client.scan(ScanRequest::prefix("account/")).await?;
     let sum = sum(&mut now).await?;
-    let revision = now.end().expect("it was read to its end").revision;
+    let revision = now.end().expect("the scan has finished").revision;
     if sum != ACCOUNTS * MONEY {
-        seen.wrong(format!("the accounts hold {sum} at revision {revision}"));
+        seen.wrong(format!("the total balance is {sum} at revision {revision}"));
     }
     let past = ScanRequest { revision: Some(revision), ..ScanRequest::prefix("account/") };
     let again = self::sum(&mut client.scan(past).await?).await?;
     if again != sum {
-        seen.wrong(format!("revision {revision} had {sum}, and later {again}"));
+        seen.wrong(format!("the total at revision {revision} changed from {sum} to {again}"));
     }
     client.compact(revision).await
 }
@@ -93,7 +93,7 @@ async fn sum(rows: &mut quicraft::client::ScanStream) -> Result<u64, Error> {
     Ok(sum)
 }
 
-/// Hears of each change of the registers. Versions of a key have no gap.
+/// Watches all register keys, and checks that each key's versions arrive without gaps.
 pub(crate) async fn watches(client: Client, seen: Seen) {
     let mut versions: BTreeMap<_, u64> = BTreeMap::new();
     let mut changes = loop {
@@ -106,14 +106,14 @@ pub(crate) async fn watches(client: Client, seen: Seen) {
         match tokio::time::timeout(PAUSE, changes.next()).await {
             Ok(Ok(change)) => {
                 let version = change.now.map_or(0, |row| row.version);
-                // A copy, because the key shares the memory of its whole message.
+                // Copy the key, which would otherwise keep its whole message buffer alive.
                 let before = versions.insert(change.key.to_vec(), version);
                 if before.is_some_and(|before| version != before + 1) {
                     let after = format!("version {version} of {:?} after {before:?}", change.key);
-                    seen.wrong(format!("a watch was told of {after}"));
+                    seen.wrong(format!("a watch received {after}"));
                 }
             }
-            // Changes are missing, because they were compacted before this client read them.
+            // A gap is expected: the changes were compacted before this client read them.
             Ok(Err(Error::Compacted { .. })) => versions.clear(),
             Ok(Err(error)) => seen.error(&error),
             Err(_) => {}
@@ -121,7 +121,7 @@ pub(crate) async fn watches(client: Client, seen: Seen) {
     }
 }
 
-/// Takes a lock, again and again. Whoever has it got it after all others before.
+/// Acquires a lock in a loop, and checks that fencing revisions strictly increase.
 pub(crate) async fn locks(client: Client, newest: Arc<AtomicU64>, seen: Seen) {
     while !seen.is_over() {
         match client.lock("soak").await {
@@ -129,7 +129,7 @@ pub(crate) async fn locks(client: Client, newest: Arc<AtomicU64>, seen: Seen) {
                 let fence = lock.fencing_revision();
                 let before = newest.fetch_max(fence, Ordering::Relaxed);
                 if before >= fence {
-                    seen.wrong(format!("a lock has revision {fence} after {before}"));
+                    seen.wrong(format!("fencing revision {fence} was granted after {before}"));
                 }
                 tokio::time::sleep(HOLD).await;
                 let _ = lock.release().await;
@@ -139,7 +139,7 @@ pub(crate) async fn locks(client: Client, newest: Arc<AtomicU64>, seen: Seen) {
     }
 }
 
-/// Writes keys with leases. They are there as long as the lease is kept, and not after its end.
+/// Writes a key with a lease in a loop, and checks that it exists exactly as long as the lease.
 pub(crate) async fn leases(client: Client, seen: Seen) {
     while !seen.is_over() {
         if let Err(error) = lease(&client, &seen).await {
@@ -155,12 +155,12 @@ async fn lease(client: &Client, seen: &Seen) -> Result<(), Error> {
         tokio::time::sleep(HOLD).await;
         let is_there = client.get("leased").await?.is_some();
         if !is_there && lease.is_alive() {
-            seen.wrong("a key has ended before its lease".to_owned());
+            seen.wrong("a key was deleted while its lease was alive".to_owned());
         }
     }
     lease.close().await?;
     if client.get("leased").await?.is_some() {
-        seen.wrong("a key has outlived its lease".to_owned());
+        seen.wrong("a key still exists after its lease was revoked".to_owned());
     }
     Ok(())
 }

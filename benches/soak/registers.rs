@@ -1,4 +1,4 @@
-//! Clients that read and write keys of their own, and know what each read must find.
+//! Soak-test clients that read and write private keys, and check every read against their writes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -7,22 +7,22 @@ use quicraft::client::Client;
 
 use crate::seen::Seen;
 
-/// The clients' load.
+/// Parameters of the register workload.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Load {
     pub(crate) clients: u64,
-    /// From one operation of a client to its next; `None` if that follows the answer.
+    /// Interval between a client's operations, or `None` for a closed loop.
     pub(crate) every: Option<Duration>,
     pub(crate) keys: u64,
     pub(crate) value_bytes: usize,
 }
 
-/// What a key may hold.
+/// The values that a read of one key may return.
 #[derive(Debug)]
 struct Register {
-    /// The last write that was acknowledged, or read.
+    /// The last value that was successfully written or read.
     last: Option<u64>,
-    /// Writes that may have happened, or may still happen.
+    /// Values of writes with an unknown outcome, which may take effect at any time.
     uncertain: Vec<u64>,
 }
 
@@ -36,21 +36,21 @@ impl Load {
     }
 }
 
-/// Writes all keys of a client, as its turn 0.
+/// Initializes all keys of one client with sequence number 0.
 pub(crate) async fn fill(client: Client, number: u64, load: Load) {
     let value = vec![0; load.value_bytes.max(8)];
     for own in 0..load.own_keys() {
-        // A put that is repeated changes nothing.
+        // Retrying is safe, because the put is idempotent.
         while let Err(error) = client.put(load.key(number, own), &value[..]).await {
-            eprintln!("while the keys are written: {error}");
+            eprintln!("retrying an initial put: {error}");
         }
     }
 }
 
-/// One client: half reads, half writes. Latencies count from the time when an operation was due.
+/// Runs one client with 50% reads and 50% writes. Latency is measured from the scheduled time.
 pub(crate) async fn work(client: Client, number: u64, load: Load, seen: Seen) {
     let mut registers: BTreeMap<u64, Register> = BTreeMap::new();
-    // The clients take turns, and do not all begin at once.
+    // Stagger the clients' start times over one interval.
     let start =
         Instant::now() + load.every.unwrap_or_default() * number as u32 / load.clients as u32;
     let mut value = vec![number as u8; load.value_bytes.max(8)];
@@ -76,7 +76,7 @@ pub(crate) async fn work(client: Client, number: u64, load: Load, seen: Seen) {
                 let found = found.map(u64::from_le_bytes);
                 let may_be = found.is_some_and(|turn| register.uncertain.contains(&turn));
                 if found != register.last && !may_be {
-                    seen.wrong(format!("{key} holds {found:?}, and not {register:?}"));
+                    seen.wrong(format!("{key} is {found:?}, expected {register:?}"));
                 }
                 register.last = found;
                 register.uncertain.retain(|turn| Some(*turn) != found);

@@ -1,4 +1,4 @@
-//! The observations of all clients.
+//! Collects the results of all soak-test clients.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -7,14 +7,14 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use quicraft::client::Error;
 
-/// What was seen since the last line. Clones share it.
+/// Results since the last progress line, and the stop flag. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Seen(Arc<(Mutex<Counts>, AtomicBool)>);
 
 pub(crate) struct Counts {
     pub(crate) latencies: Histogram<u64>,
     pub(crate) errors: Vec<String>,
-    /// Answers that no sound store gives; since the beginning.
+    /// Responses that violate a consistency guarantee. Unlike the other fields, never reset.
     pub(crate) wrong: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ impl Seen {
         self.counts().wrong.push(what);
     }
 
-    /// Lets all clients end.
+    /// Signals all clients to stop.
     pub(crate) fn end(&self) {
         self.0.1.store(true, Ordering::Relaxed);
     }

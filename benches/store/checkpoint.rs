@@ -1,4 +1,4 @@
-//! The cost of a checkpoint for concurrent writes and reads, and the memory afterwards.
+//! Measures how a checkpoint affects concurrent writes and reads, and the store's memory usage.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,13 +12,13 @@ use quicraft::store::{Adoption, Pace, Reader, Unread};
 
 use super::load::{Loaded, key, resident_bytes, shuffled};
 
-/// The most that is written meanwhile.
+/// Upper limits on the rate of concurrent puts.
 const PUT_BYTES_PER_SECOND: usize = 16 << 20;
 const PUTS_PER_SECOND: u64 = 50_000;
-/// Long enough for the store to swap afterwards.
+/// Duration of the baseline measurement, which runs without a checkpoint.
 const WITHOUT: Duration = Duration::from_secs(5);
 
-/// A writer with a constant rate.
+/// Puts keys at a constant rate, and records latency and memory usage.
 struct Writer {
     loaded: Loaded,
     keys: Box<dyn Iterator<Item = u64>>,
@@ -26,20 +26,20 @@ struct Writer {
     latencies: Histogram<u64>,
     next: Instant,
     puts_per_second: u64,
-    /// Puts that are applied together, as a turn of the node does.
+    /// Number of puts applied as one batch, as in one iteration of the node's event loop.
     lot: u64,
     peak_bytes: u64,
-    /// The least memory since the last reset.
+    /// Lowest memory usage since the last reset.
     least_bytes: u64,
-    /// The time of the next look at the memory.
+    /// When to sample memory usage next.
     look: Instant,
     shared: Arc<Shared>,
 }
 
-/// What other threads take from the writer.
+/// State that the writer shares with the other threads.
 struct Shared {
     reader: Mutex<Reader>,
-    /// Memory to be freed, which takes long.
+    /// Retired arenas. Freeing them is slow, so another thread does it.
     unread: Mutex<Vec<Unread>>,
     done: AtomicBool,
 }
@@ -50,9 +50,9 @@ impl Writer {
         if now < self.next {
             std::thread::sleep(self.next - now);
         }
-        // From the time when it was due: a put that waits behind a slow one is slow too.
+        // Measure from the scheduled time, so that waiting behind a slow put counts as latency.
         for _ in 0..self.lot {
-            let number = self.keys.next().expect("the keys never end");
+            let number = self.keys.next().expect("the key iterator cycles");
             self.loaded.put(&key(number), &self.value);
         }
         let took = self.next.elapsed().as_nanos() as u64;
@@ -84,7 +84,7 @@ fn meta(index: quicraft::raft::Index) -> SnapshotMeta {
     SnapshotMeta { cluster: [1; 16], index, term: Term(1), membership: Vec::new() }
 }
 
-/// A checkpoint of a store with about so many live bytes, and half as many dead ones.
+/// Checkpoints a store with about `live_bytes` of live data and half as much dead data, under load.
 pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
     let mut loaded = Loaded::new();
     let value = vec![7; value_bytes];
@@ -95,7 +95,7 @@ pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
     let read_keys = keys.clone();
     let before = resident_bytes();
     (0..count as u64).for_each(|number| put(&mut loaded, number, &value));
-    // A third of the store is dead.
+    // Overwrite half of the keys, so that a third of the store is dead data.
     (0..count / 2).for_each(|i| put(&mut loaded, keys[i], &value));
     let held = resident_bytes() - before;
     let shared = Arc::new(Shared {
@@ -121,7 +121,7 @@ pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
         scope.spawn(|| read(&shared, &read_keys, value_bytes, &reads));
         scope.spawn(|| {
             while !shared.done.load(Ordering::Relaxed) {
-                // Not under the lock.
+                // Release the lock before freeing the arenas.
                 let unread = std::mem::take(&mut *shared.unread.lock().unwrap());
                 drop(unread);
                 std::thread::sleep(Duration::from_millis(1));
@@ -137,10 +137,10 @@ pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
         shared.done.store(true, Ordering::Relaxed);
         tell(bytes, took, &writer, [&without, &with]);
     });
-    println!("  reads meanwhile, none failed: {}", reads.load(Ordering::Relaxed));
+    println!("  concurrent reads (all succeeded): {}", reads.load(Ordering::Relaxed));
     let ratio = |bytes: u64| bytes.saturating_sub(before) as f64 / held as f64;
     println!(
-        "  memory: {:.2} of that before at most, {:.2} after it, {:.2} when the file is durable",
+        "  memory relative to the start: peak {:.2}, after compaction {:.2}, at the end {:.2}",
         ratio(writer.peak_bytes),
         ratio(writer.least_bytes),
         ratio(resident_bytes())
@@ -156,13 +156,13 @@ fn tell(bytes: u64, took: Duration, writer: &Writer, latencies: [&Histogram<u64>
         histogram.value_at_quantile(quantile) as f64 / 1000.0
     };
     println!(
-        "checkpoint of {} MB in {took:.1?} beside {puts_per_second} puts a second of \
-         {value_bytes} B, in lots of {lot}:",
+        "checkpoint of {} MB in {took:.1?} under {puts_per_second} puts/s of {value_bytes} B, in \
+         batches of {lot}:",
         bytes / 1_000_000
     );
     for (name, histogram) in [("without", without), ("with", with)] {
         println!(
-            "  puts {name}: p50 {:.0} us, p99 {:.0} us, max {:.0} us",
+            "  puts {name} checkpoint: p50 {:.0} us, p99 {:.0} us, max {:.0} us",
             us(histogram, 0.5),
             us(histogram, 0.99),
             us(histogram, 1.0)
@@ -170,19 +170,19 @@ fn tell(bytes: u64, took: Duration, writer: &Writer, latencies: [&Histogram<u64>
     }
 }
 
-/// Puts a key, and divides a part that has grown too large, as a node does.
+/// Puts a key, and splits any shard that has grown too large, as a node does.
 fn put(loaded: &mut Loaded, number: u64, value: &[u8]) {
     loaded.put(&key(number), value);
     if loaded.store.has_unfit_parts() {
         let division =
-            loaded.store.next_compaction(false, false, u64::MAX).expect("it has a large part");
+            loaded.store.next_compaction(false, false, u64::MAX).expect("a shard is oversized");
         loaded.store.adopt(division.run(&Pace::default()).unwrap());
         drop(loaded.store.take_unread());
     }
 }
 
-/// Compacts the store and writes its file, as a node does, while the writer goes on. Returns the
-/// file's length.
+/// Compacts the store and writes a snapshot, as a node does, while the writer continues. Returns
+/// the snapshot's size.
 fn checkpoint(writer: &mut Writer) -> u64 {
     let (_place, dir) = snapshots();
     writer.loaded.compact();
@@ -194,7 +194,7 @@ fn checkpoint(writer: &mut Writer) -> u64 {
     beside(writer, || checkpoint.write(&dir, &meta, &pace, &mut || ()).unwrap().bytes)
 }
 
-/// A round of compactions.
+/// Runs one round of memory compactions, at most as many as there are shards.
 fn tidy(writer: &mut Writer, pace: &Pace) {
     for _ in 0..writer.loaded.store.parts() {
         let Some(compaction) = writer.loaded.store.next_compaction(false, false, u64::MAX) else {
@@ -207,7 +207,7 @@ fn tidy(writer: &mut Writer, pace: &Pace) {
     }
 }
 
-/// Runs the work on another thread, and puts meanwhile.
+/// Runs `work` on another thread, and keeps putting keys until it finishes.
 fn beside<T: Send>(writer: &mut Writer, work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let work = scope.spawn(|| {
@@ -225,14 +225,14 @@ fn as_the_checkpoint_thread() {
     rustix::process::setpriority_process(None, 5).unwrap();
 }
 
-/// Reads existing keys until the work is done.
+/// Reads existing keys until `shared.done` is set.
 fn read(shared: &Shared, keys: &[u64], value_bytes: usize, reads: &AtomicU64) {
     for &number in keys.iter().cycle() {
         if shared.done.load(Ordering::Relaxed) {
             return;
         }
         let reader = shared.reader.lock().unwrap().clone();
-        let found = reader.get(&key(number), reader.latest()).expect("every key is there");
+        let found = reader.get(&key(number), reader.latest()).expect("every key exists");
         assert_eq!(found.value.len(), value_bytes);
         reads.fetch_add(1, Ordering::Relaxed);
         std::thread::sleep(Duration::from_micros(200));
@@ -260,14 +260,14 @@ pub(crate) fn overwrites() {
         }
     }
     println!(
-        "{PUTS} overwrites of 1000 keys with 256 B in {:.1?}: {swaps} compactions, {} MB of memory \
-         at most",
+        "{PUTS} overwrites of 1000 keys with 256 B in {:.1?}: {swaps} compactions, peak memory {} \
+         MB",
         begin.elapsed(),
         peak / 1_000_000
     );
 }
 
-/// The memory of a key's history, and what is left of it when it has ended.
+/// Measures the memory used by one key's history, before and after compaction.
 pub(crate) fn history(value_bytes: usize) {
     const VERSIONS: u64 = 10_000;
     let mut loaded = Loaded::new();
@@ -277,16 +277,16 @@ pub(crate) fn history(value_bytes: usize) {
     loaded.compact();
     loaded.store.compact_now().unwrap();
     println!(
-        "{VERSIONS} versions of a key with {value_bytes} B: {} B each beside its value; {} B in \
-         all after the end of the history",
+        "{VERSIONS} versions of a key with {value_bytes} B: {} B overhead per version; {} B in \
+         total after compaction",
         held / VERSIONS - value_bytes as u64,
         loaded.store.bytes().saturating_sub(empty)
     );
 }
 
-/// About what a key takes beside its value.
+/// Approximate memory per key, excluding its value.
 const KEY_BYTES: usize = 90;
-/// Puts that are applied together, and about their bytes.
+/// Maximum number of puts per batch, and the approximate maximum batch size in bytes.
 const LOT: u64 = 50;
 const LOT_BYTES: u64 = 16 << 10;
 const LOOK_EVERY: Duration = Duration::from_millis(10);

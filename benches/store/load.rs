@@ -1,16 +1,16 @@
-//! The keys and values that all measurements write to a store.
+//! Generates the keys for the store benchmarks, and writes them to a store.
 
 use quicraft::proto::command::{Command, Level, Op, Outcome, Principal, SessionId};
 use quicraft::proto::level::Levels;
 use quicraft::store::{Options, Store};
 
 pub(crate) const VALUE_BYTES: usize = 64;
-/// Writes that are applied together.
+/// Number of writes applied as one batch.
 const LOT: usize = 64;
 
 const OWNER: Principal = Principal(1);
 
-/// A store with one session.
+/// A store with one open session to write through.
 pub(crate) struct Loaded {
     pub(crate) store: Store,
     session: SessionId,
@@ -27,7 +27,7 @@ impl Loaded {
         let next = next.next();
         let opened = store.apply(next, OWNER, &Command::OpenSession);
         let Outcome::SessionOpened(session) = opened else {
-            panic!("no session");
+            panic!("cannot open a session");
         };
         Loaded { store, session, seq: 0 }
     }
@@ -40,7 +40,7 @@ impl Loaded {
         self.store.apply(self.store.applied_index().next(), OWNER, &command);
     }
 
-    /// Puts in lots whose keys are brought into the caches together, as the node does.
+    /// Puts keys in batches, prefetching each batch into the CPU cache as the node does.
     pub(crate) fn put_all(&mut self, numbers: impl Iterator<Item = u64>, value: &[u8]) {
         let mut numbers = numbers.map(key);
         loop {
@@ -74,19 +74,18 @@ pub(crate) fn options() -> Options {
     Options::new(32 << 30, 0x5eed)
 }
 
-/// The 16 bytes of a key; keys ascend with their numbers, below 2^24, and differ in their first
-/// bytes.
+/// Returns the 16-byte key for `number`, which must be below 2^24. Keys sort in the order of their
+/// numbers, and differ in their leading bytes.
 pub(crate) fn key(number: u64) -> [u8; 16] {
     let mut key = [b'k'; 16];
     key[..8].copy_from_slice(&(number << 40).to_be_bytes());
     key
 }
 
-/// Numbers below a power of two above `count`, all different, in no order; those below `count` are
-/// given.
+/// Returns a pseudorandom permutation of `0..count`.
 pub(crate) fn shuffled(count: usize) -> impl Iterator<Item = u64> {
     let mask = (count as u64).next_power_of_two() - 1;
-    // An odd multiplier and an addition make a permutation of the numbers below a power of two.
+    // Multiplying by an odd number and adding a constant is a bijection modulo a power of two.
     let scatter = move |number: u64| {
         let number = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(12_345) & mask;
         (number ^ (number >> 7)).wrapping_mul(0xd134_2543_de82_ef95) & mask
@@ -94,7 +93,7 @@ pub(crate) fn shuffled(count: usize) -> impl Iterator<Item = u64> {
     (0..=mask).map(scatter).filter(move |&number| number < count as u64)
 }
 
-/// Bytes of memory that this process has.
+/// Resident set size of this process, in bytes.
 pub(crate) fn resident_bytes() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     let pages: u64 = text.split(' ').nth(1).unwrap().parse().unwrap();

@@ -1,5 +1,5 @@
-//! The store beside `crossbeam-skiplist` and `BTreeMap`, in turn, several rounds. The best of each
-//! counts. The others have no files, so a restart does not apply to them.
+//! Compares the store with `crossbeam-skiplist` and `BTreeMap`, reporting the best of several
+//! interleaved rounds. Those two have no snapshots, so their restart row repeats the previous one.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -20,14 +20,14 @@ const WORK: [&str; 8] = [
     "random insert",
     "scan",
     "scan after random insert",
-    "the same after a restart",
+    "scan after random insert and restart",
     "random get",
     "random overwrite",
     "bytes per key",
 ];
 
 const NAMES: [&str; 3] = ["store", "skiplist", "tree"];
-/// The first argument of a process that measures one of them.
+/// First argument of the child process that measures one implementation.
 pub(crate) const CHILD: &str = "--one-of-others";
 
 type Times = [f64; WORK.len()];
@@ -50,7 +50,7 @@ pub(crate) fn run(keys: usize) {
     }
 }
 
-/// Each runs in a process of its own, so that none profits from memory that the allocator kept.
+/// Measures one implementation in a new process, so that it cannot reuse another one's heap.
 fn in_child(name: &str, keys: usize) -> Times {
     let command = std::env::current_exe().unwrap();
     let output = std::process::Command::new(command)
@@ -64,19 +64,19 @@ fn in_child(name: &str, keys: usize) -> Times {
     times.try_into().unwrap()
 }
 
-/// Measures one of them, and prints its times.
+/// Entry point of the child process: measures one implementation and prints its times.
 pub(crate) fn child(name: &str, keys: usize) {
     let order: Vec<u64> = shuffled(keys).collect();
     let times = match name {
         "store" => ours(&order),
         "skiplist" => skiplist(&order),
         "tree" => tree(&order),
-        other => panic!("{other} is nothing to measure"),
+        other => panic!("unknown implementation {other}"),
     };
     times.iter().for_each(|time| println!("{time}"));
 }
 
-/// Nanoseconds for each key.
+/// Runs `work`, and returns its duration in nanoseconds per key.
 fn time(keys: usize, work: impl FnOnce()) -> f64 {
     let begin = Instant::now();
     work();

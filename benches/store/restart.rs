@@ -1,5 +1,5 @@
-//! From a snapshot to the first served read: in the store, in a node process, and in Redis from its
-//! RDB file.
+//! Measures the time from loading a snapshot to the first read: in the store alone, in a node
+//! process, and in Redis with an RDB file.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -41,10 +41,10 @@ pub(crate) fn run(keys: usize) {
     println!("  node process to the first served read: {node:.3} s");
     match redis(place.path(), keys) {
         Some(redis) => println!(
-            "  Redis from its RDB to the first served read: {redis:.3} s, {:.1} of ours",
+            "  Redis from its RDB to the first served read: {redis:.3} s, {:.1} times as long",
             redis / node
         ),
-        None => println!("  no redis-server here"),
+        None => println!("  redis-server is not installed"),
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn write(dir: &Dir, loaded: &mut Loaded) -> std::path::PathBuf {
     checkpoint.write(dir, &meta, &Pace::default(), &mut || ()).unwrap().path
 }
 
-/// A process of one node, restored from the file, started again and again.
+/// Restores a single node from the snapshot, and returns its best restart time in seconds.
 fn node(path: &Path, keys: usize) -> f64 {
     let mut cluster =
         Cluster::prepare_empty(1, "heartbeat = \"10ms\"\nelection_timeout = \"50ms\"");
@@ -93,7 +93,7 @@ fn node(path: &Path, keys: usize) -> f64 {
     })
 }
 
-/// The same keys in Redis: written, saved, and loaded by a process that starts.
+/// Saves the same keys in Redis, and returns its best restart time in seconds.
 fn redis(dir: &Path, keys: usize) -> Option<f64> {
     let port = TcpListener::bind("127.0.0.1:0").ok()?.local_addr().ok()?.port();
     let start = || {

@@ -1,4 +1,4 @@
-//! A second server joins one that runs alone, and gets all of its data.
+//! Adds a second server to a single running server, and waits for it to copy all data.
 
 use std::fs;
 use std::process::Command;
@@ -11,12 +11,12 @@ use redis::aio::MultiplexedConnection;
 use tokio::time::sleep;
 
 use crate::peer::Connection;
-use crate::servers::{Binaries, LARGE, Running, etcd_command};
+use crate::servers::{Binaries, LARGE, Servers, etcd_command};
 
-/// Starts the second server on ports from `port` on, and waits until it votes. A replica of Redis
-/// has no vote, and is waited for until it follows.
+/// Starts the second server on ports starting at `port`, and waits until it is a voter. For Redis,
+/// which has no voters, waits until the replica is in sync.
 pub async fn join(
-    running: &mut Running,
+    running: &mut Servers,
     connection: Connection,
     binaries: &Binaries,
     port: u16,
@@ -29,15 +29,15 @@ pub async fn join(
 }
 
 async fn quicraft(
-    running: &mut Running,
+    running: &mut Servers,
     client: &Client,
     binaries: &Binaries,
     port: u16,
 ) -> Result<()> {
-    let mut certify = Command::new(&binaries.quicraft);
-    certify.args(["cert", "node", "n2", "--host", "127.0.0.1"]).current_dir(&running.dir);
-    let made = certify.output()?;
-    ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let mut issue_cert = Command::new(&binaries.quicraft);
+    issue_cert.args(["cert", "node", "n2", "--host", "127.0.0.1"]).current_dir(&running.dir);
+    let output = issue_cert.output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let [peer, clients] = [port, port + 1].map(|port| format!("\"127.0.0.1:{port}\""));
     let settings = format!(
         "{LARGE}name = \"n2\"\ndata = \"data/n2\"\n\
@@ -57,7 +57,7 @@ async fn quicraft(
 }
 
 async fn etcd(
-    running: &mut Running,
+    running: &mut Servers,
     mut client: etcd_client::Client,
     binaries: &Binaries,
     port: u16,
@@ -65,20 +65,21 @@ async fn etcd(
     let [peer, clients] = [port, port + 1].map(|port| format!("http://127.0.0.1:{port}"));
     let learner = MemberAddOptions::new().with_is_learner();
     let added = client.member_add([&*peer], Some(learner)).await?;
-    let id = added.member().context("etcd names no new member")?.id();
+    let id = added.member().context("etcd did not return the new member")?.id();
     let first = added.member_list().iter().find(|member| member.id() != id);
-    let first =
-        first.and_then(|member| member.peer_urls().first()).context("etcd has no member")?;
+    let first = first
+        .and_then(|member| member.peer_urls().first())
+        .context("etcd did not list the first member")?;
     let cluster = format!("e0={first},e1={peer}");
     let mut command = etcd_command(binaries, "e1", [&peer, &clients], &cluster, true);
     command.args(["--initial-cluster-state", "existing"]);
     running.spawn(command)?;
-    // etcd refuses this until the learner has caught up.
+    // etcd rejects the promotion until the learner has caught up.
     until(async || client.member_promote(id).await.is_ok()).await
 }
 
-async fn redis(running: &mut Running, binaries: &Binaries, port: u16) -> Result<()> {
-    let (host, first) = running.addresses[0].split_once(':').context("an address has a port")?;
+async fn redis(running: &mut Servers, binaries: &Binaries, port: u16) -> Result<()> {
+    let (host, first) = running.addresses[0].split_once(':').context("the address has no port")?;
     let mut command = Command::new(&binaries.redis);
     command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
     command.args(["--dbfilename", "replica.rdb", "--replicaof", host, first]);
@@ -92,14 +93,14 @@ async fn redis(running: &mut Running, binaries: &Binaries, port: u16) -> Result<
 }
 
 async fn until(mut is_done: impl AsyncFnMut() -> bool) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !is_done().await {
-        if begun.elapsed() > PATIENCE {
-            bail!("not within {} s", PATIENCE.as_secs());
+        if started.elapsed() > JOIN_TIMEOUT {
+            bail!("timed out after {} s", JOIN_TIMEOUT.as_secs());
         }
         sleep(Duration::from_millis(100)).await;
     }
     Ok(())
 }
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(300);

@@ -1,19 +1,19 @@
-//! The same work against Quicraft, etcd and Redis on this machine, in one run.
+//! Runs the same workloads against Quicraft, etcd and Redis on this machine, in one run.
 //!
-//! Rounds alternate: each system's servers are started, all shapes are run, and the servers are
-//! stopped. Then the next system has its turn. So a machine that is slower for a while is slower
-//! for all. Quicraft runs with mutual TLS and three nodes, etcd without TLS and three nodes, Redis
-//! without TLS, one server, `appendfsync always`. All of them sync every write before they answer
-//! it.
+//! In each round, every system is started, run through all scenarios, and stopped before the next
+//! one starts. Interleaving the rounds spreads a temporary slowdown of the machine over all
+//! systems. Quicraft runs three nodes with mutual TLS, etcd three nodes without TLS, and Redis one
+//! server without TLS and with `appendfsync always`. All of them fsync every write before
+//! acknowledging it.
 //!
-//! The result is the table of `docs/performance.md`.
+//! The output is the source of the table in `docs/performance.md`.
 
+mod footprint;
 mod joining;
 mod large;
 mod load;
 mod peer;
 mod report;
-mod rest;
 mod servers;
 mod streams;
 
@@ -25,65 +25,65 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Parser;
 
-use load::{Settings, Shape};
-use peer::{Connection, Peer, Work};
+use load::{Scenario, Settings};
+use peer::{Connection, Peer, Workload};
 use report::Results;
-use servers::{Binaries, Running, Setup};
+use servers::{Binaries, Servers, Setup};
 
 #[derive(Parser)]
 struct Args {
-    /// Only these; otherwise all
+    /// Systems to benchmark
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Peer::ALL)]
     peers: Vec<Peer>,
-    /// Only this work; otherwise all
+    /// Run only this workload
     #[arg(long, value_enum)]
-    only: Option<Work>,
-    /// The quicraft program
+    only: Option<Workload>,
+    /// Path of the quicraft binary
     #[arg(long, default_value = "../../target/release/quicraft")]
     quicraft: PathBuf,
-    /// The etcd program, 3.5
+    /// Path of the etcd 3.5 binary
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
-    /// The Redis server
+    /// Path of the redis-server binary
     #[arg(long, default_value = "redis-server")]
     redis: PathBuf,
-    /// Where servers keep their data: on the disk that is to be measured; emptied first
+    /// Data directory of the servers, on the disk to measure; its contents are deleted first
     #[arg(long, default_value = "target/peers-data")]
     work: PathBuf,
-    /// Where the results go
+    /// Directory for the result files
     #[arg(long, default_value = "results")]
     results: PathBuf,
-    /// Times that each peer has its turn
+    /// Number of rounds per system
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Milliseconds that one shape is measured
+    /// Measurement time per scenario, in milliseconds
     #[arg(long, default_value_t = 2500)]
     duration_ms: u64,
-    /// Keys
+    /// Number of keys
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
-    /// Bytes of a value
+    /// Value size in bytes
     #[arg(long, default_value_t = 256)]
     value_size: usize,
-    /// Keys of the servers that are restarted; 0 leaves that part out
+    /// Number of keys for the restart and memory benchmark; 0 skips it
     #[arg(long, default_value_t = 1_000_000)]
     rest_keys: u64,
-    /// Only this: servers with so many gigabytes each, in values of --value-size
+    /// Run only the large-store benchmark, with this many gigabytes in values of --value-size
     #[arg(long, value_delimiter = ',')]
     large: Vec<f64>,
-    /// The first of 400 ports
+    /// First port of a range of 400 that the servers use
     #[arg(long, default_value_t = 21_000)]
     port: u16,
 }
 
 fn main() -> Result<()> {
     let mut args = Args::parse();
-    // Servers run in directories of their own.
+    // Make the paths absolute, because each server runs in its own directory.
     for program in [&mut args.quicraft, &mut args.etcd, &mut args.redis] {
         if program.components().count() > 1
-            && let Ok(whole) = fs::canonicalize(&program)
+            && let Ok(absolute) = fs::canonicalize(&program)
         {
-            *program = whole;
+            *program = absolute;
         }
     }
     if args.work.exists() {
@@ -106,7 +106,7 @@ fn main() -> Result<()> {
             }
             Err(missing) => {
                 eprintln!("{missing:#}");
-                about.push_str(&format!("{}: left out, it is missing\n", peer.name()));
+                about.push_str(&format!("{}: skipped, not installed\n", peer.name()));
             }
         }
     }
@@ -127,15 +127,17 @@ fn main() -> Result<()> {
     for round in 1..=args.rounds {
         for &peer in &peers {
             runtime
-                .block_on(turn(&args, &binaries, peer, round, &mut results))
+                .block_on(run_round(&args, &binaries, peer, round, &mut results))
                 .with_context(|| format!("round {round} of {}", peer.name()))?;
         }
     }
-    // The same nodes serve both of Quicraft's ports.
+    // Skip the etcd port: it is served by the same nodes as the native port.
     for &peer in peers.iter().filter(|&&peer| args.rest_keys > 0 && peer != Peer::EtcdPort) {
-        let seen = rest::measure(peer, args.rest_keys, &binaries, &args.work, args.port);
-        let seen = runtime.block_on(seen).with_context(|| format!("{} at rest", peer.name()))?;
-        results.rest.insert(peer, seen);
+        let stats = footprint::measure(peer, args.rest_keys, &binaries, &args.work, args.port);
+        let stats = runtime
+            .block_on(stats)
+            .with_context(|| format!("restart and idle benchmark of {}", peer.name()))?;
+        results.footprint.insert(peer, stats);
     }
     let table = results.table(&peers);
     println!("\n{table}");
@@ -144,8 +146,8 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// One peer's turn of one round.
-async fn turn(
+/// Runs all scenarios of one round against one system.
+async fn run_round(
     args: &Args,
     binaries: &Binaries,
     peer: Peer,
@@ -159,43 +161,44 @@ async fn turn(
         duration: Duration::from_millis(args.duration_ms),
     };
     let mut setup = Setup::CLUSTER;
-    let mut running = Running::start((peer, setup), binaries, &args.work, args.port).await?;
+    let mut running = Servers::start((peer, setup), binaries, &args.work, args.port).await?;
     if round == 1 {
         load::fill(&Connection::open(&running).await?, settings).await?;
     }
-    let chosen = |work| peer.can(work) && args.only.is_none_or(|only| only == work);
-    for &shape in SHAPES.iter().filter(|shape| chosen(shape.work)) {
-        let leases = shape.work == Work::LeaseGet;
+    let chosen =
+        |workload| peer.supports(workload) && args.only.is_none_or(|only| only == workload);
+    for &scenario in SCENARIOS.iter().filter(|scenario| chosen(scenario.workload)) {
+        let leases = scenario.workload == Workload::LeaseGet;
         if leases != setup.leases {
             setup.leases = leases;
             running.stop();
-            running = Running::start((peer, setup), binaries, &args.work, args.port).await?;
+            running = Servers::start((peer, setup), binaries, &args.work, args.port).await?;
         }
-        let mut connections = Vec::with_capacity(shape.connections);
-        for _ in 0..shape.connections {
+        let mut connections = Vec::with_capacity(scenario.connections);
+        for _ in 0..scenario.connections {
             connections.push(Connection::open(&running).await?);
         }
-        let measured = load::run(&connections, shape, settings, &running.pids()).await?;
+        let measured = load::run(&connections, scenario, settings, &running.pids()).await?;
         for connection in connections {
             if let Connection::Quicraft(client) = connection {
                 client.close().await;
             }
         }
-        eprintln!("round {round} {:8} {shape:?}: {measured:.1?}", peer.name());
-        results.add(shape, peer, measured);
+        eprintln!("round {round} {:8} {scenario:?}: {measured:.1?}", peer.name());
+        results.add(scenario, peer, measured);
     }
     Ok(())
 }
 
-/// The machine and the settings of the figures.
+/// Describes the machine and the benchmark settings, for the report's header.
 fn machine(args: &Args) -> Result<String> {
     let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("");
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let cores = std::thread::available_parallelism()?;
     Ok(format!(
-        "machine: {cores} processors {}, Linux {}\nsync of 4 KiB: {:.0} us (median of {SYNCS})\n\
-         {} keys of 16 B, values of {} B\n",
+        "machine: {cores} CPUs {}, Linux {}\nfsync of 4 KiB: {:.0} us (median of {SYNCS})\n{} \
+         keys of 16 B, values of {} B\n",
         model.trim_start_matches([' ', '\t', ':']),
         kernel.trim(),
         sync_us(&args.work)?,
@@ -204,19 +207,19 @@ fn machine(args: &Args) -> Result<String> {
     ))
 }
 
-/// How long the disk takes for one block, in place.
+/// Median time to overwrite and fsync one 4 KiB block, in microseconds.
 fn sync_us(dir: &Path) -> Result<f64> {
     let path = dir.join("sync");
     let file = File::create(&path)?;
     let mut times = Vec::with_capacity(SYNCS);
     for i in 0..=SYNCS {
-        let begun = Instant::now();
+        let started = Instant::now();
         file.write_all_at(&[i as u8; 4096], 0)?;
         file.sync_data()?;
-        times.push(begun.elapsed().as_secs_f64() * 1e6);
+        times.push(started.elapsed().as_secs_f64() * 1e6);
     }
     fs::remove_file(path)?;
-    // The first allocates the block.
+    // Discard the first sample, which includes allocating the block.
     times.remove(0);
     times.sort_by(f64::total_cmp);
     Ok(times[SYNCS / 2])
@@ -224,13 +227,13 @@ fn sync_us(dir: &Path) -> Result<f64> {
 
 const SYNCS: usize = 200;
 
-const SHAPES: [Shape; 8] = [
-    Shape { work: Work::Put, clients: 1, connections: 1 },
-    Shape { work: Work::Put, clients: 256, connections: 16 },
-    Shape { work: Work::Get, clients: 1, connections: 1 },
-    Shape { work: Work::Get, clients: 256, connections: 16 },
-    Shape { work: Work::LeaseGet, clients: 1, connections: 1 },
-    Shape { work: Work::Scan, clients: 64, connections: 8 },
-    Shape { work: Work::Watch, clients: 1000, connections: 16 },
-    Shape { work: Work::KeepAlive, clients: 256, connections: 16 },
+const SCENARIOS: [Scenario; 8] = [
+    Scenario { workload: Workload::Put, clients: 1, connections: 1 },
+    Scenario { workload: Workload::Put, clients: 256, connections: 16 },
+    Scenario { workload: Workload::Get, clients: 1, connections: 1 },
+    Scenario { workload: Workload::Get, clients: 256, connections: 16 },
+    Scenario { workload: Workload::LeaseGet, clients: 1, connections: 1 },
+    Scenario { workload: Workload::Scan, clients: 64, connections: 8 },
+    Scenario { workload: Workload::Watch, clients: 1000, connections: 16 },
+    Scenario { workload: Workload::KeepAlive, clients: 256, connections: 16 },
 ];

@@ -1,5 +1,4 @@
-//! The compared systems, through their usual Rust clients: one connection of each kind, and the
-//! operations on it.
+//! The systems under comparison, and a common interface to their standard Rust clients.
 
 use std::fs;
 
@@ -9,13 +8,13 @@ use etcd_client::{Certificate, ConnectOptions, GetOptions, Identity, TlsOptions,
 use quicraft::client::{Client, ScanRequest, key};
 use redis::aio::MultiplexedConnection;
 
-use crate::servers::Running;
+use crate::servers::Servers;
 
-/// A system.
+/// A system under comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Peer {
     Quicraft,
-    /// Quicraft's port for clients of etcd.
+    /// Quicraft, accessed through its etcd port.
     EtcdPort,
     Etcd,
     Redis,
@@ -33,56 +32,56 @@ impl Peer {
         }
     }
 
-    /// Whether it does this work at all, and is measured with it.
-    pub fn can(self, work: Work) -> bool {
-        match work {
-            Work::Put | Work::Get => true,
-            Work::Scan => self != Peer::Redis,
-            Work::LeaseGet => self == Peer::Quicraft,
-            Work::Watch | Work::KeepAlive => matches!(self, Peer::EtcdPort | Peer::Etcd),
+    /// Whether the system is benchmarked with this workload.
+    pub fn supports(self, workload: Workload) -> bool {
+        match workload {
+            Workload::Put | Workload::Get => true,
+            Workload::Scan => self != Peer::Redis,
+            Workload::LeaseGet => self == Peer::Quicraft,
+            Workload::Watch | Workload::KeepAlive => matches!(self, Peer::EtcdPort | Peer::Etcd),
         }
     }
 }
 
-/// The work of clients.
+/// A client workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub enum Work {
+pub enum Workload {
     /// Each client writes keys.
     Put,
     /// Each client reads keys.
     Get,
-    /// A get that the leader answers by its lease.
+    /// Each client reads keys, with `lease_reads` enabled.
     LeaseGet,
     /// Each client reads ranges.
     Scan,
-    /// All clients watch one key, and a few more write it. Each event counts.
+    /// All clients watch one key, which a few extra clients write. Each event is one operation.
     Watch,
-    /// Each client keeps a lease alive, over and over.
+    /// Each client sends keep-alives for one lease in a loop.
     KeepAlive,
 }
 
-impl Work {
+impl Workload {
     pub fn name(self) -> &'static str {
         match self {
-            Work::Put => "put",
-            Work::Get => "get",
-            Work::LeaseGet => "get by lease",
-            Work::Scan => "scan of 100 rows",
-            Work::Watch => "events to watchers",
-            Work::KeepAlive => "keep a lease alive",
+            Workload::Put => "put",
+            Workload::Get => "get",
+            Workload::LeaseGet => "get by lease",
+            Workload::Scan => "scan of 100 rows",
+            Workload::Watch => "events to watchers",
+            Workload::KeepAlive => "keep a lease alive",
         }
     }
 
-    /// Whether clients begin streams first, which takes a while.
+    /// Whether clients must first open streams, which needs a longer warm-up.
     pub fn is_streamed(self) -> bool {
-        matches!(self, Work::Watch | Work::KeepAlive)
+        matches!(self, Workload::Watch | Workload::KeepAlive)
     }
 }
 
-/// Rows of a scan.
+/// Number of rows per scan.
 pub const ROWS: usize = 100;
 
-/// A connection; clones share it.
+/// A connection to one of the systems. Clones share the connection.
 #[derive(Clone)]
 pub enum Connection {
     Quicraft(Client),
@@ -91,9 +90,9 @@ pub enum Connection {
 }
 
 impl Connection {
-    /// Connects to running servers. All connections to etcd lead to its leader, so no node has to
-    /// forward a request.
-    pub async fn open(running: &Running) -> Result<Connection> {
+    /// Connects to running servers. etcd clients always connect to the leader, so that no request
+    /// needs forwarding.
+    pub async fn open(running: &Servers) -> Result<Connection> {
         Ok(match running.peer {
             Peer::Quicraft => {
                 let client = Client::builder().endpoints(running.addresses.clone());
@@ -125,7 +124,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Puts all of them with one request.
+    /// Puts all rows in one request.
     pub async fn put_all(&mut self, rows: Vec<(String, Vec<u8>)>) -> Result<()> {
         match self {
             Connection::Quicraft(client) => {
@@ -152,7 +151,7 @@ impl Connection {
                 value.map(|value| value.len())
             }
         };
-        found.map(drop).with_context(|| format!("{key} is not there"))
+        found.map(drop).with_context(|| format!("key {key} not found"))
     }
 
     pub async fn scan(&mut self, from: &str) -> Result<()> {
@@ -172,7 +171,7 @@ impl Connection {
     }
 }
 
-async fn connect_to_leader(running: &Running) -> Result<etcd_client::Client> {
+async fn connect_to_leader(running: &Servers) -> Result<etcd_client::Client> {
     let options = match running.peer {
         Peer::EtcdPort => {
             let read = |name| fs::read(running.dir.join("certs").join(name));
