@@ -1,4 +1,4 @@
-// The status page of a real cluster in a real browser; see README.md.
+// Tests the status page of a real cluster in a real browser; see README.md.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -22,14 +22,14 @@ const FLAGS = [
   "--disable-component-update",
   "--disable-sync",
 ];
-/** A busy machine needs it. */
-const PATIENCE = { timeout: 30_000 };
+/** Long enough for a busy machine. */
+const TIMEOUT = { timeout: 30_000 };
 
 const directory = mkdtempSync(join(tmpdir(), "quicraft-browser-"));
 const run = (...args) => execFileSync(QUICRAFT, args, { cwd: directory, encoding: "utf8" }).trim();
 let [cluster, browser, page, origin] = [];
-/** What a browser complains about, and requests to other places. */
-const complaints = [];
+/** Browser errors, and requests to other origins. */
+const errors = [];
 
 before(async () => {
   cluster = spawn(QUICRAFT, ["cluster"], { cwd: directory, stdio: "ignore" });
@@ -39,7 +39,7 @@ before(async () => {
       break;
     } catch (error) {
       if (tries > 60) throw error;
-      await new Promise((over) => setTimeout(over, 500));
+      await new Promise((resolve) => setTimeout(resolve, 500));
     }
   }
   browser = await chromium.launch({ executablePath: CHROMIUM, args: FLAGS });
@@ -48,14 +48,14 @@ before(async () => {
 
 after(async () => {
   await browser?.close();
-  const ended = new Promise((over) => cluster.once("exit", over));
+  const exited = new Promise((resolve) => cluster.once("exit", resolve));
   cluster.kill("SIGTERM");
-  await ended;
+  await exited;
   rmSync(directory, { recursive: true, force: true });
 });
 
-/** The page with a token of its own, by the address that `quicraft ui` prints. `tool` is a script
-    that runs beside those of the page. */
+/** Opens the page with a new UI token, using the link that `quicraft ui` prints. `tool` is an
+    additional script to inject into the page. */
 async function open(options, tool = "") {
   const link = run("ui");
   ({ origin } = new URL(link));
@@ -63,12 +63,12 @@ async function open(options, tool = "") {
   await context.route("**/*", (route) => {
     const { url } = { url: route.request().url() };
     if (url.startsWith(origin) || url.startsWith("data:")) return route.continue();
-    complaints.push(`asks ${url}`);
+    errors.push(`requested ${url}`);
     return route.abort();
   });
   const opened = await context.newPage();
-  opened.on("pageerror", (error) => complaints.push(`${error}`));
-  opened.on("console", (line) => line.type() === "error" && complaints.push(line.text()));
+  opened.on("pageerror", (error) => errors.push(`${error}`));
+  opened.on("console", (line) => line.type() === "error" && errors.push(line.text()));
   await opened.addInitScript(() =>
     addEventListener("securitypolicyviolation", (event) =>
       console.error(`violates ${event.violatedDirective}: ${event.blockedURI}`),
@@ -79,44 +79,44 @@ async function open(options, tool = "") {
   return opened;
 }
 
-const sentence = () => page.locator("#sentence");
-const says = (text) => sentence().filter({ hasText: text }).waitFor(PATIENCE);
+const headline = () => page.locator("#sentence");
+const says = (text) => headline().filter({ hasText: text }).waitFor(TIMEOUT);
 const row = (name) => page.locator("#list tbody tr").filter({ hasText: name });
 
-/** The code of an answer, without a browser between. */
+/** Returns the HTTP status code of a request that is sent without the browser. */
 const code = (path, headers) =>
   new Promise((done, fail) =>
-    request(`${origin}${path}`, { headers }, (answer) => done(answer.resume().statusCode))
+    request(`${origin}${path}`, { headers }, (response) => done(response.resume().statusCode))
       .on("error", fail)
       .end(),
   );
 
-test("the sentence and the table tell that all is well", async () => {
-  await says("All 3 nodes answer");
+test("the summary and the member table show a healthy cluster", async () => {
+  await says("Healthy: 3 of 3 nodes up");
   assert.equal(await page.locator("#members tbody tr").count(), 3);
   assert.equal(await page.locator("#members").getByText("leader", { exact: true }).count(), 1);
-  assert.equal(new URL(page.url()).hash, "", "the token has left the address bar");
+  assert.equal(new URL(page.url()).hash, "", "the token is removed from the address bar");
 });
 
-test("nobody reads without a token, or by the name of another page", async () => {
+test("requests without a valid token or with a foreign Host header are rejected", async () => {
   assert.equal(await code("/api/v1/status"), 401);
   assert.equal(await code("/api/v1/status", { Authorization: "Bearer qct_00" }), 401);
   assert.equal(await code("/", { Host: "evil.example" }), 421);
   assert.equal(await code("/"), 200);
 });
 
-test("a key that is put elsewhere appears by itself, and its changes too", async () => {
+test("keys written by other clients appear and update automatically", async () => {
   await page.locator("#live").check();
   run("put", "greeting", "hello");
-  await row("greeting").filter({ hasText: "hello" }).waitFor(PATIENCE);
+  await row("greeting").filter({ hasText: "hello" }).waitFor(TIMEOUT);
   run("put", "greeting", "again");
-  await row("greeting").filter({ hasText: "again" }).waitFor(PATIENCE);
+  await row("greeting").filter({ hasText: "again" }).waitFor(TIMEOUT);
   assert.match(await row("greeting").getAttribute("class"), /changed/);
   run("del", "greeting");
-  await page.locator("#list tr.removed").waitFor(PATIENCE);
+  await page.locator("#list tr.removed").waitFor(TIMEOUT);
 });
 
-test("a key of etcdctl appears", async (context) => {
+test("a key written with etcdctl appears", async (context) => {
   const tls = [
     "--cacert",
     "certs/ca.crt",
@@ -130,25 +130,25 @@ test("a key of etcdctl appears", async (context) => {
   try {
     execFileSync("etcdctl", ["version"]);
   } catch {
-    return context.skip("there is no etcdctl");
+    return context.skip("etcdctl is not installed");
   }
   execFileSync("etcdctl", ["--endpoints", endpoint, ...tls, "put", "from-etcdctl", "1"], {
     cwd: directory,
   });
-  await row("from-etcdctl").waitFor(PATIENCE);
+  await row("from-etcdctl").waitFor(TIMEOUT);
 });
 
-test("keys and values of any content are text", async () => {
+test("keys and values are always rendered as text", async () => {
   const script = "<script>console.error('ran')<b>";
   const image = `"><img src=x onerror="console.error('ran')">`;
   for (const text of [script, image, "\u202egnp.exe"]) run("put", `hostile/${text}`, text);
-  // No argument of a command is invalid UTF-8 here, but a line of the shell may be.
+  // Node.js cannot pass invalid UTF-8 as an argument, so send it through `quicraft shell`.
   const line = Buffer.from("put hostile/\xff\xc0 \xfe\x80\n", "latin1");
   execFileSync(QUICRAFT, ["shell"], { cwd: directory, input: line });
   writeFileSync(join(directory, "long"), Buffer.alloc(4 << 20, "<b>long</b> "));
   run("put", "hostile/long", "@long");
   await row("hostile").getByRole("button").click();
-  await row("long").waitFor(PATIENCE);
+  await row("long").waitFor(TIMEOUT);
   const keys = await page.locator("#list tbody td:first-child").allTextContents();
   assert.deepEqual(
     keys.toSorted(),
@@ -156,35 +156,35 @@ test("keys and values of any content are text", async () => {
   );
   for (const key of keys) {
     await row(key).getByRole("button").click();
-    await page.locator("#value h3").filter({ hasText: key }).waitFor(PATIENCE);
+    await page.locator("#value h3").filter({ hasText: key }).waitFor(TIMEOUT);
     for (const form of ["JSON", "hex", "text"])
       await page.getByRole("button", { name: form, exact: true }).click();
   }
   assert.equal(await page.locator("#keys img, #keys b, #keys script").count(), 0);
   await row("long").getByRole("button").click();
-  await page.getByText("The first 64 KiB of 4 MiB").waitFor(PATIENCE);
+  await page.getByText("The first 64 KiB of 4 MiB").waitFor(TIMEOUT);
 });
 
-test("the older versions of a key can be read, and the keyboard is enough", async () => {
+test("older versions of a key can be read using only the keyboard", async () => {
   await page.getByRole("button", { name: "All keys" }).click();
   ["one", "two"].forEach((value) => run("put", "story", value));
   await row("story").filter({ hasText: "two" }).getByRole("button").focus();
   await page.keyboard.press("Enter");
-  await page.locator("#value pre").filter({ hasText: "two" }).waitFor(PATIENCE);
+  await page.locator("#value pre").filter({ hasText: "two" }).waitFor(TIMEOUT);
   await page.locator("#value ol button").last().focus();
   await page.keyboard.press("Enter");
-  await page.locator("#value pre").filter({ hasText: "one" }).waitFor(PATIENCE);
+  await page.locator("#value pre").filter({ hasText: "one" }).waitFor(TIMEOUT);
 });
 
-test("a long number in JSON keeps all its digits", async () => {
+test("a large number in JSON keeps all its digits", async () => {
   run("put", "number", '{"id":12345678901234567890}');
   await row("number").getByRole("button").click();
-  await page.locator("#value h3").filter({ hasText: "number" }).waitFor(PATIENCE);
+  await page.locator("#value h3").filter({ hasText: "number" }).waitFor(TIMEOUT);
   await page.getByRole("button", { name: "JSON", exact: true }).click();
-  await page.locator("#value pre").filter({ hasText: ": 12345678901234567890" }).waitFor(PATIENCE);
+  await page.locator("#value pre").filter({ hasText: ": 12345678901234567890" }).waitFor(TIMEOUT);
 });
 
-test("the plots show figures, and the page fits a phone and the dark", async () => {
+test("the plots show data, and the page renders in dark mode and at phone width", async () => {
   const isDrawn = (canvas) => {
     const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);
     const colours = new Set();
@@ -193,9 +193,9 @@ test("the plots show figures, and the page fits a phone and the dark", async () 
     return colours.size > 1;
   };
   run("bench", "mixed", "--clients", "16", "--keys", "1000", "--duration", "3s");
-  for (const title of ["Writes", "Sync time p99", "CPU", "Memory", "Leader"]) {
+  for (const title of ["Writes", "fsync latency p99", "CPU", "Memory", "Leader"]) {
     const figure = page.locator("figure").filter({ hasText: title }).first();
-    await figure.locator(".values span").first().waitFor(PATIENCE);
+    await figure.locator(".values span").first().waitFor(TIMEOUT);
     assert.ok(await figure.locator("canvas").evaluate(isDrawn), title);
   }
   await page.screenshot({ path: `${TOOLS}/light.png`, fullPage: true });
@@ -209,17 +209,17 @@ test("the plots show figures, and the page fits a phone and the dark", async () 
   assert.equal(width, 360);
 });
 
-test("the page tells who is connected, and with which settings its node runs", async () => {
+test("the page lists connected clients and the node's settings", async () => {
   const session = spawn(QUICRAFT, ["watch", "--prefix", "nothing"], { cwd: directory });
   const client = page.locator("#clients tbody tr").filter({ hasText: "client" });
-  await client.filter({ hasText: /n\d 1/ }).waitFor(PATIENCE);
+  await client.filter({ hasText: /n\d 1/ }).waitFor(TIMEOUT);
   session.kill();
   await page.locator("summary").focus();
   await page.keyboard.press("Enter");
-  await page.locator("#settings pre").filter({ hasText: "http_listen = " }).waitFor(PATIENCE);
+  await page.locator("#settings pre").filter({ hasText: "http_listen = " }).waitFor(TIMEOUT);
 });
 
-test("axe finds nothing to mend, in the light, in the dark and on a phone", async () => {
+test("axe finds no violations in light mode, in dark mode or at phone width", async () => {
   const content = readFileSync(tools.resolve("axe-core/axe.min.js"), "utf8");
   for (const options of [
     { colorScheme: "light" },
@@ -228,9 +228,9 @@ test("axe finds nothing to mend, in the light, in the dark and on a phone", asyn
   ]) {
     const opened = await open(options, content);
     await opened.locator("#list tbody tr").filter({ hasText: "story" }).getByRole("button").click();
-    await opened.locator("#value pre").waitFor(PATIENCE);
+    await opened.locator("#value pre").waitFor(TIMEOUT);
     await opened.locator("summary").click();
-    await opened.locator("#settings pre span").first().waitFor(PATIENCE);
+    await opened.locator("#settings pre span").first().waitFor(TIMEOUT);
     const { violations } = await opened.evaluate(() => globalThis.axe.run());
     const found = violations.flatMap(({ id, nodes }) => nodes.map((it) => `${id}: ${it.html}`));
     assert.deepEqual(found, [], JSON.stringify(options));
@@ -238,26 +238,26 @@ test("axe finds nothing to mend, in the light, in the dark and on a phone", asyn
   }
 });
 
-test("a node is killed, and the sentence says so until it is back", async () => {
-  const [, serving] = /as (\w+) sees it/.exec(await page.locator("#origin").textContent());
+test("the summary reports a killed node until it restarts", async () => {
+  const [, serving] = /as seen by (\w+)/.exec(await page.locator("#origin").textContent());
   const other = ["n1", "n2", "n3"].find((name) => name !== serving);
   run("cluster", "kill", other);
   await says(`1 of 3 voters is down (${other})`);
-  await page.locator("#members tr.silent").filter({ hasText: other }).waitFor(PATIENCE);
+  await page.locator("#members tr.silent").filter({ hasText: other }).waitFor(TIMEOUT);
   await page.screenshot({ path: `${TOOLS}/down.png`, fullPage: true });
   run("cluster", "start", other);
-  await says("All 3 nodes answer");
-  await page.locator("#events li").filter({ hasText: other }).first().waitFor(PATIENCE);
+  await says("Healthy: 3 of 3 nodes up");
+  await page.locator("#events li").filter({ hasText: other }).first().waitFor(TIMEOUT);
 });
 
-test("the page keeps its last state when its own node is gone", async () => {
-  const [, serving] = /as (\w+) sees it/.exec(await page.locator("#origin").textContent());
-  assert.deepEqual(complaints, [], "until here there was no complaint");
+test("the page keeps its last state when the node serving it is down", async () => {
+  const [, serving] = /as seen by (\w+)/.exec(await page.locator("#origin").textContent());
+  assert.deepEqual(errors, [], "the earlier tests caused no browser errors");
   run("cluster", "kill", serving);
-  await says("has not answered since");
+  await says("has not responded since");
   assert.equal(await page.locator("#members tbody tr").count(), 3);
   run("cluster", "start", serving);
   await says("needs a new token");
   await page.goto(run("ui"), { waitUntil: "commit" });
-  await says("All 3 nodes answer");
+  await says("Healthy: 3 of 3 nodes up");
 });

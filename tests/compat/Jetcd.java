@@ -20,18 +20,18 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
-/** What Java programs do with etcd, by the client jetcd. Its own tests need containers. */
+/** Exercises the etcd API through jetcd, whose own test suite requires containers. */
 class Jetcd {
   static int passed = 0;
   static int failed = 0;
 
-  interface Part {
+  interface Check {
     void run(Client client) throws Exception;
   }
 
-  static void part(String name, Client client, Part part) {
+  static void check(String name, Client client, Check check) {
     try {
-      part.run(client);
+      check.run(client);
       passed++;
     } catch (Exception | AssertionError error) {
       failed++;
@@ -55,14 +55,14 @@ class Jetcd {
 
   public static void main(String[] endpoints) throws Exception {
     try (Client client = Client.builder().endpoints(endpoints).build()) {
-      part("keys", client, Jetcd::keys);
-      part("transactions", client, Jetcd::transactions);
-      part("watches", client, Jetcd::watches);
-      part("errors", client, Jetcd::errors);
-      part("leases", client, Jetcd::leases);
-      part("locks", client, Jetcd::locks);
-      part("elections", client, Jetcd::elections);
-      part("maintenance", client, Jetcd::maintenance);
+      check("keys", client, Jetcd::keys);
+      check("transactions", client, Jetcd::transactions);
+      check("watches", client, Jetcd::watches);
+      check("errors", client, Jetcd::errors);
+      check("leases", client, Jetcd::leases);
+      check("locks", client, Jetcd::locks);
+      check("elections", client, Jetcd::elections);
+      check("maintenance", client, Jetcd::maintenance);
     }
     System.out.println(passed + " passed, " + failed + " failed");
     System.exit(failed == 0 ? 0 : 1);
@@ -92,9 +92,9 @@ class Jetcd {
       var missing = new Cmp(bytes("t"), Cmp.Op.EQUAL, CmpTarget.createRevision(0));
       var put = Op.put(bytes("t"), bytes("1"), PutOption.DEFAULT);
       var get = Op.get(bytes("t"), GetOption.DEFAULT);
-      var answer = wait(keys.txn().If(missing).Then(put).Else(get).commit());
-      equal(answer.isSucceeded(), isNew);
-      equal(answer.getGetResponses().size(), isNew ? 0 : 1);
+      var response = wait(keys.txn().If(missing).Then(put).Else(get).commit());
+      equal(response.isSucceeded(), isNew);
+      equal(response.getGetResponses().size(), isNew ? 0 : 1);
     }
   }
 
@@ -103,7 +103,7 @@ class Jetcd {
     long start = wait(keys.put(bytes("w/1"), bytes("1"))).getHeader().getRevision();
     var events = new LinkedBlockingQueue<WatchEvent>();
     var options = WatchOption.builder().isPrefix(true).withRevision(start).withPrevKV(true);
-    var listener = Watch.listener(answer -> events.addAll(answer.getEvents()));
+    var listener = Watch.listener(response -> events.addAll(response.getEvents()));
     try (var watcher = client.getWatchClient().watch(bytes("w/"), options.build(), listener)) {
       wait(keys.delete(bytes("w/1")));
       equal(events.poll(20, TimeUnit.SECONDS).getEventType(), WatchEvent.EventType.PUT);
@@ -118,7 +118,7 @@ class Jetcd {
     var future = GetOption.builder().withRevision(1_000_000).build();
     try {
       wait(keys.get(bytes("e"), future));
-      throw new AssertionError("a revision of the future was read");
+      throw new AssertionError("reading a future revision succeeded");
     } catch (ExecutionException error) {
       equal(error.getCause().getMessage().contains("future revision"), true);
     }

@@ -1,5 +1,5 @@
-# What the suites start: nodes of this build, and etcd. `program` is this build. `work` is a
-# directory that they remove at their end, and `children` has the processes that end then.
+# Shared helpers that start Quicraft and etcd servers. The caller sets `program` to the Quicraft
+# binary. On exit, the processes in `children` are stopped and the directory `work` is removed.
 
 work=$(mktemp -d)
 children=()
@@ -11,16 +11,16 @@ stop_all() {
 }
 trap stop_all EXIT
 
-# start_cluster NODES PORT: starts an empty cluster of this build with TLS. `flags` are the options
-# for etcdctl, as `quicraft cluster` prints them. `child` is the process that ends all nodes.
+# start_cluster NODES PORT: starts an empty Quicraft cluster with TLS. Sets `flags` to the etcdctl
+# flags that `quicraft cluster` prints, and `child` to the PID of the supervisor.
 start_cluster() {
   rm -rf "$work/cluster"
   mkdir "$work/cluster"
   (cd "$work/cluster" && exec "$program" cluster -n "$1" --base-port "$2" >log 2>&1) &
   child=$!
   children+=("$child")
-  wait_for "a cluster" grep -q '^Clients of etcd: ' "$work/cluster/log"
-  read -ra flags < <(sed -n 's/^Clients of etcd: //p' "$work/cluster/log")
+  wait_for "a cluster" grep -q '^etcd clients: ' "$work/cluster/log"
+  read -ra flags < <(sed -n 's/^etcd clients: //p' "$work/cluster/log")
   local i
   for i in "${!flags[@]}"; do
     if [[ ${flags[i]} == certs/* ]]; then flags[i]=$work/cluster/${flags[i]}; fi
@@ -28,7 +28,7 @@ start_cluster() {
   wait_for "a leader" quicraft status --check --timeout 1s
 }
 
-# make_certs: makes certificates in $work/certs for a node and for a client, which etcd takes too.
+# make_certs: issues a node and a client certificate in $work/certs. etcd uses them too.
 make_certs() {
   [ ! -d "$work/certs" ] || return 0
   "$program" cert init --certs "$work/certs"
@@ -36,32 +36,32 @@ make_certs() {
   "$program" cert client --role admin --certs "$work/certs"
 } >/dev/null 2>&1
 
-# start_node PORT TLS SETTING...: starts a single node of this build in $work/PORT.node. Its API of
-# etcd is at PORT, and TLS is a value of `etcd_tls`. It also takes the next port. `child` is its
-# process. It begins with the data of the file `snapshot`, if that is set.
+# start_node PORT TLS SETTING...: starts a single Quicraft node in $work/PORT.node, with its etcd
+# API on PORT and `etcd_tls` set to TLS. The node also uses PORT + 1. Sets `child` to its PID. If
+# `snapshot` is set, the node is restored from that file first.
 start_node() {
-  local port=$1 tls=$2 home=$work/$1.node
+  local port=$1 tls=$2 dir=$work/$1.node
   shift 2
   make_certs
-  rm -rf "$home"
-  mkdir "$home"
+  rm -rf "$dir"
+  mkdir "$dir"
   {
     printf '%s\n' 'name = "n1"' 'data = "data"' "certs = \"$work/certs\"" "etcd_tls = \"$tls\"" \
       "peer_listen = \"127.0.0.1:$port\"" "client_listen = \"127.0.0.1:$((port + 1))\"" \
       "etcd_listen = \"127.0.0.1:$port\"" "$@" '[[members]]' 'id = 1' 'name = "n1"' \
       "peer = \"127.0.0.1:$port\"" "client = \"127.0.0.1:$((port + 1))\""
-  } >"$home/node.toml"
-  local begin=(node --init)
-  if [ -n "${snapshot:-}" ]; then begin=(snapshot restore --skip-revisions 0 "$snapshot"); fi
-  (cd "$home" && "$program" "${begin[@]}") >"$home/log" 2>&1
-  (cd "$home" && exec "$program" node >>log 2>&1) &
+  } >"$dir/node.toml"
+  local init=(node --init)
+  if [ -n "${snapshot:-}" ]; then init=(snapshot restore --skip-revisions 0 "$snapshot"); fi
+  (cd "$dir" && "$program" "${init[@]}") >"$dir/log" 2>&1
+  (cd "$dir" && exec "$program" node >>log 2>&1) &
   child=$!
   children+=("$child")
   wait_for "a node" is_healthy "$port"
 }
 
-# start_etcd PORT FLAG...: starts a single etcd in $work/PORT.etcd, with TLS if its flags name
-# certificates. It also takes the next port.
+# start_etcd PORT FLAG...: starts a single etcd server in $work/PORT.etcd, with TLS if the flags
+# include --cert-file. The server also uses PORT + 1.
 start_etcd() {
   local port=$1 scheme=http
   shift
@@ -82,18 +82,18 @@ is_healthy() {
   curl -sf "http://127.0.0.1:$1/health" || curl -sf "${tls[@]}" "https://127.0.0.1:$1/health"
 } >/dev/null 2>&1
 
-# stop_child PROCESS: ends a process that was started here, and waits for its end.
+# stop_child PID: stops a child process and waits for it to exit.
 stop_child() { kill "$1" 2>/dev/null && wait "$1" || true; }
 
 quicraft() { (cd "$work/cluster" && "$program" "$@") >/dev/null 2>&1; }
 
-# wait_for WHAT COMMAND...: repeats a command until it succeeds, for 60 seconds at most.
+# wait_for WHAT COMMAND...: retries a command until it succeeds, for at most 60 seconds.
 wait_for() {
   local what=$1 end=$((SECONDS + 60))
   shift
   until "$@"; do
     if [ $SECONDS -ge $end ]; then
-      echo "$what: not within 60 s" >&2
+      echo "timed out after 60 s waiting for $what" >&2
       return 1
     fi
     sleep 0.3

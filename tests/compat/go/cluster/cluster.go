@@ -1,7 +1,7 @@
-// Package cluster runs clusters of real nodes for the Go tests of others.
+// Package cluster runs real Quicraft clusters for third-party Go test suites.
 //
-// The program is in the variable COMPAT_PROGRAM. COMPAT_CERTS is a directory with certificates for
-// the nodes n1 to n5 and for a client.
+// COMPAT_PROGRAM is the path of the Quicraft binary. COMPAT_CERTS is a directory with certificates
+// for the nodes n1 to n5 and for a client.
 package cluster
 
 import (
@@ -19,47 +19,47 @@ import (
 	"time"
 )
 
-// Options of a cluster.
+// Options configures a cluster.
 type Options struct {
 	Nodes int
-	// Whether clients of etcd show a certificate. Otherwise they speak without TLS.
+	// Whether the etcd port uses mutual TLS. Otherwise it uses plaintext.
 	TLS bool
-	// Whether Cut works. The nodes' packets take longer then.
+	// Whether peer traffic goes through a relay. Required for Cut, but adds latency.
 	Relay bool
-	// More lines for node.toml.
+	// Additional lines for node.toml.
 	Settings string
 }
 
-// Cluster is a running cluster. Its processes end with this one at the latest.
+// Cluster is a running cluster. Its nodes exit when the test process exits, if not before.
 type Cluster struct {
 	Nodes []*Node
 	relay *relay
 }
 
-// Node is a member, which runs or not.
+// Node is a cluster member, running or stopped.
 type Node struct {
 	Name string
-	// Its address for clients of etcd, such as 127.0.0.1:2379.
+	// Address of the node's etcd port, such as 127.0.0.1:2379.
 	Address string
 	config  string
 	process *exec.Cmd
 	stdin   io.Closer
 }
 
-// How long a start may take on a busy machine.
-const patience = time.Minute
+// Timeout for starting a node or a cluster, long enough for a busy machine.
+const startTimeout = time.Minute
 
-// Certificates returns the files of the authority, and of the client's certificate and key.
+// Certificates returns the paths of the CA certificate, client certificate and client key.
 func Certificates() (ca, cert, key string) {
 	path := func(name string) string { return filepath.Join(os.Getenv("COMPAT_CERTS"), name) }
 	return path("ca.crt"), path("client.crt"), path("client.key")
 }
 
-// Start makes a new cluster in dir, and returns when it answers reads.
+// Start bootstraps a cluster in dir, and waits until it serves reads.
 func Start(dir string, options Options) (*Cluster, error) {
 	c := &Cluster{}
 	if err := c.start(dir, options); err != nil {
-		// The next test would find what is left of it.
+		// Do not leave running nodes behind for the next test.
 		c.Stop()
 		return nil, err
 	}
@@ -75,21 +75,21 @@ func (c *Cluster) start(dir string, options Options) error {
 	} else {
 		options.Settings += "etcd_tls = \"off\"\n"
 	}
-	peers, clients, doors := ports[:n], ports[n:2*n], ports[2*n:]
-	known := peers
+	peers, clients, etcdPorts := ports[:n], ports[n:2*n], ports[2*n:]
+	advertised := peers
 	if options.Relay {
 		var err error
 		if c.relay, err = newRelay(peers); err != nil {
 			return err
 		}
-		known = c.relay.fronts
+		advertised = c.relay.fronts
 	}
 	for i := range n {
 		name := fmt.Sprintf("n%d", i+1)
 		config := filepath.Join(dir, name+".toml")
-		c.Nodes = append(c.Nodes, &Node{Name: name, Address: doors[i], config: config})
+		c.Nodes = append(c.Nodes, &Node{Name: name, Address: etcdPorts[i], config: config})
 		fmt.Fprintf(&members, "[[members]]\nid = %d\nname = %q\npeer = %q\nclient = %q\n",
-			i+1, name, known[i], clients[i])
+			i+1, name, advertised[i], clients[i])
 	}
 	for i, node := range c.Nodes {
 		var text strings.Builder
@@ -97,7 +97,7 @@ func (c *Cluster) start(dir string, options Options) error {
 			filepath.Join(dir, node.Name), os.Getenv("COMPAT_CERTS"))
 		fmt.Fprintf(&text, "peer_listen = %q\nclient_listen = %q\netcd_listen = %q\n",
 			peers[i], clients[i], node.Address)
-		// Small files, because each test has a new cluster.
+		// Use small WAL segments, because each test creates a new cluster.
 		fmt.Fprintf(&text, "segment = \"4MiB\"\n%s%s", options.Settings, members.String())
 		if err := os.WriteFile(node.config, []byte(text.String()), 0o600); err != nil {
 			return err
@@ -114,7 +114,7 @@ func (c *Cluster) start(dir string, options Options) error {
 	return c.wait(options.TLS)
 }
 
-// Stop ends all nodes.
+// Stop kills all nodes.
 func (c *Cluster) Stop() {
 	for _, node := range c.Nodes {
 		node.Kill()
@@ -124,13 +124,13 @@ func (c *Cluster) Stop() {
 	}
 }
 
-// Cut drops the packets between two nodes, or lets them pass again.
+// Cut partitions two nodes from each other, or heals the partition if cut is false.
 func (c *Cluster) Cut(a, b int, cut bool) {
 	c.relay.cuts[a][b].Store(cut)
 	c.relay.cuts[b][a].Store(cut)
 }
 
-// Start runs the node, which must not run, and returns when its port for clients of etcd is open.
+// Start starts a stopped node, and waits until its etcd port accepts connections.
 func (n *Node) Start() error {
 	log, err := os.OpenFile(n.config+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -145,18 +145,18 @@ func (n *Node) Start() error {
 	if err := n.process.Start(); err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(patience); ; time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(startTimeout); ; time.Sleep(5 * time.Millisecond) {
 		connection, err := net.Dial("tcp", n.Address)
 		if err == nil {
 			return connection.Close()
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s does not start: %s", n.Name, n.Log())
+			return fmt.Errorf("%s did not start: %s", n.Name, n.Log())
 		}
 	}
 }
 
-// Kill ends the node with signal 9, if it runs.
+// Kill sends SIGKILL to the node, if it is running.
 func (n *Node) Kill() {
 	if n.process != nil {
 		_ = n.process.Process.Kill()
@@ -165,8 +165,8 @@ func (n *Node) Kill() {
 	}
 }
 
-// Runs tells whether the node was started and not killed.
-func (n *Node) Runs() bool { return n.process != nil }
+// Running reports whether the node was started and has not been killed.
+func (n *Node) Running() bool { return n.process != nil }
 
 // Log returns what the node has logged.
 func (n *Node) Log() string {
@@ -178,7 +178,7 @@ func (n *Node) command(argument string) *exec.Cmd {
 	return exec.Command(os.Getenv("COMPAT_PROGRAM"), "node", argument, "--config", n.config)
 }
 
-// wait returns when every node answers a linearizable read.
+// wait blocks until every node can serve a linearizable read.
 func (c *Cluster) wait(withTLS bool) error {
 	scheme, transport := "http", &http.Transport{DisableKeepAlives: true}
 	if withTLS {
@@ -196,14 +196,14 @@ func (c *Cluster) wait(withTLS bool) error {
 		transport.TLSClientConfig = &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}}
 		scheme = "https"
 	}
-	client := http.Client{Transport: transport, Timeout: patience}
-	for deadline := time.Now().Add(patience); ; time.Sleep(20 * time.Millisecond) {
+	client := http.Client{Transport: transport, Timeout: startTimeout}
+	for deadline := time.Now().Add(startTimeout); ; time.Sleep(20 * time.Millisecond) {
 		ready := 0
 		for _, node := range c.Nodes {
-			answer, err := client.Get(scheme + "://" + node.Address + "/health")
+			response, err := client.Get(scheme + "://" + node.Address + "/health")
 			if err == nil {
-				answer.Body.Close()
-				if answer.StatusCode == http.StatusOK {
+				response.Body.Close()
+				if response.StatusCode == http.StatusOK {
 					ready++
 				}
 			}
@@ -212,13 +212,13 @@ func (c *Cluster) wait(withTLS bool) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("no leader within %v: %s", patience, c.Nodes[0].Log())
+			return fmt.Errorf("no leader within %v: %s", startTimeout, c.Nodes[0].Log())
 		}
 	}
 }
 
-// FreeAddresses returns n addresses that were free a moment ago, for UDP and for TCP. They lie
-// below the ports that the system gives to clients, so that they stay free while a node is down.
+// FreeAddresses returns n addresses that were just free for both UDP and TCP. Their ports are below
+// the ephemeral range, so that they stay free while a node is down.
 func FreeAddresses(n int) []string {
 	var found []string
 	for len(found) < n {

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 )
 
-// relay carries the packets between the nodes, so that tests can cut the network. The nodes know
-// each other by the relay's addresses. A node sends from its own port, which tells who it is.
+// relay forwards packets between nodes, so that tests can partition the network. Nodes are
+// configured with the relay's addresses, and the relay identifies a sender by its source port.
 type relay struct {
 	fronts  []string
 	sockets []*net.UDPConn
@@ -29,16 +29,16 @@ func newRelay(nodes []string) (*relay, error) {
 			return nil, err
 		}
 		r.fronts = append(r.fronts, front.LocalAddr().String())
-		// The receiver sees a sender as a socket of its own, and answers there.
+		// Each sender has a dedicated socket toward the receiver, which sends its replies there.
 		senders := map[netip.AddrPort]func([]byte){}
 		for from := range nodes {
 			back, err := r.listen()
 			if err != nil {
 				return nil, err
 			}
-			senders[ports[from]] = r.line(from, to, back, ports[to])
-			answer := r.line(to, from, front, ports[from])
-			r.pump(back, func(_ netip.AddrPort, packet []byte) { answer(packet) })
+			senders[ports[from]] = r.link(from, to, back, ports[to])
+			reply := r.link(to, from, front, ports[from])
+			r.pump(back, func(_ netip.AddrPort, packet []byte) { reply(packet) })
 		}
 		r.pump(front, func(sender netip.AddrPort, packet []byte) {
 			if send := senders[sender]; send != nil {
@@ -64,8 +64,8 @@ func (r *relay) listen() (*net.UDPConn, error) {
 	return socket, err
 }
 
-// line returns a function that sends packets from one node to another, unless the line is cut.
-func (r *relay) line(from, to int, socket *net.UDPConn, port netip.AddrPort) func([]byte) {
+// link returns a function that forwards packets between two nodes, unless they are partitioned.
+func (r *relay) link(from, to int, socket *net.UDPConn, port netip.AddrPort) func([]byte) {
 	return func(packet []byte) {
 		if !r.cuts[from][to].Load() {
 			_, _ = socket.WriteToUDPAddrPort(packet, port)
@@ -73,14 +73,14 @@ func (r *relay) line(from, to int, socket *net.UDPConn, port netip.AddrPort) fun
 	}
 }
 
-// pump hands on what arrives until the socket is closed.
-func (r *relay) pump(socket *net.UDPConn, hand func(netip.AddrPort, []byte)) {
+// pump passes each received packet to handle until the socket is closed.
+func (r *relay) pump(socket *net.UDPConn, handle func(netip.AddrPort, []byte)) {
 	r.pumps.Go(func() {
 		for buffer := make([]byte, 1<<16); ; {
 			n, sender, err := socket.ReadFromUDPAddrPort(buffer)
 			switch {
 			case err == nil:
-				hand(sender, buffer[:n])
+				handle(sender, buffer[:n])
 			case errors.Is(err, net.ErrClosed):
 				return
 			}

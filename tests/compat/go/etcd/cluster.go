@@ -1,7 +1,7 @@
-// Package integration has a part of the framework that etcd's own tests use, for clusters of real
-// Quicraft nodes. This file stands in the place of etcd's cluster.go, beside its other files.
+// Package integration implements part of etcd's integration test framework on top of real Quicraft
+// nodes. This file replaces cluster.go in that framework.
 //
-// A member stops by signal 9. Members do not join, because nodes do that by themselves.
+// Members are stopped with SIGKILL. Adding members through the etcd API is not supported.
 package integration
 
 import (
@@ -26,14 +26,14 @@ import (
 	"quicraft/cluster"
 )
 
-// Time limits of etcd's tests.
+// Timeouts used by etcd's tests.
 const (
 	RequestWaitTimeout = 5 * time.Second
 	RequestTimeout     = 20 * time.Second
 	ElectionTicks      = 10
 )
 
-// Tests that want TLS get the certificates of the cluster.
+// Every TLS configuration that the tests request uses the cluster's certificates.
 var (
 	TestTLSInfo                  = certificates()
 	TestTLSInfoWithSpecificUsage = TestTLSInfo
@@ -48,7 +48,7 @@ func certificates() transport.TLSInfo {
 	return transport.TLSInfo{TrustedCAFile: ca, CertFile: cert, KeyFile: key, ClientCertAuth: true}
 }
 
-// ClusterConfig has the settings that tests ask for. NewCluster obeys those that Quicraft has.
+// ClusterConfig holds the settings that tests request. NewCluster ignores unsupported ones.
 type ClusterConfig struct {
 	Size                        int
 	PeerTLS, ClientTLS          *transport.TLSInfo
@@ -82,7 +82,7 @@ type Cluster struct {
 	nodes   *cluster.Cluster
 }
 
-// NewCluster starts a cluster, and ends the test if that fails.
+// NewCluster starts a cluster, and fails the test on error.
 func NewCluster(t testutil.TB, cfg *ClusterConfig) *Cluster {
 	t.Helper()
 	assertInTestContext(t)
@@ -97,7 +97,7 @@ func NewCluster(t testutil.TB, cfg *ClusterConfig) *Cluster {
 	}
 	c := &Cluster{Cfg: cfg, nodes: nodes}
 	for i, node := range nodes.Nodes {
-		m := &Member{cluster: c, place: i, node: node, ClientTLSInfo: cfg.ClientTLS}
+		m := &Member{cluster: c, index: i, node: node, ClientTLSInfo: cfg.ClientTLS}
 		m.Server = &Server{m}
 		m.Name, m.TickMs, m.ElectionTicks = node.Name, 10, ElectionTicks
 		m.MaxRequestBytes = cfg.MaxRequestBytes
@@ -115,16 +115,16 @@ func NewCluster(t testutil.TB, cfg *ClusterConfig) *Cluster {
 		}
 		c.Members = append(c.Members, m)
 	}
-	// As etcd's own one, it waits until each member knows a leader.
+	// Like etcd's implementation, wait until every member has a leader.
 	for _, m := range c.Members {
 		m.WaitOK(t)
 	}
 	return c
 }
 
-// settings returns those of etcd in its own tests.
+// settings returns the node.toml lines that match etcd's configuration in its own tests.
 func settings(cfg *ClusterConfig) string {
-	// etcd limits the request, and Quicraft its longest value.
+	// etcd limits the request size, whereas Quicraft limits the value size.
 	valueMax, storeMax := uint(3<<19), int64(2<<30)
 	if cfg.MaxRequestBytes > 0 {
 		valueMax = cfg.MaxRequestBytes
@@ -141,7 +141,7 @@ func settings(cfg *ClusterConfig) string {
 		progress.Milliseconds(), valueMax-16, storeMax)
 }
 
-// Terminate ends the cluster and its clients.
+// Terminate stops the cluster and closes its clients.
 func (c *Cluster) Terminate(testutil.TB) {
 	for _, m := range c.Members {
 		if m.Client != nil {
@@ -155,13 +155,13 @@ func (c *Cluster) Terminate(testutil.TB) {
 // Client returns the client of a member.
 func (c *Cluster) Client(i int) *clientv3.Client { return c.Members[i].Client }
 
-// RandClient returns the client of some member.
+// RandClient returns the client of a random member.
 func (c *Cluster) RandClient() *clientv3.Client { return c.Client(rand.Intn(len(c.Members))) }
 
-// TakeClient leaves it to the test to close this client.
+// TakeClient makes the test responsible for closing the client of member i.
 func (c *Cluster) TakeClient(i int) { c.Members[i].Client = nil }
 
-// NewClientV3 makes one more client of a member.
+// NewClientV3 creates an additional client for member i.
 func (c *Cluster) NewClientV3(i int) (*clientv3.Client, error) { return NewClientV3(c.Members[i]) }
 
 // Endpoints returns the URLs of all members.
@@ -172,7 +172,7 @@ func (c *Cluster) Endpoints() (urls []string) {
 	return urls
 }
 
-// ClusterClient makes a client of all members.
+// ClusterClient creates a client with the endpoints of all members.
 func (c *Cluster) ClusterClient(
 	t testing.TB, options ...framework.ClientOption,
 ) (*clientv3.Client, error) {
@@ -206,21 +206,21 @@ func (c *Cluster) clientConfig(endpoints []string) (*clientv3.Config, error) {
 	return cfg, err
 }
 
-// WaitLeader returns the place of the leader that all running members follow.
+// WaitLeader waits until all running members agree on a leader, and returns its index.
 func (c *Cluster) WaitLeader(t testing.TB) int { return c.WaitMembersForLeader(t, c.Members) }
 
-// WaitMembersForLeader does the same for some members.
+// WaitMembersForLeader waits until the given members agree on a leader, and returns its index.
 func (c *Cluster) WaitMembersForLeader(t testing.TB, members []*Member) int {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		leaders := map[uint64]bool{}
 		for _, m := range members {
-			if m.node.Runs() {
+			if m.node.Running() {
 				leaders[m.Server.Lead()] = true
 			}
 		}
 		for i, m := range members {
-			if len(leaders) == 1 && m.node.Runs() && leaders[uint64(m.ID())] {
+			if len(leaders) == 1 && m.node.Running() && leaders[uint64(m.ID())] {
 				return i
 			}
 		}
@@ -230,23 +230,23 @@ func (c *Cluster) WaitMembersForLeader(t testing.TB, members []*Member) int {
 	return -1
 }
 
-// MustNewMember ends the test.
+// MustNewMember skips the test, because adding members is not supported.
 func (c *Cluster) MustNewMember(t testutil.TB) *Member {
-	t.Skip("nodes join by themselves")
+	t.Skip("members cannot be added through the etcd API")
 	return nil
 }
 
-// AddAndLaunchLearnerMember ends the test.
+// AddAndLaunchLearnerMember skips the test.
 func (c *Cluster) AddAndLaunchLearnerMember(t testutil.TB) { c.MustNewMember(t) }
 
-// InitializeMemberWithResponse ends the test.
+// InitializeMemberWithResponse skips the test.
 func (c *Cluster) InitializeMemberWithResponse(
 	t testutil.TB, _ *Member, _ *clientv3.MemberAddResponse,
 ) {
 	c.MustNewMember(t)
 }
 
-// GetLearnerMembers returns the members without a vote.
+// GetLearnerMembers returns the non-voting members.
 func (c *Cluster) GetLearnerMembers() (learners []*pb.Member, err error) {
 	list, err := c.Client(0).MemberList(context.Background())
 	if err != nil {
@@ -260,10 +260,10 @@ func (c *Cluster) GetLearnerMembers() (learners []*pb.Member, err error) {
 	return learners, nil
 }
 
-// WaitClientV3 returns when a client gets answers.
+// WaitClientV3 waits until the client can read.
 func WaitClientV3(t testutil.TB, kv clientv3.KV) { WaitClientV3WithKey(t, kv, "/") }
 
-// WaitClientV3WithKey does the same with a key that the client may read.
+// WaitClientV3WithKey waits until the client can read the given key.
 func WaitClientV3WithKey(t testutil.TB, kv clientv3.KV, key string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -272,14 +272,14 @@ func WaitClientV3WithKey(t testutil.TB, kv clientv3.KV, key string) {
 	}
 }
 
-// MakeSingleNodeClients returns a function that makes clients of the first member.
+// MakeSingleNodeClients returns a function that creates clients for the first member.
 func MakeSingleNodeClients(
 	t testutil.TB, c *Cluster, clients *[]*clientv3.Client,
 ) func() *clientv3.Client {
 	return makeClients(t, c, clients, func() int { return 0 })
 }
 
-// MakeMultiNodeClients returns a function that makes clients of any member.
+// MakeMultiNodeClients returns a function that creates clients for random members.
 func MakeMultiNodeClients(
 	t testutil.TB, c *Cluster, clients *[]*clientv3.Client,
 ) func() *clientv3.Client {
@@ -315,22 +315,22 @@ func set(change func(*clientv3.Config)) framework.ClientOption {
 	return func(cfg any) { change(cfg.(*clientv3.Config)) }
 }
 
-// WithAuth makes a client log in.
+// WithAuth sets a client's user name and password.
 func WithAuth(user, password string) framework.ClientOption {
 	return set(func(cfg *clientv3.Config) { cfg.Username, cfg.Password = user, password })
 }
 
-// WithAuthToken gives a client a token.
+// WithAuthToken sets a client's auth token.
 func WithAuthToken(token string) framework.ClientOption {
 	return set(func(cfg *clientv3.Config) { cfg.Token = token })
 }
 
-// WithEndpoints gives a client other addresses.
+// WithEndpoints overrides a client's endpoints.
 func WithEndpoints(endpoints []string) framework.ClientOption {
 	return set(func(cfg *clientv3.Config) { cfg.Endpoints = endpoints })
 }
 
-// GRPCAPI has the generated clients of one connection.
+// GRPCAPI holds the generated gRPC clients of one connection.
 type GRPCAPI struct {
 	Cluster     pb.ClusterClient
 	KV          pb.KVClient

@@ -1,4 +1,4 @@
-// Package failover has tests of etcd's recipes while the leader of the cluster is killed.
+// Package failover tests etcd's concurrency recipes while cluster leaders are killed.
 package failover
 
 import (
@@ -20,7 +20,7 @@ const (
 	kills = 3
 )
 
-// Each holder of the mutex adds one to a number. No addition is lost or done twice.
+// Each holder of the mutex increments a counter. No increment may be lost or applied twice.
 func TestMutexWhileLeadersAreKilled(t *testing.T) {
 	servers, done := start(t)
 	var holders atomic.Int32
@@ -51,7 +51,7 @@ func TestMutexWhileLeadersAreKilled(t *testing.T) {
 	require.Equal(t, added.Load(), number)
 }
 
-// The leaders of an election follow each other, and an observer sees the last one.
+// An election has at most one leader at a time, and an observer sees the latest leader.
 func TestElectionWhileLeadersAreKilled(t *testing.T) {
 	servers, done := start(t)
 	var leaders atomic.Int32
@@ -83,19 +83,19 @@ func TestElectionWhileLeadersAreKilled(t *testing.T) {
 	require.Equal(t, "last", string(seen.Kvs[0].Value))
 }
 
-// A holder that is gone keeps the mutex for its time to live, and not for ever.
-func TestMutexOfLostHolderEndsWhileLeaderIsKilled(t *testing.T) {
+// The mutex of a crashed holder is released once its lease expires, and not earlier.
+func TestMutexOfLostHolderExpiresWhileLeaderIsKilled(t *testing.T) {
 	const ttl = 4
 	servers, _ := start(t)
 	lost, next := newSession(t, servers, ttl), newSession(t, servers, 60)
 	retry(t, concurrency.NewMutex(lost, "/lock").Lock)
-	begin := time.Now()
+	started := time.Now()
 	_, err := lost.Client().KeepAliveOnce(t.Context(), lost.Lease())
 	require.NoError(t, err)
 	lost.Orphan()
 	servers.Members[servers.WaitLeader(t)].Stop(t)
 	retry(t, concurrency.NewMutex(next, "/lock").Lock)
-	require.GreaterOrEqual(t, time.Since(begin), ttl*time.Second)
+	require.GreaterOrEqual(t, time.Since(started), ttl*time.Second)
 }
 
 func start(t *testing.T) (*integration.Cluster, chan struct{}) {
@@ -113,20 +113,20 @@ func newSession(t *testing.T, servers *integration.Cluster, ttl int) *concurrenc
 	return session
 }
 
-// Kills one leader after the other with signal 9, and starts it again.
+// Repeatedly kills the current leader with SIGKILL and restarts it.
 func killLeaders(t *testing.T, servers *integration.Cluster) {
 	for range kills {
 		leader := servers.Members[servers.WaitLeader(t)]
 		leader.Stop(t)
 		servers.WaitLeader(t)
-		// The recipes go on with two members.
+		// Let the recipes run against the two remaining members for a while.
 		time.Sleep(time.Second)
 		require.NoError(t, leader.Restart(t))
 		leader.WaitStarted(t)
 	}
 }
 
-// Repeats a step of a recipe. Each of them may be repeated after any error.
+// Retries a recipe step until it succeeds. Every step is safe to retry after any error.
 func retry(t *testing.T, step func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -143,8 +143,8 @@ func retry(t *testing.T, step func(context.Context) error) {
 	}
 }
 
-// Adds one to the number. The holder's mark beside it tells whether an earlier try counts, whose
-// answer was lost.
+// Increments the counter. The holder's mark is stored with the counter, so that a retry can detect
+// an earlier attempt that succeeded but whose response was lost.
 func addOne(t *testing.T, client *clientv3.Client, mutex *concurrency.Mutex) {
 	mark := fmt.Sprintf("%s@%d", mutex.Key(), mutex.Header().Revision)
 	retry(t, func(ctx context.Context) error {
@@ -153,21 +153,21 @@ func addOne(t *testing.T, client *clientv3.Client, mutex *concurrency.Mutex) {
 			return err
 		}
 		put := clientv3.OpPut("number", fmt.Sprintf("%d %s", number+1, mark))
-		answer, err := client.Txn(ctx).If(mutex.IsOwner()).Then(put).Commit()
-		if err == nil && !answer.Succeeded {
-			t.Error("the mutex is lost")
+		response, err := client.Txn(ctx).If(mutex.IsOwner()).Then(put).Commit()
+		if err == nil && !response.Succeeded {
+			t.Error("the mutex was lost")
 		}
 		return err
 	})
 }
 
-// Returns the number and its last mark.
+// Returns the counter and the mark of its last writer.
 func read(ctx context.Context, client *clientv3.Client) (number int64, mark string, err error) {
-	answer, err := client.Get(ctx, "number")
-	if err != nil || len(answer.Kvs) == 0 {
+	response, err := client.Get(ctx, "number")
+	if err != nil || len(response.Kvs) == 0 {
 		return 0, "", err
 	}
-	_, err = fmt.Sscan(string(answer.Kvs[0].Value), &number, &mark)
+	_, err = fmt.Sscan(string(response.Kvs[0].Value), &number, &mark)
 	return number, mark, err
 }
 

@@ -17,7 +17,7 @@ import (
 	"quicraft/cluster"
 )
 
-// Member is a member of a cluster, with a client that speaks to it alone.
+// Member is a cluster member, with a client that connects only to it.
 type Member struct {
 	config.ServerConfig
 	Client        *clientv3.Client
@@ -26,16 +26,16 @@ type Member struct {
 	GRPCURL       string
 	Server        *Server
 	cluster       *Cluster
-	place         int
+	index         int
 	node          *cluster.Node
 	bridge        *bridge
 	bridgeAddress string
 }
 
-// Server tells what etcd's own server knows.
+// Server emulates the status methods of etcd's embedded server.
 type Server struct{ member *Member }
 
-// NewClientV3 makes a client that speaks to this member alone.
+// NewClientV3 creates a client that connects only to this member.
 func NewClientV3(m *Member) (*clientv3.Client, error) {
 	cfg, err := m.cluster.clientConfig([]string{m.GRPCURL})
 	if err != nil {
@@ -51,22 +51,22 @@ func (m *Member) url(address string) string {
 	return "http://" + address
 }
 
-// Stop ends the member by signal 9. Its data stays.
+// Stop kills the member with SIGKILL and keeps its data.
 func (m *Member) Stop(testutil.TB) { m.Close() }
 
-// Terminate does the same. The data goes with the test.
+// Terminate kills the member. Its data is removed when the test finishes.
 func (m *Member) Terminate(testutil.TB) { m.Close() }
 
-// Close does the same.
+// Close kills the member and closes its bridge.
 func (m *Member) Close() {
 	m.closeBridge()
 	m.node.Kill()
 }
 
-// Restart starts a member again.
+// Restart starts a stopped member.
 func (m *Member) Restart(testutil.TB) error { return m.Launch() }
 
-// Launch does the same.
+// Launch starts the member and opens its bridge, if it has one.
 func (m *Member) Launch() error {
 	if err := m.node.Start(); err != nil || m.bridgeAddress == "" {
 		return err
@@ -74,17 +74,17 @@ func (m *Member) Launch() error {
 	return m.openBridge()
 }
 
-// StopNotify returns a closed channel: Stop waits for the end.
+// StopNotify returns a closed channel, because Stop already waits for the process to exit.
 func (m *Member) StopNotify() <-chan struct{} {
 	done := make(chan struct{})
 	close(done)
 	return done
 }
 
-// ReadyNotify returns a closed channel: NewCluster waits for members.
+// ReadyNotify returns a closed channel, because NewCluster already waits for all members.
 func (m *Member) ReadyNotify() <-chan struct{} { return m.StopNotify() }
 
-// WaitStarted returns when the member answers.
+// WaitStarted waits until the member serves a serializable read.
 func (m *Member) WaitStarted(t testutil.TB) {
 	m.wait(t, func(ctx context.Context) error {
 		_, err := m.Client.Get(ctx, "/", clientv3.WithSerializable())
@@ -92,7 +92,7 @@ func (m *Member) WaitStarted(t testutil.TB) {
 	})
 }
 
-// WaitOK returns when the member has a leader.
+// WaitOK waits until the member has a leader.
 func (m *Member) WaitOK(t testutil.TB) {
 	m.wait(t, func(ctx context.Context) error {
 		_, err := m.Client.Get(ctx, "/")
@@ -100,10 +100,10 @@ func (m *Member) WaitOK(t testutil.TB) {
 	})
 }
 
-func (m *Member) wait(t testutil.TB, ask func(context.Context) error) {
+func (m *Member) wait(t testutil.TB, probe func(context.Context) error) {
 	for deadline := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		err := ask(ctx)
+		err := probe(ctx)
 		cancel()
 		if err == nil {
 			return
@@ -114,10 +114,10 @@ func (m *Member) wait(t testutil.TB, ask func(context.Context) error) {
 	}
 }
 
-// ID returns the member's id.
+// ID returns the member ID.
 func (m *Member) ID() types.ID { return m.Server.MemberID() }
 
-// MemberID returns the member's id, or 0 if it does not answer.
+// MemberID returns the member ID, or 0 if the member does not respond.
 func (s *Server) MemberID() types.ID {
 	if status := s.status(); status != nil {
 		return types.ID(status.Header.MemberId)
@@ -125,7 +125,7 @@ func (s *Server) MemberID() types.ID {
 	return 0
 }
 
-// Lead returns the id of the leader, or 0 if the member has none.
+// Lead returns the leader's ID, or 0 if the member has no leader.
 func (s *Server) Lead() uint64 {
 	if status := s.status(); status != nil {
 		return status.Leader
@@ -148,7 +148,7 @@ func (s *Server) status() *clientv3.StatusResponse {
 	return status
 }
 
-// CheckLeaderTransition waits for another leader.
+// CheckLeaderTransition waits for a leader other than old, and returns its ID.
 func CheckLeaderTransition(m *Member, old uint64) uint64 {
 	for {
 		if now := m.Server.Lead(); now != 0 && now != old {
@@ -158,25 +158,25 @@ func CheckLeaderTransition(m *Member, old uint64) uint64 {
 	}
 }
 
-// InjectPartition cuts the network between this member and others.
+// InjectPartition partitions this member from the given members.
 func (m *Member) InjectPartition(_ testutil.TB, others ...*Member) { m.cut(others, true) }
 
-// RecoverPartition mends it.
+// RecoverPartition heals the partition between this member and the given members.
 func (m *Member) RecoverPartition(_ testutil.TB, others ...*Member) { m.cut(others, false) }
 
-// Pause cuts the network between this member and all others.
+// Pause partitions this member from all other members.
 func (m *Member) Pause() { m.cut(m.cluster.Members, true) }
 
-// Resume mends it.
+// Resume heals the partition created by Pause.
 func (m *Member) Resume() { m.cut(m.cluster.Members, false) }
 
 func (m *Member) cut(others []*Member, cut bool) {
 	for _, other := range others {
-		m.cluster.nodes.Cut(m.place, other.place, cut)
+		m.cluster.nodes.Cut(m.index, other.index, cut)
 	}
 }
 
-// Bridge returns the connection between the member's clients and the member.
+// Bridge returns the proxy between the member and its clients.
 func (m *Member) Bridge() Bridge { return m.bridge }
 
 func (m *Member) openBridge() error {
@@ -198,24 +198,24 @@ type dialer string
 
 func (d dialer) Dial() (net.Conn, error) { return net.Dial("tcp", string(d)) }
 
-// URL returns the address for clients.
+// URL returns the member's client URL.
 func (m *Member) URL() string { return m.ClientURLs[0].String() }
 
-// GRPCPortNumber returns its port.
+// GRPCPortNumber returns the port of the member's client URL.
 func (m *Member) GRPCPortNumber() string { return m.ClientURLs[0].Port() }
 
-// RecordedRequests returns nothing: another process has the requests.
+// RecordedRequests returns nil, because requests are handled in another process.
 func (m *Member) RecordedRequests() []grpctesting.RequestInfo { return nil }
 
-// Metric returns a metric of the member. It is 0 if it was never counted with these labels.
+// Metric returns the value of a member's metric, or "0" if no series has these labels.
 func (m *Member) Metric(name string, labels ...string) (string, error) {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	answer, err := client.Get(m.URL() + "/metrics")
+	response, err := client.Get(m.URL() + "/metrics")
 	if err != nil {
 		return "", err
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		return "", err
 	}

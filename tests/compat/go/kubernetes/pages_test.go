@@ -15,7 +15,7 @@ import (
 	featuregatetesting "k8s.io/component-base/featuregate/testing"
 )
 
-// A page of a list may be longer than a message, or end with one.
+// Paginated lists must work when a page spans several messages or ends at a message boundary.
 func TestPagesOfLongObjects(t *testing.T) {
 	for _, size := range []struct{ objects, bytes int }{{8, 300_000}, {200, 4_000}} {
 		for _, rangeStream := range []bool{false, true} {

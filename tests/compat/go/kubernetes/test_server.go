@@ -1,5 +1,5 @@
-// Package testserver stands in the place of Kubernetes' package of this name. Its tests get a new
-// cluster of three nodes here, and an embedded etcd there.
+// Package testserver replaces the Kubernetes package of the same name, so that each test gets a new
+// three-node Quicraft cluster instead of an embedded etcd.
 package testserver
 
 import (
@@ -15,18 +15,18 @@ import (
 	"quicraft/cluster"
 )
 
-// NewTestConfig returns settings of etcd. RunEtcd obeys those that Quicraft has.
+// NewTestConfig returns an etcd configuration. RunEtcd ignores unsupported settings.
 func NewTestConfig(testing.TB) *embed.Config {
 	return embed.NewConfig()
 }
 
-// RunEtcd starts a cluster that ends with the test, and returns a client.
+// RunEtcd starts a cluster that is stopped when the test finishes, and returns a client.
 func RunEtcd(t testing.TB, settings *embed.Config) *kubernetes.Client {
 	t.Helper()
 	options := cluster.Options{Nodes: 3}
 	if settings != nil {
 		if !settings.ClientTLSInfo.Empty() {
-			t.Skip("nodes have certificates of their own authority")
+			t.Skip("nodes only use certificates from the cluster's CA")
 		}
 		if interval := settings.WatchProgressNotifyInterval.Milliseconds(); interval > 0 {
 			options.Settings = fmt.Sprintf("etcd_progress = \"%dms\"\n", interval)
