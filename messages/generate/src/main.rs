@@ -1,12 +1,12 @@
-//! Makes the Rust code of the messages of the etcd v3 API from the `.proto` files of `messages`.
+//! Generates the Rust types of the etcd v3 API from the `.proto` files in `messages`.
 //!
 //! ```sh
 //! cargo run --manifest-path messages/generate/Cargo.toml
 //! ```
 //!
-//! **In and out:** the `.proto` files go in. The code, the descriptors for JSON, and `made.txt` come
-//! out, all of them in `src/api/etcd/messages`. `made.txt` has the hash of every file that went in or
-//! came out, and a test of the project compares them.
+//! Writes the code, the descriptors used for JSON, and `made.txt` to `src/api/etcd/messages`.
+//! `made.txt` lists the hash of every input and output file, so that a test can detect stale
+//! generated code.
 
 use std::error::Error;
 use std::fmt::Write;
@@ -20,18 +20,18 @@ use sha2::{Digest, Sha256};
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize()?;
     env::set_current_dir(root)?;
-    let (sources, made) = (Path::new("messages"), Path::new("src/api/etcd/messages"));
-    fs::create_dir_all(made)?;
+    let (sources, output) = (Path::new("messages"), Path::new("src/api/etcd/messages"));
+    fs::create_dir_all(output)?;
 
     let protos = files(sources, "proto")?;
     let descriptors = protox::compile(&protos, [sources])?;
     let mut bare = descriptors.clone();
     bare.file.iter_mut().for_each(|file| file.source_code_info = None);
-    fs::write(made.join("descriptors.bin"), bare.encode_to_vec())?;
+    fs::write(output.join("descriptors.bin"), bare.encode_to_vec())?;
     let mut config = prost_build::Config::new();
-    config.bytes(["."]).out_dir(made).compile_fds(descriptors)?;
+    config.bytes(["."]).out_dir(output).compile_fds(descriptors)?;
 
-    let code = files(made, "rs")?.into_iter().filter(|path| !path.ends_with("mod.rs"));
+    let code = files(output, "rs")?.into_iter().filter(|path| !path.ends_with("mod.rs"));
     let code: Vec<PathBuf> = code.collect();
     for path in &code {
         let text = fs::read_to_string(path)?;
@@ -46,19 +46,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     let generator = generator.map(|name| sources.join(name));
     let all = protos.iter().chain(&generator).chain(&code);
     let mut list = String::new();
-    for path in all.chain([&made.join("descriptors.bin")]) {
+    for path in all.chain([&output.join("descriptors.bin")]) {
         writeln!(list, "{:x}  {}", Sha256::digest(fs::read(path)?), path.display())?;
     }
-    fs::write(made.join("made.txt"), list)?;
+    fs::write(output.join("made.txt"), list)?;
     Ok(())
 }
 
-/// The files of a folder with this extension, sorted.
-fn files(folder: &Path, extension: &str) -> Result<Vec<PathBuf>, Box<dyn Error>> {
+/// Returns the sorted paths of the files in `dir` that have this extension.
+fn files(dir: &Path, extension: &str) -> Result<Vec<PathBuf>, Box<dyn Error>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        if path.extension().is_some_and(|own| own == extension) {
+        if path.extension().is_some_and(|actual| actual == extension) {
             found.push(path);
         }
     }

@@ -1,4 +1,4 @@
-//! Bodies of the JSON API. The first byte chooses the method.
+//! Fuzzes request bodies of the etcd JSON API. The first input byte selects the method.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Transactions of clients of etcd, encoded. They have all other requests for keys in them.
+//! Fuzzes encoded etcd transactions, which can contain every other key-value request.
 
 #![no_main]
 

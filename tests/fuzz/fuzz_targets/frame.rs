@@ -1,4 +1,4 @@
-//! Bytes that clients and other nodes of Quicraft send: frames, with the messages in them.
+//! Fuzzes the native protocol's frames, and the client and peer messages in them.
 
 #![no_main]
 
@@ -29,7 +29,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
 });
 
-/// What was decoded has one encoding, and so nodes agree on it.
+/// Checks that a decoded command survives re-encoding, so that all nodes interpret it identically.
 fn read_command(body: &[u8]) {
     let Ok(command) = decode::<Command<'_>>(body, "command") else { return };
     if let Command::Write { op: Op::Transact(txn), .. } = &command {
