@@ -1,5 +1,5 @@
-# Alerts for Quicraft. Prometheus reads this file by `rule_files`.
-# Each alert has a page that tells what to do: its runbook, in the source of Quicraft.
+# Alert rules for Quicraft. Add this file to `rule_files` in the Prometheus configuration.
+# The `runbook` annotation is the path of the alert's runbook in the Quicraft repository.
 groups:
   - name: quicraft
     rules:
@@ -9,8 +9,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} knows no leader"
-          description: "Writes and current reads fail there. A majority of the voters must be up and reach each other."
+          summary: "{{ $labels.instance }} has no leader"
+          description: "Writes and linearizable reads fail on this node. A quorum of voters must be up and able to reach each other."
           runbook: docs/alerts/NoLeader.md
 
       - alert: MemberDown
@@ -19,8 +19,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "no node of {{ $labels.job }} reaches {{ $labels.peer }}"
-          description: "The node is down or cut off. The cluster goes on as long as a majority is up."
+          summary: "{{ $labels.peer }} is unreachable from all nodes of {{ $labels.job }}"
+          description: "The node is down or partitioned. The cluster stays available as long as it has a quorum."
           runbook: docs/alerts/MemberDown.md
 
       - alert: NoFailureTolerance
@@ -29,8 +29,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the next failure stops the writes of {{ $labels.job }}"
-          description: "Only a bare majority of the voters is up."
+          summary: "the next failure will block writes to {{ $labels.job }}"
+          description: "Only the minimum number of voters needed for a quorum is up."
           runbook: docs/alerts/NoFailureTolerance.md
 
       - alert: SlowDisk
@@ -41,8 +41,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the disk of {{ $labels.instance }} is slow: one sync in a hundred takes {{ $value | humanizeDuration }}"
-          description: "Writes wait for the disks of a majority. A slow disk of one node costs its reserve."
+          summary: "slow disk on {{ $labels.instance }}: p99 fsync latency is {{ $value | humanizeDuration }}"
+          description: "A write needs a quorum of disks, so one slow disk removes the safety margin and a second may slow down every write."
           runbook: docs/alerts/SlowDisk.md
 
       - alert: LeaderFlapping
@@ -50,12 +50,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} had {{ $value | humanize }} new leaders in 15 minutes"
-          description: "Writes pause for a moment at each change. A disk, a processor or the network is too slow at times."
+          summary: "{{ $labels.job }} had {{ $value | humanize }} leader changes in 15 minutes"
+          description: "Writes pause briefly at each leader change. A disk, a CPU or the network is intermittently too slow."
           runbook: docs/alerts/LeaderFlapping.md
 
       - alert: Lag
-        # On a busy cluster many entries are on their way. They are written within moments.
+        # A busy cluster always has many entries in flight, so ignore a lag of less than 5 s of
+        # writes.
         expr: |
           quicraft_peer_lag_entries > 10000
           unless quicraft_peer_lag_entries < on (job, instance) group_left () 5 * rate(quicraft_commit_index[5m])
@@ -63,8 +64,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.peer }} lacks {{ $value | humanize }} entries"
-          description: "The node does not keep up with the leader. It is no reserve as long as this lasts."
+          summary: "{{ $labels.peer }} is {{ $value | humanize }} entries behind the leader"
+          description: "The node is not keeping up with the leader. Until it catches up, it provides no fault tolerance."
           runbook: docs/alerts/Lag.md
 
       - alert: StoreNearlyFull
@@ -73,8 +74,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the store of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "Once it is full, writes that add data are refused. Reads and deletes go on."
+          summary: "the store on {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
+          description: "Once it is full, writes that add data are rejected. Reads and deletes still succeed."
           runbook: docs/alerts/StoreNearlyFull.md
 
       - alert: DiskNearlyFull
@@ -85,8 +86,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the disk of {{ $labels.instance }} is nearly full"
-          description: "Once it is full, writes that add data are refused until there is room."
+          summary: "the disk on {{ $labels.instance }} is nearly full"
+          description: "Once it is full, writes that add data are rejected until space is freed."
           runbook: docs/alerts/DiskNearlyFull.md
 
       - alert: Corruption
@@ -94,8 +95,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "the data of {{ $labels.instance }} differs from that of another node"
-          description: "A node that differs from the majority stops. Keep copies of all data directories."
+          summary: "the data on {{ $labels.instance }} has diverged from another node"
+          description: "A node that diverges from the majority shuts down. Keep copies of all data directories."
           runbook: docs/alerts/Corruption.md
 
       - alert: CertificateExpiry
@@ -103,8 +104,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "a certificate ({{ $labels.subject }}) of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "After that no new connection comes about, and the node is cut off."
+          summary: "a certificate ({{ $labels.subject }}) on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Once the certificate expires, new connections fail and the node is isolated from the cluster."
           runbook: docs/alerts/CertificateExpiry.md
 
       - alert: CertificateExpiry
@@ -112,8 +113,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "a certificate ({{ $labels.subject }}) of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "After that no new connection comes about, and the node is cut off."
+          summary: "a certificate ({{ $labels.subject }}) on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Once the certificate expires, new connections fail and the node is isolated from the cluster."
           runbook: docs/alerts/CertificateExpiry.md
 
       - alert: SlowRequests
@@ -122,8 +123,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "one {{ $labels.op }} in a hundred takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
-          description: "The disk, the network or the processor is too slow for the load."
+          summary: "p99 {{ $labels.op }} latency is {{ $value | humanizeDuration }} on {{ $labels.instance }}"
+          description: "The disk, the network or the CPU is too slow for the load."
           runbook: docs/alerts/SlowRequests.md
 
       - alert: WatchSlow
@@ -131,8 +132,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanize }} watches on {{ $labels.instance }} lost their place in 15 minutes"
-          description: "Their clients read too slowly for the history that is kept, and must read everything again."
+          summary: "{{ $value | humanize }} watches on {{ $labels.instance }} fell behind history compaction in 15 minutes"
+          description: "The clients read too slowly for the retained history, and must resynchronize from the current state."
           runbook: docs/alerts/WatchSlow.md
 
       - alert: VersionSkew
@@ -141,6 +142,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the nodes of {{ $labels.job }} run {{ $value }} versions"
-          description: "An upgrade was begun and not finished."
+          summary: "the nodes of {{ $labels.job }} run {{ $value }} different versions"
+          description: "A rolling upgrade was started but not completed."
           runbook: docs/alerts/VersionSkew.md

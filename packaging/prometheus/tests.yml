@@ -1,4 +1,4 @@
-# Checks the alerts with made-up series: promtool test rules tests.yml
+# Tests the alert rules with synthetic series: promtool test rules tests.yml
 rule_files:
   - quicraft.rules.yml
 
@@ -21,19 +21,19 @@ tests:
         exp_alerts:
           - exp_labels: {job: quicraft, instance: n1, severity: critical}
             exp_annotations:
-              summary: n1 knows no leader
-              description: Writes and current reads fail there. A majority of the voters must be up and reach each other.
+              summary: n1 has no leader
+              description: Writes and linearizable reads fail on this node. A quorum of voters must be up and able to reach each other.
               runbook: docs/alerts/NoLeader.md
       - alertname: NoLeader
         eval_time: 5m
         exp_alerts: []
 
-  - name: a node is down, and no further one may fail
+  - name: a node is down, and no further failure can be tolerated
     interval: 1m
     input_series:
       - series: quicraft_peer_connected{job="quicraft", instance="n1", peer="n3"}
         values: "1 0x20"
-      # One node that reaches it is enough.
+      # MemberDown does not fire while at least one node can reach the peer.
       - series: quicraft_peer_connected{job="quicraft", instance="n1", peer="n2"}
         values: "0x20"
       - series: quicraft_peer_connected{job="quicraft", instance="n3", peer="n2"}
@@ -42,7 +42,7 @@ tests:
         values: "1 0x20"
       - series: quicraft_members{job="quicraft", instance="n1", kind="voter"}
         values: "3x20"
-      # A single node has never any tolerance.
+      # A single-node cluster never tolerates a failure, so it does not alert.
       - series: quicraft_failure_tolerance{job="alone", instance="a1"}
         values: "0x20"
       - series: quicraft_members{job="alone", instance="a1", kind="voter"}
@@ -59,10 +59,10 @@ tests:
           - labels: ALERTS{alertname="NoFailureTolerance", alertstate="firing", job="quicraft", instance="n1", severity="critical"}
             value: 1
 
-  - name: a slow disk, and one that hangs
+  - name: a slow disk and a hung disk
     interval: 1m
     input_series:
-      # Of 100 syncs a minute, 90 take up to 2 ms, and 10 up to 512 ms.
+      # Of 100 fsyncs per minute, 90 take up to 2 ms, and 10 up to 512 ms.
       - series: quicraft_wal_sync_duration_seconds_bucket{job="quicraft", instance="n1", le="0.002"}
         values: "0+90x20"
       - series: quicraft_wal_sync_duration_seconds_bucket{job="quicraft", instance="n1", le="0.256"}
@@ -71,7 +71,7 @@ tests:
         values: "0+100x20"
       - series: quicraft_wal_sync_duration_seconds_bucket{job="quicraft", instance="n1", le="+Inf"}
         values: "0+100x20"
-      # A fast one.
+      # A fast disk.
       - series: quicraft_wal_sync_duration_seconds_bucket{job="quicraft", instance="n2", le="0.002"}
         values: "0+100x20"
       - series: quicraft_wal_sync_duration_seconds_bucket{job="quicraft", instance="n2", le="+Inf"}
@@ -98,7 +98,7 @@ tests:
         values: "50x5 5x20"
       - series: quicraft_disk_size_bytes{job="quicraft", instance="n1"}
         values: "100x25"
-      # Both signs of a full disk make one alert.
+      # Both full-disk conditions together raise only one alert.
       - series: quicraft_disk_room{job="quicraft", instance="n1", room="ample"}
         values: "1x5 0x20"
     promql_expr_test:
@@ -113,10 +113,10 @@ tests:
           - labels: ALERTS{alertname="StoreNearlyFull", alertstate="firing", job="quicraft", instance="n1", severity="warning"}
             value: 1
 
-  - name: a certificate is about to end
+  - name: a certificate is about to expire
     interval: 1m
     input_series:
-      # The time begins with 1970: one ends after 10 days, the other after 100.
+      # Test time starts at the Unix epoch: one certificate expires in 10 days, the other in 100.
       - series: quicraft_certificate_expiry_timestamp_seconds{job="quicraft", instance="n1", subject="node"}
         values: "864000x5"
       - series: quicraft_certificate_expiry_timestamp_seconds{job="quicraft", instance="n1", subject="authority"}
@@ -127,21 +127,21 @@ tests:
         exp_alerts:
           - exp_labels: {job: quicraft, instance: n1, subject: node, severity: warning}
             exp_annotations:
-              summary: a certificate (node) of n1 ends in 10d 0h 0m 0s
-              description: After that no new connection comes about, and the node is cut off.
+              summary: a certificate (node) on n1 expires in 10d 0h 0m 0s
+              description: Once the certificate expires, new connections fail and the node is isolated from the cluster.
               runbook: docs/alerts/CertificateExpiry.md
 
-  - name: a node that falls behind a busy cluster, and one that is only busy
+  - name: a node that falls behind a busy cluster, and one that keeps up
     interval: 1m
     input_series:
-      # 100,000 writes a second.
+      # 100,000 writes per second.
       - series: quicraft_commit_index{job="quicraft", instance="n1"}
         values: "0+6000000x30"
       - series: quicraft_peer_lag_entries{job="quicraft", instance="n1", peer="n2"}
         values: "60000x30"
       - series: quicraft_peer_lag_entries{job="quicraft", instance="n1", peer="n3"}
         values: "0+6000000x30"
-      # Nobody writes any more, and a node still lacks entries.
+      # Writes have stopped, but one node is still behind.
       - series: quicraft_commit_index{job="quiet", instance="q1"}
         values: "6000000x30"
       - series: quicraft_peer_lag_entries{job="quiet", instance="q1", peer="q2"}
@@ -157,7 +157,7 @@ tests:
           - labels: ALERTS{alertname="Lag", alertstate="firing", job="quiet", instance="q1", peer="q2", severity="warning"}
             value: 1
 
-  - name: new leaders, lost watches, two versions, data that differs
+  - name: leader changes, compacted watches, version skew and diverged data
     interval: 1m
     input_series:
       - series: quicraft_leader_changes_total{job="quicraft", instance="n1"}

@@ -1,12 +1,13 @@
-# Voters: 1, 3, 5 or 7. README.md says how to add and remove some later.
+# Number of voters: 1, 3, 5 or 7. See README.md for how to scale the cluster later.
 replicaCount: 3
-# Allows a smaller replicaCount than before.
+# Allows lowering replicaCount. Set this only after `quicraft member remove` has removed the
+# members.
 membersAreRemoved: false
 
 image:
-  # Where you have pushed the image: packaging/README.md says how to build it.
+  # The repository that you pushed the image to. See packaging/README.md for how to build it.
   repository: quicraft
-  # The chart's appVersion by default.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
@@ -14,48 +15,51 @@ imagePullSecrets: []
 nameOverride: ""
 fullnameOverride: ""
 
-# A secret with ca.crt, and NAME.crt and NAME.key for each pod. README.md shows how to make it.
+# A Secret containing ca.crt, and NAME.crt and NAME.key for each pod. See README.md to create it.
 existingSecret: ""
 
-# Certificates by cert-manager instead.
+# Issue the certificates with cert-manager instead of using existingSecret.
 certManager:
   enabled: false
-  # The cluster's name in all certificates: a name, "-" and eight hexadecimal digits. Made of the release by default.
+  # The cluster name in all certificates: a name, "-" and eight hexadecimal digits. By default it is
+  # derived from the release name and namespace.
   cluster: ""
   duration: 8760h
   renewBefore: 720h
 
-# The API of etcd, on port 2379. "server" needs no certificate of clients: see docs/etcd.md.
+# The etcd API, on port 2379. `tls: server` does not require client certificates; see docs/etcd.md.
 etcd:
   enabled: false
   tls: mutual
 
-# More settings of node.toml, such as:
+# Additional node.toml settings, for example:
 # config: |
 #   store_max = "2GiB"
 #   lease_reads = true
-# Not http_tls: the probes speak plain HTTP.
+# Do not set http_tls, because the probes use plain HTTP.
 config: ""
 
-# More variables of the container.
+# Additional environment variables for the container.
 extraEnv: []
 
-# The address of all ports. Pods that have only IPv6 need "[::]".
+# The listen address of all ports. IPv6-only pods need "[::]".
 listen: 0.0.0.0
-# The domain of the Kubernetes cluster. The full names of services end with it, also in certificates.
+# The DNS domain of the Kubernetes cluster, used for fully qualified service names in certificates.
 clusterDomain: cluster.local
 
 persistence:
-  # For new pods. README.md says how volumes grow.
+  # Applies only to new installations. See README.md for how to expand existing volumes.
   size: 10Gi
-  # The cluster's default class by default.
+  # Defaults to the Kubernetes cluster's default StorageClass.
   storageClass: ""
   annotations: {}
 
-# All data is in memory: a node keeps 60 to 80 % of its memory limit as data, unless store_max says otherwise.
+# All data is held in memory. Unless store_max is set, a node stores up to 60-80% of its memory
+# limit.
 resources: {}
 
-# hard: pods never share a machine. soft: only if there are too few machines. "": they may.
+# hard: pods never share a machine. soft: they share one only if there are too few. "": no
+# constraint.
 podAntiAffinity: hard
 topologySpreadConstraints: []
 nodeSelector: {}
@@ -69,16 +73,16 @@ podDisruptionBudget:
 
 networkPolicy:
   enabled: false
-  # Who may use the ports for clients: peers of a NetworkPolicy. Everybody by default.
+  # NetworkPolicy peers that may connect to the client ports. By default, all sources are allowed.
   clients: []
 
-# Needs the operator of Prometheus.
+# Requires the Prometheus Operator.
 serviceMonitor:
   enabled: false
   interval: 30s
   labels: {}
 
-# The alerts of packaging/prometheus, for the same operator.
+# Installs the alert rules from packaging/prometheus. Requires the Prometheus Operator.
 prometheusRule:
   enabled: false
   labels: {}

@@ -1,4 +1,4 @@
-{{/* A pod's name is a node's name, which has at most 32 characters. */}}
+{{/* Pod names are used as node names, which are limited to 32 characters. */}}
 {{- define "quicraft.fullname" -}}
 {{- $name := default .Chart.Name .Values.nameOverride -}}
 {{- if .Values.fullnameOverride -}}
@@ -22,16 +22,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
-{{/* The host of a pod: (list . NUMBER). */}}
+{{/* The DNS name of a pod. Argument: (list . ORDINAL). */}}
 {{- define "quicraft.host" -}}
 {{- $top := index . 0 -}}
 {{- $name := include "quicraft.fullname" $top -}}
 {{- printf "%s-%d.%s-nodes.%s.svc" $name (index . 1) $name $top.Release.Namespace -}}
 {{- end -}}
 
-{{/* The cluster's name in certificates. */}}
+{{/* The cluster name used in certificates. */}}
 {{- define "quicraft.cluster" -}}
 {{- $name := include "quicraft.fullname" . -}}
-{{- $made := printf "%s-%s" $name (printf "%s/%s" .Release.Namespace $name | sha256sum | trunc 8) -}}
-{{- default $made .Values.certManager.cluster -}}
+{{- $derived := printf "%s-%s" $name (printf "%s/%s" .Release.Namespace $name | sha256sum | trunc 8) -}}
+{{- default $derived .Values.certManager.cluster -}}
 {{- end -}}

@@ -42,7 +42,7 @@ spec:
   secretName: {{ $name }}-{{ $i }}-tls
   commonName: {{ $name }}-{{ $i }}
   uris: ["quicraft://{{ $cluster }}/node/{{ $name }}-{{ $i }}"]
-  # Nodes are dialled by the first name, clients of etcd by the others.
+  # Native connections verify the first name. etcd clients verify one of the remaining names.
   dnsNames:
     - {{ $name }}-{{ $i }}.{{ $cluster }}.quicraft
     - {{ include "quicraft.host" (list $ $i) }}
@@ -58,7 +58,7 @@ spec:
   issuerRef: { kind: Issuer, name: {{ $name }} }
 {{- end }}
 ---
-# For an administrator, and the example for all other clients.
+# The admin client certificate. Use it as a template for other clients.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

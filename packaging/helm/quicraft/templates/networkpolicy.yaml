@@ -9,7 +9,7 @@ spec:
     matchLabels: {{- include "quicraft.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The members reach each other on both ports.
+    # Members connect to each other on both the peer port and the native client port.
     - from:
         - podSelector:
             matchLabels: {{- include "quicraft.selector" . | nindent 14 }}

@@ -1,4 +1,5 @@
-# Gives each pod its own name. Members must find each other before they are ready.
+# A headless Service that gives each pod a DNS name. Members must resolve each other to become
+# ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -14,7 +14,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicaCount }}
-  # A new cluster begins once all its members have met.
+  # Start all pods together, because bootstrap requires every initial member.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "quicraft.selector" . | nindent 6 }}
@@ -74,7 +74,7 @@ spec:
             - name: QUICRAFT_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             {{- if .Values.etcd.enabled }}
-            # Clients of etcd that ask for the members get this address.
+            # The address advertised to etcd clients in the member list.
             - name: QUICRAFT_ETCD_ADVERTISE
               value: "$(QUICRAFT_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc:2379"
             {{- end }}
@@ -86,7 +86,8 @@ spec:
             {{- if .Values.etcd.enabled }}
             - { name: etcd, containerPort: 2379, protocol: TCP }
             {{- end }}
-          # Neither a missing leader nor a full disk fails /livez: a restart would help with neither.
+          # /livez still succeeds without a leader or with a full disk, because a restart fixes
+          # neither.
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 5
@@ -145,7 +146,7 @@ spec:
         {{- end }}
         resources:
           requests:
-            {{- /* Kubernetes refuses every change of this template. */}}
+            {{- /* volumeClaimTemplates is immutable, so keep the existing size on upgrades. */}}
             {{- $claim := dict }}
             {{- if $old }}{{ $claim = index $old.spec.volumeClaimTemplates 0 }}{{ end }}
             storage: {{ dig "spec" "resources" "requests" "storage" .Values.persistence.size $claim }}
