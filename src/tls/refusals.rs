@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::tls::refusals";
+
 /// The time each kind of rejection was last logged, and the number of repeats since.
 #[derive(Debug, Default)]
 pub struct Refusals {
@@ -19,7 +22,7 @@ impl Refusals {
     /// each attempt.
     pub fn warn(&self, about: &str, text: String) {
         if let Some(line) = self.line(about.to_owned(), text, Instant::now()) {
-            tracing::warn!("{line}");
+            tracing::warn!(target: LOG_TARGET, "{line}");
         }
     }
 

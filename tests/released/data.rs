@@ -136,7 +136,7 @@ impl Expected {
         let mut asked = 0;
         for question in &self.0 {
             let now = match (&question["run"], &question["post"]) {
-                (Json::String(run), _) if !is_restored || !run.contains("--rev") => {
+                (Json::String(run), _) if !is_restored || !depends_on_revision(run) => {
                     rows(&node.run(run))
                 }
                 (_, Json::String(path)) => node.post(path, &question["body"], &token),
@@ -152,6 +152,11 @@ impl Expected {
 /// Parses JSON Lines output into an array.
 fn rows(output: &str) -> Json {
     output.lines().map(|line| serde_json::from_str::<Json>(line).unwrap()).collect()
+}
+
+/// A restore discards the history and skips revisions.
+fn depends_on_revision(command: &str) -> bool {
+    command.contains("--rev") || command.contains("--count")
 }
 
 fn login(node: &Node) -> String {

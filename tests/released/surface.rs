@@ -67,7 +67,9 @@ fn log_targets() -> impl Iterator<Item = String> {
         let logs = code.contains("tracing::") && macros.iter().any(|name| code.contains(name));
         let module = module(path.strip_prefix("src").unwrap().to_str().unwrap());
         let is_test = module.iter().any(|name| name == "tests");
-        (logs && !is_test).then(|| format!("quicraft::{}", module.join("::")))
+        let pinned = code.split("const LOG_TARGET: &str = \"").nth(1);
+        let pinned = pinned.and_then(|rest| rest.split('"').next()).map(str::to_owned);
+        (logs && !is_test).then(|| pinned.unwrap_or(format!("quicraft::{}", module.join("::"))))
     })
 }
 

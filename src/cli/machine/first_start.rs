@@ -22,6 +22,9 @@ use crate::proto::client::Refusal;
 use crate::server::{self, Member, Overview, Phase, Settings};
 use crate::task;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::first_start";
+
 /// Bootstraps a single-node cluster and returns `true`, or returns `false` if the configuration
 /// file already exists. Fails if the directories belong to another node.
 pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
@@ -180,7 +183,7 @@ pub(crate) async fn tell_next(overview: Arc<Overview>) {
         let pass = match service.invite(None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
-                return tracing::warn!("cannot create a join token for the next machine: {reason}");
+                return tracing::warn!(target: LOG_TARGET, "cannot create a join token for the next machine: {reason}");
             }
             // Retry: a new cluster needs a moment before it can commit the token.
             Err(_) => continue,

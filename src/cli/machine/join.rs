@@ -19,6 +19,9 @@ use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
 use crate::server::{self, Admitted, Asked, Known, Member, Overview, Phase, Settings, Waiting};
 use crate::task::LocalBoxed;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::join";
+
 /// Joins the cluster through `via` and creates the data directory, unless already a member.
 pub(crate) fn join(
     settings: &Settings,
@@ -40,7 +43,7 @@ pub(crate) fn join(
             return Err(Failure::new(EXIT_NO_PLACE, text));
         }
         let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
-            info!("{} is already a member; starting with its existing data", settings.name);
+            info!(target: LOG_TARGET, "{} is already a member; starting with its existing data", settings.name);
             return Ok(());
         };
         if endpoints.is_empty() {
@@ -64,7 +67,7 @@ pub(crate) fn join(
         let admitted = admitted.map_err(refused)?;
         let id = admitted.id;
         server::init_joined(settings, &node, admitted)?;
-        info!("joined the cluster as member {id}");
+        info!(target: LOG_TARGET, "joined the cluster as member {id}");
         Ok(())
     })
 }
@@ -116,8 +119,7 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
         };
         let Some(unreached) = problem(PEER_ADDRESS) else {
             if let Some(problem) = problem(CLIENT_ADDRESS) {
-                warn!(
-                    "the leader cannot reach this node's advertised client address {problem}. If \
+                warn!(target: LOG_TARGET, "the leader cannot reach this node's advertised client address {problem}. If \
                      clients cannot reach it either, correct `client` in this node's [[members]] \
                      entry"
                 );
@@ -133,7 +135,7 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
             break Err(Failure::new(1, text));
         }
         if reported.as_ref() != Some(&unreached) {
-            warn!("not yet joined: the leader cannot reach this node at {unreached}");
+            warn!(target: LOG_TARGET, "not yet joined: the leader cannot reach this node at {unreached}");
             reported = Some(unreached);
         }
         tokio::time::sleep(PAUSE).await;
@@ -237,8 +239,7 @@ pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
             Err(server::Error::Joining(_)) => return join(settings, None, true).await,
             made => made?,
         }
-        info!(
-            "no node has a leader; {} is bootstrapping a new cluster as an initial member",
+        info!(target: LOG_TARGET, "no node has a leader; {} is bootstrapping a new cluster as an initial member",
             settings.name
         );
         Ok(())
@@ -369,7 +370,7 @@ async fn repeat<T>(
             Err(error) => {
                 let text = error.to_string();
                 if reported.as_ref() != Some(&text) {
-                    warn!("not yet joined: {text}");
+                    warn!(target: LOG_TARGET, "not yet joined: {text}");
                     reported = Some(text);
                 }
             }

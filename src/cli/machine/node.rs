@@ -33,6 +33,9 @@ use crate::task;
 use crate::task::LocalBoxed;
 use crate::{api, diagnostics};
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::node";
+
 /// Run a single node
 ///
 /// On the first start, use --new to bootstrap a cluster or --join to join one. After that, plain
@@ -167,8 +170,8 @@ fn serve(args: NodeArgs) -> Result {
     diagnostics::start(about(&config), config.log_format, config.log_level);
     explain_bus_errors(diagnostics::last_words(BUS_ERROR)).map_err(no_runtime)?;
     let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(no_runtime)?;
-    config.notes.iter().for_each(|note| info!("{note}"));
-    config.warnings.iter().for_each(|warning| warn!("{warning}"));
+    config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
+    config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
     let ended = run_lives(&runtime, (&config, is_first), &args, shutdown);
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
@@ -220,7 +223,7 @@ fn run_lives(
         // Bind the ports before joining, so that health probes get a response meanwhile.
         let overview = Arc::new(Overview::new(start::own(args.stop_on_stdin_eof)));
         let _notifier = Notifier::start(&overview).unwrap_or_else(|error| {
-            warn!("cannot send status notifications to systemd: {error}");
+            warn!(target: LOG_TARGET, "cannot send status notifications to systemd: {error}");
             None
         });
         let doors = api::Doors::bind(&config.settings, Arc::clone(&overview)).map_err(no_port)?;

@@ -22,6 +22,9 @@ use tracing::info;
 use crate::cli::tools::{SAME_WISH, say};
 use crate::diagnostics;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::stop";
+
 /// Returns a future that completes when the node should shut down: on a signal or, if
 /// `on_stdin_end` is set, when standard input closes.
 pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()>> {
@@ -59,12 +62,12 @@ async fn listen(
         () = stdin_end(), if on_stdin_end => "its supervisor exited",
     };
     // Log before notifying the node, so that this line precedes the node's final one.
-    info!("stopping after {why}");
+    info!(target: LOG_TARGET, "stopping after {why}");
     let (hear, heard) = oneshot::channel();
     // Ignore the error: the node may be exiting on its own.
     let _ = stop.send(hear);
     if timeout(HEARING, heard).await.is_err() {
-        info!("stopped before startup had completed");
+        info!(target: LOG_TARGET, "stopped before startup had completed");
         end_soon(|| process::exit(0));
         diagnostics::finish();
         process::exit(0);

@@ -15,6 +15,9 @@ use crate::health::{Finding, Severity, judge};
 use crate::server::Service;
 use crate::text;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::server::health::judgement";
+
 /// Evaluates health periodically until dropped. The log state survives repairs of the node.
 pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<Lines>>) {
     let mut ticker = interval(EVERY);
@@ -114,16 +117,14 @@ impl Line {
     fn log(&self) {
         match self {
             Line::Begins(Finding { name, text, .. }) => {
-                tracing::warn!(target: TARGET, finding = %name, "{text}");
+                tracing::warn!(target: LOG_TARGET, finding = %name, "{text}");
             }
             Line::Ends { name, members, after_s } => {
                 let mut what = name.replace('_', " ");
                 if !members.is_empty() {
                     what += &format!(" ({})", members.join(", "));
                 }
-                tracing::info!(
-                    target: TARGET,
-                    finding = %name,
+                tracing::info!(target: LOG_TARGET, finding = %name,
                     "resolved after {after_s} s: {what}"
                 );
             }
@@ -139,8 +140,6 @@ fn is_of(finding: &Finding, (name, members): &Key) -> bool {
         && (finding.members == *members || members.iter().any(|it| finding.members.contains(it)))
 }
 
-/// The log target, which differs from the module path because log filters depend on it.
-const TARGET: &str = "quicraft::server::health::judgement";
 const EVERY: Duration = Duration::from_secs(2);
 /// Consecutive evaluations required. A finding that appears only once may be just an election.
 const IN_A_ROW: u32 = 2;

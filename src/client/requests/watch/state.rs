@@ -13,6 +13,9 @@ use crate::client::requests::scan::key_after;
 use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRequest, Sort};
 use crate::proto::range::End;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
+
 /// A range of revisions whose changes the watch has missed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Gap {
@@ -103,8 +106,7 @@ impl Told {
                 None => {}
             }
             if self.bytes > BYTES_MAX {
-                tracing::warn!(
-                    "the watch has too many keys to track: if it falls behind a compaction, it \
+                tracing::warn!(target: LOG_TARGET, "the watch has too many keys to track: if it falls behind a compaction, it \
                      will not report the deletes that it missed"
                 );
                 (self.keys, self.is_full) = (BTreeSet::new(), true);

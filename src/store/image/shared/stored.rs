@@ -11,6 +11,9 @@ use crate::store::Error;
 use crate::store::image::files::{Dir, Source};
 use crate::store::image::sections::BLOCK_BYTES;
 
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::store::image::shared::stored";
+
 /// One of the two sets of shared files, between which consecutive snapshots alternate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Set {
@@ -149,7 +152,7 @@ impl FileSource {
         };
         match read(set.other()) {
             Ok(done) => {
-                tracing::warn!(%error, "using the second copy of a snapshot file: check the disk");
+                tracing::warn!(target: LOG_TARGET, %error, "using the second copy of a snapshot file: check the disk");
                 // Check again, because the file may have been rewritten in the meantime.
                 let again =
                     self.stored.open(dir, set).and_then(|mut it| self.stored.check(&mut it));
