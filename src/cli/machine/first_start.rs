@@ -183,7 +183,10 @@ pub(crate) async fn tell_next(overview: Arc<Overview>) {
         let pass = match service.invite(None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
-                return tracing::warn!(target: LOG_TARGET, "cannot create a join token for the next machine: {reason}");
+                return tracing::warn!(
+                    target: LOG_TARGET,
+                    "cannot create a join token for the next machine: {reason}"
+                );
             }
             // Retry: a new cluster needs a moment before it can commit the token.
             Err(_) => continue,

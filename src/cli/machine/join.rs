@@ -43,7 +43,11 @@ pub(crate) fn join(
             return Err(Failure::new(EXIT_NO_PLACE, text));
         }
         let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
-            info!(target: LOG_TARGET, "{} is already a member; starting with its existing data", settings.name);
+            info!(
+                target: LOG_TARGET,
+                "{} is already a member; starting with its existing data",
+                settings.name
+            );
             return Ok(());
         };
         if endpoints.is_empty() {
@@ -119,7 +123,9 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
         };
         let Some(unreached) = problem(PEER_ADDRESS) else {
             if let Some(problem) = problem(CLIENT_ADDRESS) {
-                warn!(target: LOG_TARGET, "the leader cannot reach this node's advertised client address {problem}. If \
+                warn!(
+                    target: LOG_TARGET,
+                    "the leader cannot reach this node's advertised client address {problem}. If \
                      clients cannot reach it either, correct `client` in this node's [[members]] \
                      entry"
                 );
@@ -135,7 +141,10 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
             break Err(Failure::new(1, text));
         }
         if reported.as_ref() != Some(&unreached) {
-            warn!(target: LOG_TARGET, "not yet joined: the leader cannot reach this node at {unreached}");
+            warn!(
+                target: LOG_TARGET,
+                "not yet joined: the leader cannot reach this node at {unreached}"
+            );
             reported = Some(unreached);
         }
         tokio::time::sleep(PAUSE).await;
@@ -239,7 +248,9 @@ pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
             Err(server::Error::Joining(_)) => return join(settings, None, true).await,
             made => made?,
         }
-        info!(target: LOG_TARGET, "no node has a leader; {} is bootstrapping a new cluster as an initial member",
+        info!(
+            target: LOG_TARGET,
+            "no node has a leader; {} is bootstrapping a new cluster as an initial member",
             settings.name
         );
         Ok(())

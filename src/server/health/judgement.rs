@@ -124,7 +124,9 @@ impl Line {
                 if !members.is_empty() {
                     what += &format!(" ({})", members.join(", "));
                 }
-                tracing::info!(target: LOG_TARGET, finding = %name,
+                tracing::info!(
+                    target: LOG_TARGET,
+                    finding = %name,
                     "resolved after {after_s} s: {what}"
                 );
             }

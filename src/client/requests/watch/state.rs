@@ -106,7 +106,9 @@ impl Told {
                 None => {}
             }
             if self.bytes > BYTES_MAX {
-                tracing::warn!(target: LOG_TARGET, "the watch has too many keys to track: if it falls behind a compaction, it \
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "the watch has too many keys to track: if it falls behind a compaction, it \
                      will not report the deletes that it missed"
                 );
                 (self.keys, self.is_full) = (BTreeSet::new(), true);

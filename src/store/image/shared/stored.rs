@@ -152,7 +152,11 @@ impl FileSource {
         };
         match read(set.other()) {
             Ok(done) => {
-                tracing::warn!(target: LOG_TARGET, %error, "using the second copy of a snapshot file: check the disk");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    %error,
+                    "using the second copy of a snapshot file: check the disk"
+                );
                 // Check again, because the file may have been rewritten in the meantime.
                 let again =
                     self.stored.open(dir, set).and_then(|mut it| self.stored.check(&mut it));
