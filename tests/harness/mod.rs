@@ -36,6 +36,8 @@ pub const QUICRAFT: &str = match option_env!("TEST_BINARY") {
     Some(path) => path,
     None => env!("CARGO_BIN_EXE_quicraft"),
 };
+/// Whether the binary under test is optimized, and so can take the full load of a test.
+pub const IS_OPTIMIZED: bool = option_env!("TEST_BINARY").is_some() || !cfg!(debug_assertions);
 /// The timeout for any expected event, long enough for a slow and busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);

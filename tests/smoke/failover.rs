@@ -7,7 +7,7 @@ use crate::harness::Cluster;
 use crate::harness::workload::{Workload, check};
 
 const CLIENTS: u64 = 8;
-const KEYS: u64 = 20_000;
+const KEYS: u64 = if harness::IS_OPTIMIZED { 20_000 } else { 1600 };
 const KILLS: u64 = 3;
 
 #[tokio::test]
