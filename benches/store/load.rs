@@ -36,7 +36,7 @@ impl Loaded {
         self.seq += 1;
         let op = Op::Put { key, value };
         let (session, seq) = (self.session, self.seq);
-        let command = Command::Write { session, seq, answered_below: seq, op };
+        let command = Command::Write { session, seq, acked_below: seq, op };
         self.store.apply(self.store.applied_index().next(), OWNER, &command);
     }
 
@@ -50,7 +50,7 @@ impl Loaded {
                 .map(|key| {
                     self.seq += 1;
                     let (session, seq, op) = (self.session, self.seq, Op::Put { key, value });
-                    Command::Write { session, seq, answered_below: seq, op }
+                    Command::Write { session, seq, acked_below: seq, op }
                 })
                 .collect();
             self.store.warm_up(commands.iter());

@@ -75,7 +75,7 @@ pub fn of_inspect(question: &Inspect) -> Access<'static> {
         | Inspect::Metrics
         | Inspect::Facts
         | Inspect::Certificates(
-            CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Look),
+            CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
         ) => Verb::Look,
         Inspect::LogLevel { .. }
         | Inspect::Report

@@ -249,7 +249,7 @@ impl Client {
     /// # Errors
     /// As [`Client::get`]. Later errors come from [`SnapshotStream::next`].
     pub async fn snapshot(&self) -> Result<SnapshotStream, Error> {
-        let answered = self.ask(FrameKind::AskSnapshot, To::Leader, &()).await?;
+        let answered = self.ask(FrameKind::GetSnapshot, To::Leader, &()).await?;
         SnapshotStream::new(answered, self.timeout)
     }
 

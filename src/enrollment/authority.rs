@@ -21,7 +21,7 @@ impl Desk {
     ) -> Result<Authorities, String> {
         let (dir, name) = (&self.certs, credentials.identity().name());
         let done = match step {
-            AuthorityStep::Look => Ok(()),
+            AuthorityStep::Status => Ok(()),
             AuthorityStep::Trust { certificate } => trust(dir, certificate),
             AuthorityStep::Sign { certificate, key } => {
                 use_signer(dir, name, (certificate, key), self.life)

@@ -34,7 +34,7 @@ fn golden() -> PathBuf {
 
 fn apply(store: &mut Store, op: Op<'_>) -> Outcome {
     let index = store.applied_index().next();
-    store.apply(index, Principal(1), &Command::WriteOnce { id: index.0, born: 0, op })
+    store.apply(index, Principal(1), &Command::WriteOnce { id: index.0, since_index: 0, op })
 }
 
 fn put(store: &mut Store, key: &[u8], value: &[u8], lease: NewLease) {

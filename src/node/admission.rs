@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::proto::command::Level;
 use crate::proto::peer::PeerHello;
 use crate::raft::{
-    DataId, Founding, Index, Membership, MembershipAt, NodeId, PeerMessage, Roster, Standing,
+    Bootstrap, DataId, Index, Membership, MembershipAt, NodeId, PeerMessage, PeerState, Roster,
 };
 
 /// A copy of the membership state needed to authorize peer connections.
@@ -97,7 +97,7 @@ impl Admission {
             data: core.data(),
             latest: roster.latest.clone(),
             committed: core.membership_at(core.hard_state().commit_index).clone(),
-            vouched: roster.vouched.cloned(),
+            vouched: roster.reported.cloned(),
             level: node.level(),
         }
     }
@@ -117,13 +117,13 @@ impl Admission {
     }
 
     /// The cluster's bootstrap configuration, if this node's log has it.
-    pub fn founding(&self) -> Option<&Founding> {
-        Some(&self.latest.founding).filter(|founding| !founding.members.is_empty())
+    pub fn founding(&self) -> Option<&Bootstrap> {
+        Some(&self.latest.bootstrap).filter(|founding| !founding.members.is_empty())
     }
 
     /// Whether this node is waiting for the other initial members of a new cluster.
     pub fn is_founding(&self) -> bool {
-        self.latest.is_founding()
+        self.latest.is_bootstrapping()
     }
 
     /// Whether the name belongs to a removed member. All known memberships must agree, because a
@@ -143,30 +143,33 @@ impl Admission {
     ///
     /// # Errors
     /// Why the peer is rejected.
-    pub fn judge(&self, hello: &PeerHello, name: &str) -> Result<Standing, Stranger> {
-        let standing = self.roster().standing(hello.from, hello.data);
+    pub fn judge(&self, hello: &PeerHello, name: &str) -> Result<PeerState, Stranger> {
+        let standing = self.roster().peer_state(hello.from, hello.data);
         if self.is_fenced(name) {
-            let is_gone = standing == Standing::Removed;
+            let is_gone = standing == PeerState::Removed;
             return Err(if is_gone { Stranger::Removed } else { Stranger::Fenced });
         }
-        if let (Some(own), Some(theirs)) = (self.founding(), &hello.founding)
+        if let (Some(own), Some(theirs)) = (self.founding(), &hello.bootstrap)
             && own != theirs
         {
             let (theirs, own) = (theirs.to_string(), own.to_string());
             return Err(Stranger::FoundedDifferently { theirs, own });
         }
         if hello.to == NodeId(0) {
-            return Ok(Standing::Unknown);
+            return Ok(PeerState::Unknown);
         }
         let is_other_life = hello.to_data.is_some_and(|data| data != self.data);
         if hello.to != self.own || hello.from == self.own || is_other_life {
             return Err(Stranger::Misdirected);
         }
         match standing {
-            Standing::Removed => Err(Stranger::Removed),
-            Standing::Unknown => Err(Stranger::Unknown),
-            Standing::OtherData => Err(Stranger::OtherData),
-            Standing::Voter | Standing::Learner | Standing::Leaving | Standing::Founder => {
+            PeerState::Removed => Err(Stranger::Removed),
+            PeerState::Unknown => Err(Stranger::Unknown),
+            PeerState::OtherData => Err(Stranger::OtherData),
+            PeerState::Voter
+            | PeerState::Learner
+            | PeerState::Leaving
+            | PeerState::InitialMember => {
                 let membership = self.roster().membership_of(hello.from);
                 let known = membership.and_then(|membership| membership.name_of(hello.from));
                 let is_named = known.is_none_or(|known| known == name);
@@ -182,14 +185,14 @@ impl Admission {
 
     /// Checks a message that bypasses the Raft core. `is_leader`: the sender is the current leader.
     pub fn is_allowed(&self, kind: PeerMessage, hello: &PeerHello, leads: bool) -> bool {
-        kind.is_allowed(self.roster().standing(hello.from, hello.data), leads)
+        kind.is_allowed(self.roster().peer_state(hello.from, hello.data), leads)
     }
 
     fn roster(&self) -> Roster<'_> {
         Roster {
             latest: &self.latest,
             committed: &self.committed.membership,
-            vouched: self.vouched.as_ref(),
+            reported: self.vouched.as_ref(),
         }
     }
 }
@@ -206,7 +209,7 @@ mod tests {
             data: DataId(from),
             to: NodeId(to),
             to_data: None,
-            founding: None,
+            bootstrap: None,
             peer_address: String::new(),
             client_address: String::new(),
             level: Level::FIRST,
@@ -214,15 +217,15 @@ mod tests {
         }
     }
 
-    fn founding(names: &[&str]) -> Founding {
+    fn founding(names: &[&str]) -> Bootstrap {
         let ids = (1..).map(NodeId);
         let members = ids.zip(names.iter().map(|name| (*name).to_owned())).collect();
-        Founding { members, origin: [0; 16] }
+        Bootstrap { members, origin: [0; 16] }
     }
 
     fn admission() -> Admission {
         let mut membership = Membership {
-            founding: founding(&["n1", "n2", "n3"]),
+            bootstrap: founding(&["n1", "n2", "n3"]),
             last_id: 3,
             ..Membership::of([NodeId(1), NodeId(2)])
         };
@@ -237,7 +240,7 @@ mod tests {
     #[test]
     fn a_node_speaks_as_itself_to_whom_it_means_and_not_after_its_removal() {
         let admission = admission();
-        assert_eq!(admission.judge(&hello(2, 1), "n2"), Ok(Standing::Voter));
+        assert_eq!(admission.judge(&hello(2, 1), "n2"), Ok(PeerState::Voter));
         assert_eq!(admission.judge(&hello(2, 1), "n4"), Err(Stranger::Unknown), "another's name");
         assert_eq!(admission.judge(&hello(2, 3), "n2"), Err(Stranger::Misdirected));
         assert_eq!(admission.judge(&hello(1, 1), "n1"), Err(Stranger::Misdirected));
@@ -256,7 +259,7 @@ mod tests {
         assert_eq!(admission.judge(&hello(3, 1), "n3"), Err(Stranger::Removed), "with its own");
         assert_eq!(
             admission.judge(&hello(99, 0), "n9"),
-            Ok(Standing::Unknown),
+            Ok(PeerState::Unknown),
             "a membership query"
         );
         assert_eq!(admission.judge(&hello(99, 0), "n3"), Err(Stranger::Fenced));
@@ -267,13 +270,13 @@ mod tests {
         let mut admission = admission();
         assert_eq!(admission.judge(&hello(4, 1), "n3"), Err(Stranger::Fenced), "not heard of");
         let mut added = Membership::of([1, 2, 4].map(NodeId));
-        added.founding = admission.latest.founding.clone();
+        added.bootstrap = admission.latest.bootstrap.clone();
         admission.vouched = Some(added.clone());
-        assert_eq!(admission.judge(&hello(4, 1), "n3"), Ok(Standing::Voter), "heard of");
+        assert_eq!(admission.judge(&hello(4, 1), "n3"), Ok(PeerState::Voter), "heard of");
         (admission.vouched, admission.latest) = (None, added);
         assert_eq!(
             admission.judge(&hello(4, 1), "n3"),
-            Ok(Standing::Voter),
+            Ok(PeerState::Voter),
             "not yet committed here"
         );
         assert_eq!(admission.judge(&hello(3, 1), "n3"), Err(Stranger::Removed), "its former ID");
@@ -287,26 +290,26 @@ mod tests {
         let earlier = PeerHello { to_data: Some(DataId(7)), ..hello(2, 1) };
         assert_eq!(admission.judge(&earlier, "n2"), Err(Stranger::Misdirected));
         let now = PeerHello { to_data: Some(DataId(1)), ..hello(2, 1) };
-        assert_eq!(admission.judge(&now, "n2"), Ok(Standing::Voter));
+        assert_eq!(admission.judge(&now, "n2"), Ok(PeerState::Voter));
     }
 
     #[test]
     fn a_member_of_an_older_version_than_the_cluster_is_told_which_one_it_needs() {
         let admission = Admission { level: Level(3), ..admission() };
         let said = |level| PeerHello { level: Level(level), ..hello(2, 1) };
-        assert_eq!(admission.judge(&said(3), "n2"), Ok(Standing::Voter));
-        assert_eq!(admission.judge(&said(4), "n2"), Ok(Standing::Voter));
+        assert_eq!(admission.judge(&said(3), "n2"), Ok(PeerState::Voter));
+        assert_eq!(admission.judge(&said(4), "n2"), Ok(PeerState::Voter));
         let error = admission.judge(&said(2), "n2").unwrap_err().to_string();
         assert!(error.contains("up to 2") && error.contains("level 3"), "{error}");
         let asks = PeerHello { to: NodeId(0), ..said(2) };
-        assert_eq!(admission.judge(&asks, "n2"), Ok(Standing::Unknown), "it may query members");
+        assert_eq!(admission.judge(&asks, "n2"), Ok(PeerState::Unknown), "it may query members");
     }
 
     #[test]
     fn nodes_that_were_founded_differently_do_not_talk() {
         let admission = admission();
-        let said = |names: &[&str]| PeerHello { founding: Some(founding(names)), ..hello(2, 1) };
-        assert_eq!(admission.judge(&said(&["n1", "n2", "n3"]), "n2"), Ok(Standing::Voter));
+        let said = |names: &[&str]| PeerHello { bootstrap: Some(founding(names)), ..hello(2, 1) };
+        assert_eq!(admission.judge(&said(&["n1", "n2", "n3"]), "n2"), Ok(PeerState::Voter));
         let error = admission.judge(&said(&["n2"]), "n2").unwrap_err().to_string();
         assert!(error.contains("bootstrapped with n2 (id 1)") || error.contains("n2"), "{error}");
         assert!(
@@ -315,7 +318,7 @@ mod tests {
         );
         assert_eq!(
             admission.judge(&hello(2, 1), "n2"),
-            Ok(Standing::Voter),
+            Ok(PeerState::Voter),
             "its log is still empty"
         );
     }

@@ -40,7 +40,7 @@ impl Node {
         let leads = self.raft.role() == RoleKind::Leader;
         if leads && is_quiet && committed > self.told.followers {
             self.told.followers = committed;
-            self.step(Event::TellCommitted, None, output);
+            self.step(Event::BroadcastCommit, None, output);
         }
     }
 

@@ -9,7 +9,7 @@ use super::divergence::Divergence;
 use crate::proto::client::Manage;
 use crate::proto::command::{Level, Principal};
 use crate::proto::lease::LeaseRequest;
-use crate::proto::peer::{StateHash, Want};
+use crate::proto::peer::{FetchEntries, StateHash};
 use crate::raft::{
     Contact, DataId, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
@@ -114,7 +114,7 @@ pub enum RequestBody {
         client: Option<Arc<str>>,
     },
     /// Requests entries to repair a peer's corrupt WAL.
-    Fetch(Want),
+    Fetch(FetchEntries),
     /// A lease query or keep-alive. A follower forwards it to the leader.
     Lease {
         request: LeaseRequest,

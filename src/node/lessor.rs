@@ -178,7 +178,7 @@ impl Lessor {
             }
         }
         let expire = (!ids.is_empty()).then_some(Command::ExpireLeases { ids });
-        let age = (!left_ms.is_empty()).then_some(Command::AgeLeases { left_ms });
+        let age = (!left_ms.is_empty()).then_some(Command::CheckpointLeases { left_ms });
         expire.into_iter().chain(age).collect()
     }
 
@@ -186,7 +186,7 @@ impl Lessor {
     pub(super) fn proposed(&mut self, command: &Command<'_>, is_logged: bool) {
         let (ids, state): (Vec<LeaseId>, _) = match command {
             Command::ExpireLeases { ids } => (ids.clone(), State::Ending),
-            Command::AgeLeases { left_ms } => {
+            Command::CheckpointLeases { left_ms } => {
                 (left_ms.iter().map(|&(id, _)| id).collect(), State::Aged)
             }
             _ => return,

@@ -27,7 +27,7 @@ impl Node {
     pub(super) fn raise(&self) -> Option<Command<'static>> {
         let (own, level) = (self.settings.levels.highest, self.store.level());
         let may_raise = own > level && self.raft.role() == RoleKind::Leader;
-        if !may_raise || !self.knows_level() || self.raft.membership().is_founding() {
+        if !may_raise || !self.knows_level() || self.raft.membership().is_bootstrapping() {
             return None;
         }
         let followers = self.raft.followers().into_iter();

@@ -66,7 +66,7 @@ impl Node {
     /// membership.
     pub fn peers(&self) -> BTreeMap<NodeId, Peer> {
         let roster = self.raft.roster();
-        let known = [Some(roster.latest), Some(roster.committed), roster.vouched];
+        let known = [Some(roster.latest), Some(roster.committed), roster.reported];
         let ids: BTreeSet<NodeId> =
             known.into_iter().flatten().flat_map(Membership::members).collect();
         let others = ids.into_iter().filter(|&id| id != self.raft.id());
@@ -184,7 +184,7 @@ impl Node {
             Manage::Add { name, peer_address, client_address, data, stays, rejoins } => {
                 let contact = Contact { name, peer_address, client_address };
                 let data = DataId(data);
-                (Change::Add { contact, data, stays, rejoins }, Goal::Member)
+                (Change::Add { contact, data, manual: stays, rejoins }, Goal::Member)
             }
             Manage::Promote { id } => (Change::Promote(NodeId(id)), Goal::Voter),
             Manage::Remove { id } => (Change::Remove(NodeId(id)), Goal::Gone),
@@ -211,8 +211,8 @@ impl Node {
                         Refusal::NotLeader { leader: leader.map(|NodeId(id)| id) }
                     }
                     ChangeRefused::NotReady
-                    | ChangeRefused::UnderWay
-                    | ChangeRefused::OwnerAsked(_) => {
+                    | ChangeRefused::InProgress
+                    | ChangeRefused::ProbingOwner(_) => {
                         Refusal::Busy { retry_after_ms: CHANGE_RETRY_MS }
                     }
                     refused => Refusal::Invalid { reason: self.explain(&refused) },
@@ -237,7 +237,7 @@ impl Node {
                 members.collect::<Vec<_>>().join(", ")
             );
         }
-        if let ChangeRefused::OwnerRuns { id, .. } = refused {
+        if let ChangeRefused::OwnerAlive { id, .. } = refused {
             let at = self.contact(*id).map(|contact| contact.peer_address.as_str());
             return format!("{refused} ({id} is at {})", at.unwrap_or("an unknown address"));
         }

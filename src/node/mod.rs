@@ -63,7 +63,7 @@ pub use wire::{check_membership, decode_message};
 use crate::proto::client::Refusal;
 use crate::proto::command::Level;
 use crate::proto::lease::LeaseId;
-use crate::proto::peer::{FETCH_BYTES_MAX, Want};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::raft::{
     self, Contact, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
 };
@@ -150,7 +150,7 @@ impl Node {
             self.on_reached(id, &address);
         }
         for members in input.vouched.drain(..) {
-            self.step(Event::Vouched(members), None, output);
+            self.step(Event::MembershipReported(members), None, output);
         }
         for peer in input.unreachable.drain(..) {
             self.step(Event::Unreachable(peer), None, output);
@@ -216,7 +216,7 @@ impl Node {
             }
         }
         output.send_snapshots.append(&mut effects.send_snapshots);
-        output.contradictions.append(&mut effects.contradictions);
+        output.contradictions.append(&mut effects.conflicts);
         for (id, index) in effects.reads.drain(..) {
             self.reads.confirmed(id, index);
         }
@@ -321,8 +321,8 @@ impl Node {
     }
 
     /// The entries that a peer requested to repair its WAL, if this node has them.
-    pub fn fetch(&self, want: &Want) -> Option<Batch> {
-        let (Want { first, last, anchor }, log) = (*want, &self.log);
+    pub fn fetch(&self, want: &FetchEntries) -> Option<Batch> {
+        let (FetchEntries { first, last, anchor }, log) = (*want, &self.log);
         let is_here = log.term(anchor.0) == Some(anchor.1) && first >= log.first_index();
         if !is_here || first > last || last > anchor.0 {
             return None;
@@ -348,7 +348,7 @@ impl Node {
 
     /// Whether this node is the leader and is transferring leadership.
     pub fn is_handing_over(&self) -> bool {
-        self.raft.role() == RoleKind::Leader && self.raft.heir().is_some()
+        self.raft.role() == RoleKind::Leader && self.raft.transferee().is_some()
     }
 
     pub fn newest_snapshot(&self) -> Option<&SnapshotAt> {

@@ -70,7 +70,7 @@ impl Node {
     ) -> Result<(Growth, Vec<LeaseId>), Refusal> {
         let command: Command<'_> =
             proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
-        if command.is_of_cluster() {
+        if command.is_internal() {
             return Err(invalid("this command is internal to the cluster"));
         }
         self.check_level(&command)?;
@@ -177,7 +177,7 @@ impl Node {
     /// Checks that there is capacity for the write in addition to all pending proposals.
     fn find_room(&mut self, Need { growth, adds }: Need) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
-        let leads_on = self.raft.role() == RoleKind::Leader && self.raft.heir().is_none();
+        let leads_on = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
         let is_full = self.room != Room::Ample && leads_on;
         if is_full && self.handing_on.is_due && (adds || self.room == Room::None) {
             return Err(Refusal::BUSY);

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_dialled_is_told_from_what_cannot() {
+    fn undialable_addresses_are_rejected() {
         for good in [
             "127.0.0.1:7001",
             "[::1]:7001",

@@ -7,29 +7,29 @@ use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 
-use super::limits::TXN_PARTS_MAX;
+use super::limits::TXN_OPERATIONS_TOTAL_MAX;
 
 /// An element of a transaction.
-pub(super) trait Parts {
+pub(super) trait Operations {
     /// The number of steps and comparisons in this element.
-    fn parts(&self) -> usize;
+    fn operations(&self) -> usize;
 }
 
-struct Few<T>(PhantomData<T>);
+struct BoundedList<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de> + Parts> Visitor<'de> for Few<T> {
+impl<'de, T: Deserialize<'de> + Operations> Visitor<'de> for BoundedList<T> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {TXN_PARTS_MAX} steps and comparisons")
+        write!(f, "at most {TXN_OPERATIONS_TOTAL_MAX} steps and comparisons")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
-        let (mut all, mut parts) = (Vec::new(), 0);
+        let (mut all, mut operations) = (Vec::new(), 0);
         while let Some(next) = list.next_element::<T>()? {
-            parts += next.parts();
-            if parts > TXN_PARTS_MAX {
-                return Err(A::Error::invalid_length(parts, &self));
+            operations += next.operations();
+            if operations > TXN_OPERATIONS_TOTAL_MAX {
+                return Err(A::Error::invalid_length(operations, &self));
             }
             all.push(next);
         }
@@ -40,8 +40,8 @@ impl<'de, T: Deserialize<'de> + Parts> Visitor<'de> for Few<T> {
 /// Decodes a list with at most [`TXN_OPERATIONS_TOTAL_MAX`] steps and comparisons.
 pub(super) fn few<'de, T, D>(from: D) -> Result<Vec<T>, D::Error>
 where
-    T: Deserialize<'de> + Parts,
+    T: Deserialize<'de> + Operations,
     D: Deserializer<'de>,
 {
-    from.deserialize_seq(Few(PhantomData))
+    from.deserialize_seq(BoundedList(PhantomData))
 }

@@ -30,7 +30,7 @@ pub enum CertificateRequest {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthorityStep {
     /// Changes nothing, and only reports the current state.
-    Look,
+    Status,
     /// Adds a trusted CA.
     Trust {
         /// The CA certificate in PEM format.
@@ -54,7 +54,7 @@ pub enum AuthorityStep {
 impl fmt::Debug for AuthorityStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            AuthorityStep::Look => "Status",
+            AuthorityStep::Status => "Status",
             AuthorityStep::Trust { .. } => "Trust",
             AuthorityStep::Sign { .. } => "Sign",
             AuthorityStep::Drop { .. } => "Drop",

@@ -273,26 +273,26 @@ pub struct HelloReply {
     /// The node's applied index, which clients need for sessionless writes.
     pub applied_index: u64,
     /// The identity of the node's cluster, followed by fields that later versions add.
-    pub tail: TailWith<ClusterMark>,
+    pub tail: TailWith<ClusterFingerprint>,
 }
 
 /// Distinguishes clusters that share a CA. Empty if the node is not a member of a bootstrapped
 /// cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterMark {
+pub struct ClusterFingerprint {
     /// A digest of the cluster's bootstrap configuration; zero if unknown.
-    pub founding: u64,
+    pub bootstrap: u64,
     /// The committed members by ID, each with a digest of its data directory ID.
-    pub seats: BTreeMap<u64, u64>,
+    pub bindings: BTreeMap<u64, u64>,
 }
 
-impl ClusterMark {
+impl ClusterFingerprint {
     /// Whether the two fingerprints certainly belong to different clusters. A member ID is never
     /// bound to a second data directory, so fingerprints of one cluster never conflict.
-    pub fn contradicts(&self, other: &ClusterMark) -> bool {
-        let is_known = self.founding != 0 && other.founding != 0;
-        let differs = |(id, data)| other.seats.get(id).is_some_and(|known| known != data);
-        is_known && (self.founding != other.founding || self.seats.iter().any(differs))
+    pub fn conflicts_with(&self, other: &ClusterFingerprint) -> bool {
+        let is_known = self.bootstrap != 0 && other.bootstrap != 0;
+        let differs = |(id, data)| other.bindings.get(id).is_some_and(|known| known != data);
+        is_known && (self.bootstrap != other.bootstrap || self.bindings.iter().any(differs))
     }
 }
 
@@ -339,7 +339,7 @@ pub enum Reply<'a> {
     /// The snapshot for a [`super::frame::FrameKind::GetSnapshot`] is still being taken.
     SnapshotPending,
     /// The requested snapshot is ready, and its bytes follow.
-    SnapshotBegins {
+    SnapshotStart {
         /// The last log index that the snapshot covers.
         index: u64,
         /// The size of the snapshot file.
@@ -350,7 +350,7 @@ pub enum Reply<'a> {
     SnapshotChunk(&'a serde_bytes::Bytes),
     /// The first frame of a [`Scan`]. If the stream breaks, the client can resume at this revision
     /// on another node.
-    ScanBegins {
+    ScanStart {
         /// The revision at which all rows are read.
         revision: u64,
     },
@@ -369,7 +369,7 @@ pub enum Reply<'a> {
     /// The reply to a [`LeaseRequest`](super::lease::LeaseRequest).
     Lease(LeaseReply),
     /// The first frame of a [`Watch`].
-    WatchBegins {
+    WatchStart {
         /// The first revision that is reported.
         from: u64,
     },
@@ -378,7 +378,7 @@ pub enum Reply<'a> {
         /// All changes up to this revision are reported, apart from the rest of a `fragment`.
         until: u64,
         /// Whether the next message has more changes from the same revision as the last one here.
-        goes_on: bool,
+        fragment: bool,
         /// The changed keys and their values.
         #[serde(borrow)]
         changes: Vec<Change<'a>>,

@@ -17,17 +17,17 @@ pub enum Closing {
     /// The node's member ID is bound to a different data directory.
     OtherData = 5,
     /// The two nodes were bootstrapped with different configurations.
-    FoundedDifferently = 6,
+    BootstrapMismatch = 6,
     /// A newer connection replaced this one.
     Replaced = 7,
     /// The closing node is shutting down.
     Stopping = 8,
     /// The two sides have no protocol version in common; see [`super::handshake`].
-    OtherVersions = 9,
+    VersionMismatch = 9,
     /// The per-principal or per-node connection limit is reached.
     TooManyConnections = 10,
     /// A certificate of the connection has expired or was replaced.
-    Outlived = 11,
+    CertificateInvalid = 11,
     /// The node does not support the feature level of the cluster.
     TooOld = 12,
     /// The node is waiting to join a cluster and serves no requests yet. The close reason is the

@@ -44,7 +44,7 @@ pub fn decode_entry(body: &[u8]) -> Result<(Principal, Command<'_>), Malformed> 
         body.split_first_chunk::<{ Principal::BYTES }>().ok_or(Malformed("owner"))?;
     let owner = Principal(u64::from_le_bytes(*owner));
     let command: Command<'_> = decode(command, "command")?;
-    if command.is_of_cluster() && owner != Principal::CLUSTER {
+    if command.is_internal() && owner != Principal::CLUSTER {
         return Err(Malformed("command owner"));
     }
     Ok((owner, command))
@@ -132,7 +132,7 @@ pub enum Command<'a> {
         /// The write's unique sequence number within the session, starting at 1.
         seq: u64,
         /// The client has received all outcomes below this sequence number, so they may be dropped.
-        answered_below: u64,
+        acked_below: u64,
         /// The operation to apply.
         #[serde(borrow)]
         op: Op<'a>,
@@ -143,7 +143,7 @@ pub enum Command<'a> {
         id: u64,
         /// A log index that some node had applied before the write was first sent. The store uses
         /// it to detect that it may already have discarded the write's outcome.
-        born: u64,
+        since_index: u64,
         /// The operation to apply.
         #[serde(borrow)]
         op: Op<'a>,
@@ -166,7 +166,7 @@ pub enum Command<'a> {
     },
     /// Checkpoints the remaining TTL of leases without a recent keep-alive, so that the next leader
     /// knows it. Internal to the cluster.
-    AgeLeases {
+    CheckpointLeases {
         /// Each lease with its remaining TTL in milliseconds.
         left_ms: Vec<(LeaseId, u64)>,
     },
@@ -180,13 +180,13 @@ pub enum Command<'a> {
 
 impl Command<'_> {
     /// Whether the command is internal: only a leader may propose it, on behalf of the cluster.
-    pub fn is_of_cluster(&self) -> bool {
+    pub fn is_internal(&self) -> bool {
         match self {
             Command::Clock { .. }
             | Command::Compact { .. }
             | Command::RaiseLevel { .. }
             | Command::ExpireLeases { .. }
-            | Command::AgeLeases { .. }
+            | Command::CheckpointLeases { .. }
             | Command::RenewLease { .. } => true,
             Command::OpenSession
             | Command::CloseSession(_)
@@ -346,9 +346,9 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_says_whose_command_it_is() {
+    fn an_entry_records_the_owner_of_its_command() {
         let op = Op::Put { key: b"key", value: b"value" };
-        let command = Command::Write { session: SessionId(7), seq: 1, answered_below: 1, op };
+        let command = Command::Write { session: SessionId(7), seq: 1, acked_below: 1, op };
         let body = entry(Principal(0x0102_0304_0506_0708), &command);
         assert_eq!(body[..8], [8, 7, 6, 5, 4, 3, 2, 1]);
         assert_eq!(decode_entry(&body), Ok((Principal(0x0102_0304_0506_0708), command)));
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_the_cluster_are_nobody_elses() {
+    fn internal_commands_must_be_owned_by_the_cluster() {
         let (clock, compact) = (Command::Clock { now_ms: 1 }, Command::Compact { below: 1 });
         for command in [clock, compact, Command::RaiseLevel { to: Level(2) }] {
             assert!(decode_entry(&entry(Principal::CLUSTER, &command)).is_ok());

@@ -44,7 +44,7 @@ pub enum FrameKind {
     Manage = 8,
     /// Requests a current snapshot, with an empty body on its own stream. Many [`FrameKind::Reply`]
     /// frames follow.
-    AskSnapshot = 9,
+    GetSnapshot = 9,
     /// A [`super::command::Command`] with a transaction. The reply is
     /// [`Transacted`](super::client::Reply::Transacted) with the results.
     Transact = 10,
@@ -80,7 +80,7 @@ pub enum FrameKind {
     /// [`super::peer::StateHash`].
     StateHash = 25,
     /// Requests the membership, with an empty body on its own stream. See [`FrameKind::Members`].
-    AskMembers = 26,
+    GetMembers = 26,
     /// [`crate::raft::MembershipAt`].
     Members = 27,
     /// A client's lease request, forwarded to the leader. Like [`FrameKind::Forward`], with a
@@ -89,13 +89,13 @@ pub enum FrameKind {
     /// A client's [`super::client::Manage`], forwarded to the leader.
     ForwardManage = 29,
     /// [`super::report::Question`], on its own stream. A [`FrameKind::Report`] follows.
-    AskReport = 30,
+    GetReport = 30,
     /// [`super::report::Report`].
     Report = 31,
     /// [`super::peer::SyncTime`].
     SyncTime = 32,
     /// [`super::peer::SnapshotSkip`].
-    SnapshotNeedless = 33,
+    SnapshotSkip = 33,
     /// [`super::peer::FetchKeys`], on its own stream. Many [`FrameKind::FetchedKeys`] follow.
     FetchKeys = 34,
     /// [`super::peer::FetchedKeys`].
@@ -212,7 +212,7 @@ impl FrameDecoder {
     }
 
     /// The number of buffered bytes of the incomplete frame.
-    pub fn half_bytes(&self) -> usize {
+    pub fn partial_bytes(&self) -> usize {
         self.buffer.len()
     }
 
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_of_whole_frames_is_not_held_by_the_beginning_of_the_next() {
+    fn a_partial_frame_does_not_pin_the_memory_of_earlier_frames() {
         let mut decoder = FrameDecoder::new(1 << 20);
         let mut long = Vec::new();
         encode_frame(&mut long, FrameKind::Write, 1, |body| body.resize(100_000, 1));
@@ -274,14 +274,14 @@ mod tests {
         assert!(decoder.next_frame().unwrap().is_some() && decoder.next_frame().unwrap().is_none());
         assert!(decoder.pinned_bytes > 100_000);
         decoder.compact();
-        assert_eq!((decoder.half_bytes(), decoder.pinned_bytes), (15, 15));
+        assert_eq!((decoder.partial_bytes(), decoder.pinned_bytes), (15, 15));
         assert!(decoder.buffer.capacity() < 100);
         decoder.push(b"ey");
         assert_eq!(decoder.next_frame().unwrap().unwrap().body, "key");
     }
 
     #[test]
-    fn absurd_lengths_kinds_and_flags_are_refused() {
+    fn invalid_lengths_kinds_and_flags_are_rejected() {
         let good = encode_header(FrameKind::Get, 1, 0);
         for (at, byte) in [(0, 9), (3, 0xFF), (4, 0), (4, 99), (5, 1)] {
             let mut bad = good;

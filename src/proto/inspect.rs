@@ -39,7 +39,7 @@ pub enum Inspect {
         /// `host:port` for clients.
         client_address: String,
         /// The nonce that the joining node presents when it is dialed.
-        number: u64,
+        nonce: u64,
     },
     /// Requests the node's view of itself and the other members, as a report of one file that
     /// contains a [`Report`](super::report::Report) as JSON.

@@ -16,10 +16,10 @@ pub const EXTENTS: Level = Level(4);
 /// The level since which snapshots share the files of large values.
 pub const VALUE_FILES: Level = Level(5);
 /// The level since which the keys may be sharded, and snapshots have a section for the shards.
-pub const PARTS: Level = Level(6);
+pub const SHARDS: Level = Level(6);
 /// The level since which snapshots also share key files. Transfers skip files that the receiver
 /// has, and nodes fetch corrupt shards from each other.
-pub const PIECES: Level = Level(7);
+pub const CHUNKS: Level = Level(7);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: PIECES, needed };
+    pub const OWN: Levels = Levels { highest: CHUNKS, needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {
@@ -49,7 +49,7 @@ pub fn needed(command: &Command<'_>) -> Level {
         | Command::OpenSession
         | Command::CloseSession(_)
         | Command::ExpireLeases { .. }
-        | Command::AgeLeases { .. }
+        | Command::CheckpointLeases { .. }
         | Command::RenewLease { .. } => Level(1),
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
             Op::Put { .. }
@@ -62,7 +62,7 @@ pub fn needed(command: &Command<'_>) -> Level {
                 UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. },
             ) => Level(3),
             Op::Users(_) => Level(1),
-            Op::Transact(txn) if txn.makes_leases() => Level(2),
+            Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),
             Op::RevokeUnused { .. } => Level(2),
         },

@@ -46,7 +46,7 @@ pub const ONCE_MAX: usize = 65_536;
 pub const ONCE_PER_PRINCIPAL_MAX: usize = ONCE_MAX / 4;
 /// How long the outcome of a sessionless write is retained, in log time: 10 × the default client
 /// timeout.
-pub const ONCE_KEPT_MS: u64 = 60_000;
+pub const ONCE_RETENTION_MS: u64 = 60_000;
 /// A session expires after being idle for this long, in log time.
 pub const SESSION_IDLE_MS_MAX: u64 = 3_600_000;
 /// Default maximum number of steps per transaction branch, and of comparisons per step.
@@ -55,9 +55,9 @@ pub const TXN_OPERATIONS_MAX_DEFAULT: usize = 128;
 pub const TXN_OPERATIONS_CEILING: usize = 4096;
 /// Maximum total steps and comparisons of a transaction, including nested ones, as a multiple of
 /// the per-branch limit. Bounds the leader's check for duplicate keys.
-pub const TXN_RUNS: usize = 16;
+pub const TXN_TOTAL_FACTOR: usize = 16;
 /// Maximum total steps and comparisons under any configuration (2 MiB when decoded).
-pub const TXN_PARTS_MAX: usize = 4 * TXN_OPERATIONS_CEILING;
+pub const TXN_OPERATIONS_TOTAL_MAX: usize = 4 * TXN_OPERATIONS_CEILING;
 /// Maximum nesting depth of transactions.
 pub const TXN_DEPTH_MAX: usize = 32;
 /// Maximum number of leases in a cluster (210 MiB without their keys).

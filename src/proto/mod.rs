@@ -56,9 +56,9 @@ pub const PEER_ALPN: &[u8] = b"quicraft-peer/1";
 pub const CLIENT_ALPN: &[u8] = b"quicraft-client/1";
 
 /// Stream error code: the client has not read its replies for too long.
-pub const STREAM_NOT_TAKEN: u32 = 5;
+pub const STREAM_REPLIES_UNREAD: u32 = 5;
 /// Stream error code: a partially received frame was not completed in time.
-pub const STREAM_HALF_FRAME: u32 = 6;
+pub const STREAM_PARTIAL_FRAME: u32 = 6;
 
 /// Input that is not a valid message. The string says what was expected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,7 +85,7 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &'static str) -> Re
 
 /// The variant with this zero-based index in a fieldless enum.
 #[inline]
-pub fn variant<T: DeserializeOwned>(place: u32) -> Option<T> {
-    let place: U32Deserializer<Error> = place.into_deserializer();
-    T::deserialize(place).ok()
+pub fn variant<T: DeserializeOwned>(index: u32) -> Option<T> {
+    let index: U32Deserializer<Error> = index.into_deserializer();
+    T::deserialize(index).ok()
 }

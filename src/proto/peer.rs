@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::Malformed;
 use super::command::Level;
 use super::greeting::{TailWith, Versions};
-use crate::raft::{DataId, Founding, Index, Message, NodeId, Term};
+use crate::raft::{Bootstrap, DataId, Index, Message, NodeId, Term};
 
 /// The hello message on a peer connection. The sender's name comes from its certificate. The format
 /// never changes; see [`super::handshake`].
@@ -44,7 +44,7 @@ pub struct PeerHello {
     /// The ID of the receiver's data directory, if known.
     pub to_data: Option<DataId>,
     /// The bootstrap configuration of the sender's cluster, if its log has it.
-    pub founding: Option<Founding>,
+    pub bootstrap: Option<Bootstrap>,
     /// The sender's `host:port` for other nodes.
     pub peer_address: String,
     /// The sender's `host:port` for clients.
@@ -52,7 +52,7 @@ pub struct PeerHello {
     /// The highest feature level that the sender supports.
     pub level: Level,
     /// The sender's lease promise, followed by fields that later versions add.
-    pub tail: TailWith<Pledge>,
+    pub tail: TailWith<LeasePromise>,
 }
 
 impl PeerHello {
@@ -64,15 +64,15 @@ impl PeerHello {
 
 /// The lease promise that a node makes with each heartbeat response; see [`crate::raft`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pledge {
+pub struct LeasePromise {
     /// How long the node refuses to vote for other nodes; `None` if it makes no promise.
     pub promise_ms: Option<u64>,
 }
 
-impl Pledge {
+impl LeasePromise {
     /// A promise of this many milliseconds; 0 for none.
-    pub fn of(promise_ms: u64) -> Pledge {
-        Pledge { promise_ms: (promise_ms > 0).then_some(promise_ms) }
+    pub fn of(promise_ms: u64) -> LeasePromise {
+        LeasePromise { promise_ms: (promise_ms > 0).then_some(promise_ms) }
     }
 }
 
@@ -99,17 +99,17 @@ pub struct SnapshotWanted {
 /// Byte ranges of a snapshot that the receiver already has. The sender skips those that it has not
 /// sent yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotNeedless {
+pub struct SnapshotSkip {
     /// Half-open byte ranges in ascending order; at most [`SKIP_RANGES_MAX`].
     pub ranges: Vec<(u64, u64)>,
 }
 
 /// The number of ranges that fit into a frame's overhead. Further ranges are sent needlessly.
-pub const NEEDLESS_RANGES_MAX: usize = 3000;
+pub const SKIP_RANGES_MAX: usize = 3000;
 
 /// The stream error code with which a receiver that has no disk space for a snapshot stops the
 /// stream, in addition to sending [`SnapshotDone`].
-pub const NO_ROOM: u32 = 1;
+pub const NO_SPACE: u32 = 1;
 
 /// A hash of a node's store after applying an entry. It must be equal on all nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,13 +137,13 @@ pub struct SnapshotDone {
     /// Whether the receiver has the snapshot now, or a newer one.
     pub installed: bool,
     /// Whether the received bytes were not a valid snapshot of this cluster.
-    pub damaged: bool,
+    pub corrupt: bool,
 }
 
 /// Requests entries that a corrupt WAL has lost. Any log that contains the anchor has identical
 /// entries before it (Log Matching, Raft 5.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Want {
+pub struct FetchEntries {
     /// The first missing index.
     pub first: Index,
     /// The last missing index.
@@ -157,18 +157,18 @@ pub struct Want {
 pub enum Fetched<'a> {
     /// As many of the requested entries as fit, starting with the first, in the WAL's batch
     /// encoding.
-    Have {
+    Entries {
         /// The encoded entries; never empty.
         #[serde(borrow, with = "serde_bytes")]
         entries: &'a [u8],
     },
     /// The responder's log lacks the anchor, or has compacted these entries.
-    Lack,
+    Unavailable,
 }
 
 /// Requests the keys of a shard that is corrupt in the requester's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WantKeys {
+pub struct FetchKeys {
     /// The inclusive start of the shard's key range.
     #[serde(with = "serde_bytes")]
     pub from: Vec<u8>,
@@ -181,7 +181,7 @@ pub struct WantKeys {
     pub newest: u64,
 }
 
-impl WantKeys {
+impl FetchKeys {
     /// Whether the key belongs to the shard.
     pub fn contains(&self, key: &[u8]) -> bool {
         *self.from <= *key && self.before.as_deref().is_none_or(|before| key < before)
@@ -192,9 +192,9 @@ impl WantKeys {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchedKeys<'a> {
     /// The only message if the responder's history does not reach back to the snapshot.
-    Lack,
+    Unavailable,
     /// The first message.
-    Begin {
+    Start {
         /// The oldest revision sent: the requested one, or a later one if that was compacted.
         oldest: u64,
     },
@@ -247,7 +247,7 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 ///
 /// # Errors
 /// [`Malformed`] if the body is too short to contain an offset.
-pub fn chunk_parts(body: &[u8]) -> Result<(u64, &[u8]), Malformed> {
+pub fn split_chunk(body: &[u8]) -> Result<(u64, &[u8]), Malformed> {
     let (offset, bytes) = body.split_first_chunk().ok_or(Malformed("snapshot chunk"))?;
     Ok((u64::from_le_bytes(*offset), bytes))
 }
@@ -256,7 +256,7 @@ pub fn chunk_parts(body: &[u8]) -> Result<(u64, &[u8]), Malformed> {
 ///
 /// # Errors
 /// [`Malformed`] if the body does not start with a string.
-pub fn forward_parts(body: &[u8]) -> Result<(&str, &[u8]), Malformed> {
+pub fn split_forward(body: &[u8]) -> Result<(&str, &[u8]), Malformed> {
     postcard::take_from_bytes(body).map_err(|_| Malformed("forwarded write"))
 }
 

@@ -31,19 +31,19 @@ impl Queue {
     }
 
     /// The waiter key of the client with this lease.
-    pub fn place(&self, lease: LeaseId) -> Vec<u8> {
+    pub fn waiter_key(&self, lease: LeaseId) -> Vec<u8> {
         [&self.from[..], hexadecimal(lease).as_bytes()].concat()
     }
 
     /// Whether a key with this lease and version is a waiter key of this queue.
-    pub fn has(&self, key: &[u8], lease: LeaseId, version: u64) -> bool {
+    pub fn is_waiter_key(&self, key: &[u8], lease: LeaseId, version: u64) -> bool {
         let Some(name) = key.strip_prefix(&self.from[..]) else { return false };
         // A restarted leader may have rewritten its key with another lease (`ResumeElection` in
         // etcd's Go client). Generated IDs are longer than the names that people choose.
         let is_resumed = || {
             let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
             version > 1
-                && (DRAWN_DIGITS_MIN..=16).contains(&name.len())
+                && (GENERATED_DIGITS_MIN..=16).contains(&name.len())
                 && name.iter().all(is_digit)
         };
         lease.is_some() && (name == hexadecimal(lease).as_bytes() || is_resumed())
@@ -58,25 +58,26 @@ fn hexadecimal(lease: LeaseId) -> String {
 }
 
 /// Generated lease IDs are random 63-bit numbers, which almost never have fewer hex digits.
-const DRAWN_DIGITS_MIN: usize = 9;
+const GENERATED_DIGITS_MIN: usize = 9;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_has_the_same_place_as_in_the_libraries_of_etcd() {
-        let places = [1, 0x1234_abcd, -3, i64::MIN]
-            .map(|lease| String::from_utf8(Queue::of(b"l").place(LeaseId(lease as u64))).unwrap());
-        assert_eq!(places, ["l/1", "l/1234abcd", "l/-3", "l/-8000000000000000"]);
+    fn waiter_keys_match_the_etcd_client_libraries() {
+        let keys = [1, 0x1234_abcd, -3, i64::MIN].map(|lease| {
+            String::from_utf8(Queue::of(b"l").waiter_key(LeaseId(lease as u64))).unwrap()
+        });
+        assert_eq!(keys, ["l/1", "l/1234abcd", "l/-3", "l/-8000000000000000"]);
     }
 
     #[test]
-    fn only_the_key_of_a_lease_is_a_place() {
+    fn only_a_key_named_after_its_lease_is_a_waiter() {
         let lease = LeaseId(0x694d_7ebf_2f1c_0e05);
         let queue = Queue::of(b"backup");
-        assert!(queue.has(&queue.place(lease), lease, 1));
-        for (key, lease, version, is_place) in [
+        assert!(queue.is_waiter_key(&queue.waiter_key(lease), lease, 1));
+        for (key, lease, version, is_waiter) in [
             ("backup/694d7ebf2f1c0e05", LeaseId::NONE, 1, false),
             ("backup/694d7ebf2f1c0e05", LeaseId(7), 1, false),
             ("backup/694d7ebf2f1c0e05", LeaseId(7), 2, true),
@@ -87,7 +88,11 @@ mod tests {
             ("backup/", lease, 2, false),
             ("backups", lease, 2, false),
         ] {
-            assert_eq!(queue.has(key.as_bytes(), lease, version), is_place, "{key} {lease}");
+            assert_eq!(
+                queue.is_waiter_key(key.as_bytes(), lease, version),
+                is_waiter,
+                "{key} {lease}"
+            );
         }
     }
 }

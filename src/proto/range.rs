@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_key_that_has_it_not() {
+    fn prefix_end_is_the_first_key_without_the_prefix() {
         assert_eq!(prefix_end(b"a"), Some(b"b".to_vec()));
         assert_eq!(prefix_end(b"a\xff"), Some(b"b".to_vec()));
         assert_eq!(prefix_end(b"\xff\xff"), None);

@@ -15,9 +15,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::bounded_list::{Parts, few};
+use super::bounded_list::{Operations, few};
 use super::lease::LeaseId;
-use super::limits::{TXN_DEPTH_MAX, TXN_RUNS, key_is_valid};
+use super::limits::{TXN_DEPTH_MAX, TXN_TOTAL_FACTOR, key_is_valid};
 use super::range::{End, KeyRange};
 pub use super::select::{Filter, Select, Sort};
 
@@ -153,7 +153,7 @@ pub enum TxnError {
     },
     /// The total number of steps and comparisons is too large.
     #[error("a transaction is limited to {max} operations, including nested ones")]
-    TooManyInAll {
+    TooManyTotal {
         /// The limit per transaction.
         max: usize,
     },
@@ -162,7 +162,7 @@ pub enum TxnError {
     TooDeep,
     /// A branch extends beyond the end of its enclosing list.
     #[error("a branch extends beyond the end of the step list")]
-    Runs,
+    BranchLength,
     /// A key is empty or too long.
     #[error("a key must be 1 to 4096 bytes long")]
     Key,
@@ -178,11 +178,11 @@ impl<'a> Txn<'a> {
     /// # Errors
     /// The first error found.
     pub fn check(&self, max: usize) -> Result<(), TxnError> {
-        let max_in_all = max.saturating_mul(TXN_RUNS);
-        if self.steps.iter().map(Step::parts).sum::<usize>() > max_in_all {
-            return Err(TxnError::TooManyInAll { max: max_in_all });
+        let max_total = max.saturating_mul(TXN_TOTAL_FACTOR);
+        if self.steps.iter().map(Step::operations).sum::<usize>() > max_total {
+            return Err(TxnError::TooManyTotal { max: max_total });
         }
-        self.check_run(0..self.steps.len(), max, 0)?;
+        self.check_branch(0..self.steps.len(), max, 0)?;
         self.writes_of(0..self.steps.len()).map(drop)
     }
 
@@ -200,22 +200,22 @@ impl<'a> Txn<'a> {
     }
 
     /// Whether the transaction may create a lease.
-    pub fn makes_leases(&self) -> bool {
+    pub fn creates_leases(&self) -> bool {
         self.own_leases().next().is_some()
     }
 
     /// The step ranges of both branches of the [`Step::If`] at `at`. They are not bounds-checked.
-    pub fn runs(at: usize, then: u32, otherwise: u32) -> [Range<usize>; 2] {
+    pub fn branches(at: usize, then: u32, otherwise: u32) -> [Range<usize>; 2] {
         let middle = at + 1 + then as usize;
         [at + 1..middle, middle..middle + otherwise as usize]
     }
 
-    fn check_run(&self, run: Range<usize>, max: usize, depth: usize) -> Result<(), TxnError> {
+    fn check_branch(&self, branch: Range<usize>, max: usize, depth: usize) -> Result<(), TxnError> {
         if depth > TXN_DEPTH_MAX {
             return Err(TxnError::TooDeep);
         }
-        let (mut at, mut count) = (run.start, 0);
-        while at < run.end {
+        let (mut at, mut count) = (branch.start, 0);
+        while at < branch.end {
             count += 1;
             let mut next = at + 1;
             match &self.steps[at] {
@@ -226,13 +226,13 @@ impl<'a> Txn<'a> {
                     if compares.iter().any(|compare| !range_is_valid(&compare.keys)) {
                         return Err(TxnError::Key);
                     }
-                    let steps = then.checked_add(*otherwise).ok_or(TxnError::Runs)?;
+                    let steps = then.checked_add(*otherwise).ok_or(TxnError::BranchLength)?;
                     next += steps as usize;
-                    if next > run.end {
-                        return Err(TxnError::Runs);
+                    if next > branch.end {
+                        return Err(TxnError::BranchLength);
                     }
-                    for run in Txn::runs(at, *then, *otherwise) {
-                        self.check_run(run, max, depth + 1)?;
+                    for branch in Txn::branches(at, *then, *otherwise) {
+                        self.check_branch(branch, max, depth + 1)?;
                     }
                 }
                 Step::Put { key, .. } if !key_is_valid(key) => return Err(TxnError::Key),
@@ -249,17 +249,17 @@ impl<'a> Txn<'a> {
     }
 
     /// The keys that a branch may put, and the ranges that it may delete.
-    fn writes_of(&self, run: Range<usize>) -> Result<Writes<'a>, TxnError> {
+    fn writes_of(&self, branch: Range<usize>) -> Result<Writes<'a>, TxnError> {
         let mut all = Writes::default();
-        let mut at = run.start;
-        while at < run.end {
+        let mut at = branch.start;
+        while at < branch.end {
             let mut next = at + 1;
             match &self.steps[at] {
                 Step::If { then, otherwise, .. } => {
-                    let runs = Txn::runs(at, *then, *otherwise);
-                    next = runs[1].end;
+                    let branches = Txn::branches(at, *then, *otherwise);
+                    next = branches[1].end;
                     // Only one branch runs, so both may write the same keys.
-                    let [first, second] = runs;
+                    let [first, second] = branches;
                     let mut either = self.writes_of(first)?;
                     either.join(self.writes_of(second)?);
                     all.add(either)?;
@@ -278,14 +278,14 @@ impl<'a> Txn<'a> {
     }
 }
 
-impl Parts for Step<'_> {
-    fn parts(&self) -> usize {
+impl Operations for Step<'_> {
+    fn operations(&self) -> usize {
         if let Step::If { compares, .. } = self { 1 + compares.len() } else { 1 }
     }
 }
 
-impl Parts for Compare<'_> {
-    fn parts(&self) -> usize {
+impl Operations for Compare<'_> {
+    fn operations(&self) -> usize {
         1
     }
 }
@@ -325,8 +325,8 @@ impl<'a> Writes<'a> {
             std::mem::swap(&mut self.puts, &mut other.puts);
         }
         for key in other.puts {
-            if let Err(place) = self.puts.binary_search(&key) {
-                self.puts.insert(place, key);
+            if let Err(index) = self.puts.binary_search(&key) {
+                self.puts.insert(index, key);
             }
         }
         self.deletes.extend(other.deletes);

@@ -119,7 +119,7 @@ pub enum UsersOp {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
         /// The node or client that presented the token.
-        newcomer: Box<Newcomer>,
+        joiner: Box<Joiner>,
         /// The current time in Unix milliseconds.
         now_ms: u64,
     },
@@ -137,12 +137,12 @@ pub struct Invitation {
     /// When the token expires, in Unix milliseconds.
     pub until_ms: u64,
     /// The node or client that redeemed the token.
-    pub newcomer: Option<Newcomer>,
+    pub joiner: Option<Joiner>,
 }
 
 /// A node or client that has redeemed a join token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Newcomer {
+pub struct Joiner {
     /// The SHA-256 digest of the joiner's public key.
     pub key: [u8; 32],
     /// The name in the joiner's certificate.
@@ -154,7 +154,7 @@ pub type Invitations = BTreeMap<[u8; 32], Invitation>;
 
 impl UsersOp {
     /// Whether the operation may change a user's permissions.
-    pub fn changes_rights(&self) -> bool {
+    pub fn changes_permissions(&self) -> bool {
         !matches!(
             self,
             UsersOp::SetAlarm { .. }

@@ -86,7 +86,7 @@ pub fn explain(error: &ConnectionError) -> Disconnect {
         ConnectionError::Reset => Disconnect::Restarted,
         ConnectionError::LocallyClosed => Disconnect::ClosedHere,
         ConnectionError::ApplicationClosed(close) => match Versions::at_start_of(&close.reason) {
-            Ok(theirs) if close.error_code == Closing::OtherVersions.into() => {
+            Ok(theirs) if close.error_code == Closing::VersionMismatch.into() => {
                 Disconnect::OtherVersions(theirs)
             }
             _ => {

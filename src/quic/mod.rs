@@ -60,7 +60,9 @@ pub use self::{
 use crate::pki::Problem;
 use crate::proto::closing::Closing;
 pub use crate::proto::greeting::Versions;
-use crate::proto::{CLIENT_ALPN, Malformed, PEER_ALPN, STREAM_HALF_FRAME, STREAM_NOT_TAKEN};
+use crate::proto::{
+    CLIENT_ALPN, Malformed, PEER_ALPN, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD,
+};
 #[cfg_attr(not(interior), doc(hidden))]
 pub use crate::tls::{Keyring, Outlived, Refusals};
 pub use crate::tls::{PortKind, Rejection};
@@ -215,8 +217,8 @@ impl Error {
 /// Describes the codes with which a node aborts a stream, as a message suffix.
 fn stream_code_words(code: u64) -> &'static str {
     match u32::try_from(code) {
-        Ok(STREAM_NOT_TAKEN) => ": its responses were not read in time",
-        Ok(STREAM_HALF_FRAME) => ": a request was not received completely in time",
+        Ok(STREAM_REPLIES_UNREAD) => ": its responses were not read in time",
+        Ok(STREAM_PARTIAL_FRAME) => ": a request was not received completely in time",
         _ => "",
     }
 }

@@ -133,7 +133,7 @@ impl FrameReader {
                 frames.push(frame);
             }
             if let Some(halves) = &mut self.halves {
-                halves.count(frames.len() - before, self.decoder.half_bytes());
+                halves.count(frames.len() - before, self.decoder.partial_bytes());
             }
         }
         Ok(true)
@@ -146,9 +146,9 @@ impl FrameReader {
         let mut read = pin!(stream.read_chunks(chunks));
         loop {
             // Time spent waiting between frames is not the sender's delay.
-            let since = (halves.is_some() && decoder.half_bytes() > 0).then(Instant::now);
+            let since = (halves.is_some() && decoder.partial_bytes() > 0).then(Instant::now);
             let polled = poll_fn(|context| {
-                let held = decoder.half_bytes();
+                let held = decoder.partial_bytes();
                 if halves.as_ref().is_some_and(|halves| !halves.connection.may_read(held)) {
                     return Poll::Ready(None);
                 }
@@ -165,7 +165,7 @@ impl FrameReader {
                     }
                     return read;
                 }
-                (None, Some(halves)) => halves.connection.room(decoder.half_bytes()).await,
+                (None, Some(halves)) => halves.connection.room(decoder.partial_bytes()).await,
                 (None, None) => {}
             }
         }

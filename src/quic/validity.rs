@@ -18,7 +18,7 @@ use crate::tls::{self, Keyring, Outlived};
 impl Outlived {
     /// Closes the connection, and sends this reason to the peer.
     pub fn close(&self, connection: &Connection) {
-        connection.close(Closing::Outlived.into(), self.to_string().as_bytes());
+        connection.close(Closing::CertificateInvalid.into(), self.to_string().as_bytes());
     }
 }
 

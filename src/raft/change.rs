@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::effects::Write;
-use super::progress::{Progress, Question};
+use super::progress::{LivenessProbe, Progress};
 use super::role::Role;
 use super::{
     Body, Change, ChangeRefused, Contact, EntryMeta, Index, Membership, NodeId, Payload, Raft,
@@ -25,11 +25,11 @@ impl Raft {
         change: &Change,
         contacts: BTreeMap<NodeId, Contact>,
     ) {
-        let begun = self.begin_change(change, contacts);
-        self.effects.change = Some(begun);
+        let started = self.start_change(change, contacts);
+        self.effects.change = Some(started);
     }
 
-    fn begin_change(
+    fn start_change(
         &mut self,
         change: &Change,
         contacts: BTreeMap<NodeId, Contact>,
@@ -43,30 +43,32 @@ impl Raft {
             return Err(ChangeRefused::NotReady);
         }
         if self.is_changing() {
-            return Err(ChangeRefused::UnderWay);
+            return Err(ChangeRefused::InProgress);
         }
-        let mut now = self.log.membership().clone();
-        for id in now.members() {
-            if let (false, Some(contact)) = (now.contacts.contains_key(&id), contacts.get(&id)) {
-                now.contacts.insert(id, contact.clone());
+        let mut current = self.log.membership().clone();
+        for id in current.members() {
+            if let (false, Some(contact)) = (current.contacts.contains_key(&id), contacts.get(&id))
+            {
+                current.contacts.insert(id, contact.clone());
             }
         }
-        let (id, next) = now.after(change)?;
+        let (id, next) = current.after(change)?;
         if let Change::Add { contact, data, .. } = change
-            && !now.is_member(id)
+            && !current.is_member(id)
         {
             // Collect first, so that all owners are probed concurrently.
-            let owners = now.owners_of(&contact.name, *data).into_iter();
-            let asked: Vec<_> = owners.map(|owner| self.ask_owner(owner, &contact.name)).collect();
-            asked.into_iter().collect::<Result<(), _>>()?;
+            let owners = current.owners_of(&contact.name, *data).into_iter();
+            let probes: Vec<_> =
+                owners.map(|owner| self.probe_owner(owner, &contact.name)).collect();
+            probes.into_iter().collect::<Result<(), _>>()?;
         }
         if let Change::Promote(id) = *change {
             self.check_caught_up(id)?;
         }
         if next.is_joint() {
-            self.check_reach(&next)?;
+            self.check_reachable(&next)?;
         }
-        if next != now {
+        if next != current {
             self.append_membership(next);
         }
         Ok(id)
@@ -74,34 +76,34 @@ impl Raft {
 
     /// Probes a member with a heartbeat round. The member may be replaced once it has been silent
     /// for [`PROBE_ELECTIONS`]. Until then the change is rejected and the caller retries.
-    fn ask_owner(&mut self, owner: NodeId, name: &str) -> Result<(), ChangeRefused> {
-        let patience = self.config.election_ticks.saturating_mul(OWNER_ELECTIONS);
-        let patience = patience.min(OWNER_TICKS_MAX);
-        let runs = || ChangeRefused::OwnerRuns { name: name.to_owned(), id: owner };
+    fn probe_owner(&mut self, owner: NodeId, name: &str) -> Result<(), ChangeRefused> {
+        let timeout = self.config.election_ticks.saturating_mul(PROBE_ELECTIONS);
+        let timeout = timeout.min(PROBE_TICKS_MAX);
+        let alive = || ChangeRefused::OwnerAlive { name: name.to_owned(), id: owner };
         if owner == self.config.id {
-            return Err(runs());
+            return Err(alive());
         }
         let Role::Leader(leader) = &mut self.role else { return Err(ChangeRefused::NotReady) };
         let next_round = leader.reads.round + 1;
         let Some(peer) = leader.peers.get_mut(&owner) else { return Ok(()) };
         // Discard an old response: the member may have stopped since then.
-        let is_open = |asked: &Question| asked.age_ticks < patience || peer.round < asked.round;
-        let Some(Question { round, age_ticks }) = peer.question.filter(is_open) else {
-            peer.question = Some(Question { round: next_round, age_ticks: 0 });
+        let is_open = |probe: &LivenessProbe| probe.age_ticks < timeout || peer.round < probe.round;
+        let Some(LivenessProbe { round, age_ticks }) = peer.probe.filter(is_open) else {
+            peer.probe = Some(LivenessProbe { round: next_round, age_ticks: 0 });
             self.send_heartbeats();
-            return Err(ChangeRefused::OwnerAsked(owner));
+            return Err(ChangeRefused::ProbingOwner(owner));
         };
-        let has_answered = peer.round >= round;
-        if !has_answered && age_ticks < patience {
-            return Err(ChangeRefused::OwnerAsked(owner));
+        let has_responded = peer.round >= round;
+        if !has_responded && age_ticks < timeout {
+            return Err(ChangeRefused::ProbingOwner(owner));
         }
         // A member that receives no heartbeats may still send other messages. Messages that it sent
         // just before stopping may arrive after the probe.
-        if !has_answered && peer.silent_ticks >= patience / 2 {
+        if !has_responded && peer.silent_ticks >= timeout / 2 {
             return Ok(());
         }
-        peer.question = None;
-        Err(runs())
+        peer.probe = None;
+        Err(alive())
     }
 
     /// Whether the latest membership is uncommitted or joint.
@@ -116,8 +118,8 @@ impl Raft {
     fn check_caught_up(&self, id: NodeId) -> Result<(), ChangeRefused> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
         let peer = leader.peers.get(&id).ok_or(ChangeRefused::Unknown(id))?;
-        let is_here = peer.silent_ticks < self.config.election_ticks;
-        if is_here && peer.match_index >= leader.window_index {
+        let is_active = peer.silent_ticks < self.config.election_ticks;
+        if is_active && peer.match_index >= leader.window_index {
             return Ok(());
         }
         let last_index = self.log.last_index();
@@ -125,11 +127,11 @@ impl Raft {
     }
 
     /// Rejects a membership whose reachable voters do not form a quorum.
-    fn check_reach(&self, next: &Membership) -> Result<(), ChangeRefused> {
+    fn check_reachable(&self, next: &Membership) -> Result<(), ChangeRefused> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
-        let patience = self.config.election_ticks;
-        let here = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < patience);
-        let mut heard: BTreeSet<NodeId> = here.map(|(&id, _)| id).collect();
+        let timeout = self.config.election_ticks;
+        let active = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < timeout);
+        let mut heard: BTreeSet<NodeId> = active.map(|(&id, _)| id).collect();
         heard.insert(self.config.id);
         if next.has_quorum(&heard) {
             return Ok(());
@@ -140,7 +142,7 @@ impl Raft {
 
     fn append_membership(&mut self, membership: Membership) {
         self.append_membership_entry(membership);
-        self.follow_membership();
+        self.update_peers();
         self.replicate_to_all();
     }
 
@@ -157,7 +159,7 @@ impl Raft {
     }
 
     /// Makes the leader's set of peers match the latest membership.
-    fn follow_membership(&mut self) {
+    fn update_peers(&mut self) {
         let members = self.peers();
         let next = self.log.last_index().next();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -178,7 +180,7 @@ impl Raft {
             return;
         }
         if latest.membership.is_joint() {
-            self.append_membership(latest.membership.settled());
+            self.append_membership(latest.membership.leave_joint());
         } else if !latest.membership.voters.contains(&self.config.id) {
             self.leave();
         }
@@ -187,8 +189,8 @@ impl Raft {
     /// Steps down as leader after removal from the voters, and transfers leadership (thesis 4.2.2).
     fn leave(&mut self) {
         // Send this first: the transferee ignores this node once it learns of the removal.
-        if let Some(heir) = self.best_heir() {
-            self.send(heir, Body::TimeoutNow);
+        if let Some(transferee) = self.best_transferee() {
+            self.send(transferee, Body::TimeoutNow);
         }
         self.send_heartbeats();
         self.become_follower(self.hard.term, None);
@@ -197,11 +199,11 @@ impl Raft {
     /// Promotes the first caught-up learner that does not require manual promotion.
     pub(super) fn maybe_promote(&mut self) {
         let learners = self.log.membership().learners.iter();
-        let wants: Vec<NodeId> =
-            learners.filter(|(_, learner)| !learner.stays).map(|(&id, _)| id).collect();
-        for id in wants {
+        let candidates: Vec<NodeId> =
+            learners.filter(|(_, learner)| !learner.manual).map(|(&id, _)| id).collect();
+        for id in candidates {
             // A rejection is either transient or reported by `member promote`.
-            if self.begin_change(&Change::Promote(id), BTreeMap::new()).is_ok() {
+            if self.start_change(&Change::Promote(id), BTreeMap::new()).is_ok() {
                 return;
             }
         }
@@ -209,6 +211,6 @@ impl Raft {
 }
 
 /// Election timeouts for which a member must be silent before a joining node may replace it.
-const OWNER_ELECTIONS: u32 = 10;
+const PROBE_ELECTIONS: u32 = 10;
 /// Upper bound on the probe timeout, so that long election timeouts do not delay a joining node.
-const OWNER_TICKS_MAX: u32 = 500;
+const PROBE_TICKS_MAX: u32 = 500;

@@ -20,7 +20,7 @@ pub(super) struct Durability {
     /// Ticks without a completed write while writes are pending.
     stalled_ticks: u32,
     /// Messages that depend on writes which are not durable yet.
-    held: VecDeque<(WriteId, Message)>,
+    deferred: VecDeque<(WriteId, Message)>,
 }
 
 impl Durability {
@@ -32,7 +32,7 @@ impl Durability {
             durable_index,
             pending: VecDeque::new(),
             stalled_ticks: 0,
-            held: VecDeque::new(),
+            deferred: VecDeque::new(),
         }
     }
 
@@ -55,8 +55,8 @@ impl Durability {
     }
 
     /// Whether no pending write has completed within the timeout.
-    pub(super) fn is_hung(&self, patience: u32) -> bool {
-        self.stalled_ticks >= patience
+    pub(super) fn is_hung(&self, timeout: u32) -> bool {
+        self.stalled_ticks >= timeout
     }
 
     fn next(&mut self) -> WriteId {
@@ -117,37 +117,37 @@ impl Durability {
     }
 
     /// Holds back a message until the current term and vote are durable.
-    pub(super) fn hold(&mut self, message: Message) {
+    pub(super) fn defer(&mut self, message: Message) {
         assert!(
-            self.held.len() < HELD_MAX,
+            self.deferred.len() < DEFERRED_MAX,
             "{} messages are waiting for one fsync",
-            self.held.len()
+            self.deferred.len()
         );
-        self.held.push_back((self.last_hard, message));
+        self.deferred.push_back((self.last_hard, message));
     }
 
     /// Whether the queue of deferred messages is full. The caller then drops further messages,
     /// which Raft tolerates like packet loss.
     pub(super) fn is_full(&self) -> bool {
-        self.held.len() >= HELD_MAX
+        self.deferred.len() >= DEFERRED_MAX
     }
 
     /// Removes and returns the next deferred message whose writes are durable.
     pub(super) fn release(&mut self) -> Option<Message> {
-        let ready = self.held.front().is_some_and(|&(write, _)| write <= self.durable_write);
-        if ready { self.held.pop_front().map(|(_, message)| message) } else { None }
+        let ready = self.deferred.front().is_some_and(|&(write, _)| write <= self.durable_write);
+        if ready { self.deferred.pop_front().map(|(_, message)| message) } else { None }
     }
 }
 
 /// Maximum number of messages waiting for the hard state's fsync. Bounds memory if the disk hangs.
-const HELD_MAX: usize = 4096;
+const DEFERRED_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_late_confirmation_of_replaced_entries_says_nothing_of_the_new_ones() {
+    fn a_late_ack_of_overwritten_entries_does_not_cover_the_new_ones() {
         let mut durability = Durability::new(Index(0));
         let old = durability.on_append(Index(5));
         durability.on_truncate(Index(3));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_takes_durability_back() {
+    fn truncation_lowers_the_durable_index() {
         let mut durability = Durability::new(Index(9));
         durability.on_truncate(Index(4));
         assert_eq!(durability.index(), Index(3));

@@ -25,7 +25,7 @@ pub struct Effects {
     /// Whether the received snapshot replaces the store.
     pub install_snapshot: bool,
     /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
-    pub contradictions: Vec<(NodeId, Index)>,
+    pub conflicts: Vec<(NodeId, Index)>,
     /// Role changes, oldest first, with the term in which they happened.
     pub roles: Vec<(Term, RoleKind)>,
 }

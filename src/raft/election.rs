@@ -34,11 +34,11 @@ impl Raft {
         // may have the most up-to-date log (thesis 4.2.2).
         let committed = &self.log.membership_at(self.hard.commit_index).membership;
         let own = self.config.id;
-        let may_run = self.log.membership().is_voter(own) || committed.is_voter(own);
-        if self.election_elapsed < self.election_timeout || self.is_bound() {
+        let may_campaign = self.log.membership().is_voter(own) || committed.is_voter(own);
+        if self.election_elapsed < self.election_timeout || self.has_promised() {
             return;
         }
-        if !may_run || self.is_unseated() {
+        if !may_campaign || self.is_superseded() {
             // Forget the silent leader, so that this node asks its peers for the current
             // membership.
             self.become_follower(self.hard.term, None);
@@ -96,7 +96,7 @@ impl Raft {
         };
         let up_to_date = self.log.is_up_to_date(last_log_index, last_log_term);
         if pre {
-            let is_free = !self.hears_leader() && !self.is_bound();
+            let is_free = !self.hears_leader() && !self.has_promised();
             let granted = message.term > self.hard.term && up_to_date && is_free;
             // A rejection carries this node's term, so that a candidate with a stale term catches
             // up.
@@ -106,7 +106,7 @@ impl Raft {
         }
         // During bootstrap a vote is granted only once, even to the same candidate: the candidate
         // may have lost its data in between, which cannot be detected yet.
-        let may_repeat = !self.log.membership().is_founding();
+        let may_repeat = !self.log.membership().is_bootstrapping();
         let free = self.hard.voted_for.is_none_or(|voted| may_repeat && voted == message.from);
         let granted = message.term == self.hard.term && free && up_to_date;
         if granted && self.hard.voted_for.is_none() {
@@ -123,14 +123,14 @@ impl Raft {
         let is_later = message.term > self.hard.term;
         matches!(message.body, Body::RequestVote { pre: false, transfer: false, .. })
             && (is_later && self.hears_leader()
-                || message.term >= self.hard.term && self.is_bound())
+                || message.term >= self.hard.term && self.has_promised())
     }
 
     pub(super) fn on_vote_reply(&mut self, message: &Message, pre: bool, granted: bool) {
         let Role::Candidate(candidate) = &self.role else { return };
-        let asked = if candidate.pre { self.hard.term.next() } else { self.hard.term };
-        let is_answer = candidate.pre == pre && (message.term == asked || !granted);
-        if is_answer {
+        let vote_term = if candidate.pre { self.hard.term.next() } else { self.hard.term };
+        let is_response = candidate.pre == pre && (message.term == vote_term || !granted);
+        if is_response {
             self.on_vote(message.from, message.data, granted);
         }
     }
@@ -181,9 +181,9 @@ impl Raft {
         let term = self.hard.term;
         let membership = self.log.membership();
         if let Role::Candidate(candidate) = &self.role
-            && membership.is_founding()
+            && membership.is_bootstrapping()
         {
-            let membership = membership.seated(candidate.granted.clone());
+            let membership = membership.with_bindings(candidate.granted.clone());
             return self.append_membership_entry(membership);
         }
         let index = self.log.append(EntryMeta { term, bytes: 0, payload: Payload::Noop });
@@ -194,11 +194,11 @@ impl Raft {
 
     /// Transfers leadership to `to`, or to the most up-to-date live voter (thesis 3.10).
     pub(super) fn on_transfer(&mut self, to: Option<NodeId>) {
-        let heir = to.or_else(|| self.best_heir());
+        let transferee = to.or_else(|| self.best_transferee());
         let voters = &self.log.membership().voters;
-        let heir = heir.filter(|id| *id != self.config.id && voters.contains(id));
+        let transferee = transferee.filter(|id| *id != self.config.id && voters.contains(id));
         let Role::Leader(leader) = &mut self.role else { return };
-        if let (None, Some(to)) = (&leader.transfer, heir) {
+        if let (None, Some(to)) = (&leader.transfer, transferee) {
             leader.transfer = Some(Transfer { to, elapsed: 0 });
             leader.lease.void();
             self.maybe_finish_transfer();
@@ -206,13 +206,13 @@ impl Raft {
     }
 
     /// The recently active voter with the highest match index.
-    pub(super) fn best_heir(&self) -> Option<NodeId> {
-        let patience = self.config.election_ticks;
+    pub(super) fn best_transferee(&self) -> Option<NodeId> {
+        let timeout = self.config.election_ticks;
         let Role::Leader(leader) = &self.role else { return None };
         let voters = &self.log.membership().voters;
-        let alive = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < patience);
-        let heirs = alive.filter(|(id, _)| voters.contains(id));
-        heirs.max_by_key(|(_, peer)| peer.match_index).map(|(&id, _)| id)
+        let alive = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < timeout);
+        let candidates = alive.filter(|(id, _)| voters.contains(id));
+        candidates.max_by_key(|(_, peer)| peer.match_index).map(|(&id, _)| id)
     }
 
     /// Sends `TimeoutNow` to the transferee once it has all entries.
@@ -227,7 +227,7 @@ impl Raft {
     }
 
     pub(super) fn on_timeout_now(&mut self, term: Term) {
-        let is_voter = self.log.membership().is_voter(self.config.id) && !self.is_unseated();
+        let is_voter = self.log.membership().is_voter(self.config.id) && !self.is_superseded();
         if matches!(self.role, Role::Follower(_)) && term == self.hard.term && is_voter {
             self.campaign(false, true);
         }

@@ -33,26 +33,26 @@ impl Raft {
     /// Starts or extends the lease promise when responding to a heartbeat.
     pub(super) fn promise(&mut self) {
         if self.config.has_leases {
-            self.bound_ticks = self.bound_ticks.max(self.config.election_ticks);
+            self.promise_ticks = self.promise_ticks.max(self.config.election_ticks);
         }
     }
 
     /// Whether a lease promise currently forbids this node to vote or campaign.
-    pub(super) fn is_bound(&self) -> bool {
-        self.bound_ticks > 0
+    pub(super) fn has_promised(&self) -> bool {
+        self.promise_ticks > 0
     }
 
     /// Ticks for which a restarted node must not vote. It may have made a lease promise just before
     /// the restart, under the current settings or different ones.
-    pub(super) fn bound_by_the_past(&self, promised_ms: u64, members: &Membership) -> u32 {
-        let (own, founders) = (self.config.id, members.founding.members.keys());
-        let was_always_alone = founders.eq([&own]) && members.last_id == own.0;
-        if members.is_founding() || was_always_alone {
+    pub(super) fn restored_promise_ticks(&self, promised_ms: u64, members: &Membership) -> u32 {
+        let (own, initial) = (self.config.id, members.bootstrap.members.keys());
+        let was_always_alone = initial.eq([&own]) && members.last_id == own.0;
+        if members.is_bootstrapping() || was_always_alone {
             return 0;
         }
         let ticks = promised_ms.div_ceil(TICK_MS).saturating_add(u64::from(promised_ms > 0));
-        let present = if self.config.has_leases { self.config.election_ticks } else { 0 };
-        present.max(u32::try_from(ticks).unwrap_or(u32::MAX))
+        let current = if self.config.has_leases { self.config.election_ticks } else { 0 };
+        current.max(u32::try_from(ticks).unwrap_or(u32::MAX))
     }
 
     /// Records when a heartbeat round was sent.
@@ -83,12 +83,12 @@ impl Raft {
             return false;
         }
         let own = self.config.id;
-        let ends_ms = self.log.membership().quorum_value(|voter| match voter == own {
+        let expires_ms = self.log.membership().quorum_value(|voter| match voter == own {
             // A leader never votes for another node.
             true => u64::MAX,
             false => leader.peers.get(&voter).map_or(0, |peer| peer.promised_until_ms),
         });
-        self.now_ms < ends_ms
+        self.now_ms < expires_ms
     }
 }
 
@@ -120,7 +120,7 @@ impl Lease {
     /// When a heartbeat round was sent, or `None` if it is too old to be remembered.
     fn sent_ms(&self, round: u64) -> Option<u64> {
         let after = self.rounds.partition_point(|&(first, _)| first <= round);
-        after.checked_sub(1).map(|place| self.rounds[place].1)
+        after.checked_sub(1).map(|position| self.rounds[position].1)
     }
 }
 

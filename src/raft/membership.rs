@@ -31,7 +31,7 @@ pub struct Membership {
     /// elected unanimously, records them. A learner added by an operator is unbound until it joins.
     pub data: BTreeMap<NodeId, DataId>,
     /// The configuration with which the cluster was bootstrapped.
-    pub founding: Founding,
+    pub bootstrap: Bootstrap,
     /// Names of removed members, which cannot rejoin until an operator adds them again.
     pub fenced: BTreeSet<String>,
 }
@@ -39,7 +39,7 @@ pub struct Membership {
 /// The initial configuration of a cluster. Nodes that were bootstrapped differently belong to
 /// different clusters, even if they share a CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct Bootstrap {
     /// The names of the initial voters.
     pub members: BTreeMap<NodeId, String>,
     /// Identifies the snapshot that the cluster was restored from, and the number of revisions
@@ -47,17 +47,17 @@ pub struct Founding {
     pub origin: [u8; 16],
 }
 
-impl Founding {
+impl Bootstrap {
     /// The configuration of a cluster that starts empty with these members.
-    pub fn of(members: impl IntoIterator<Item = (NodeId, String)>) -> Founding {
-        Founding { members: members.into_iter().collect(), origin: [0; 16] }
+    pub fn of(members: impl IntoIterator<Item = (NodeId, String)>) -> Bootstrap {
+        Bootstrap { members: members.into_iter().collect(), origin: [0; 16] }
     }
 }
 
-impl fmt::Display for Founding {
+impl fmt::Display for Bootstrap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (id, name)) in self.members.iter().enumerate() {
-            let comma = if place == 0 { "" } else { ", " };
+        for (position, (id, name)) in self.members.iter().enumerate() {
+            let comma = if position == 0 { "" } else { ", " };
             write!(f, "{comma}{name} (id {})", id.0)?;
         }
         if self.origin != [0; 16] {
@@ -74,7 +74,7 @@ pub struct Learner {
     /// The voter that this learner replaces when it is promoted.
     pub replaces: Option<NodeId>,
     /// Whether the learner is promoted only on request.
-    pub stays: bool,
+    pub manual: bool,
 }
 
 /// A member's name and addresses. The core replicates them on behalf of the caller.
@@ -98,7 +98,7 @@ pub enum Change {
         /// request with the same ID comes from the same node, with all its acknowledged entries.
         data: DataId,
         /// Whether the learner is promoted only on request.
-        stays: bool,
+        manual: bool,
         /// Whether the learner replaces the member of the same name, which has lost its data.
         rejoins: bool,
     },
@@ -125,25 +125,25 @@ impl Membership {
     }
 
     /// The first membership of a new cluster. No voter is bound to a data directory yet.
-    pub fn founded_with(founding: Founding) -> Membership {
-        let voters = founding.members.keys().copied();
-        Membership { data: BTreeMap::new(), founding: founding.clone(), ..Membership::of(voters) }
+    pub fn initial(bootstrap: Bootstrap) -> Membership {
+        let voters = bootstrap.members.keys().copied();
+        Membership { data: BTreeMap::new(), bootstrap: bootstrap.clone(), ..Membership::of(voters) }
     }
 
     /// Whether the cluster is still bootstrapping: some voter is not bound to a data directory.
-    pub fn is_founding(&self) -> bool {
+    pub fn is_bootstrapping(&self) -> bool {
         self.voters.iter().any(|id| !self.data.contains_key(id))
     }
 
     /// This membership, bound to the data directories that voted for its first leader.
-    pub(super) fn seated(&self, data: BTreeMap<NodeId, DataId>) -> Membership {
+    pub(super) fn with_bindings(&self, data: BTreeMap<NodeId, DataId>) -> Membership {
         Membership { data, ..self.clone() }
     }
 
     /// The name of a member, if the log records it.
     pub fn name_of(&self, id: NodeId) -> Option<&str> {
         let contact = self.contacts.get(&id).map(|contact| &contact.name);
-        contact.or_else(|| self.founding.members.get(&id)).map(String::as_str)
+        contact.or_else(|| self.bootstrap.members.get(&id)).map(String::as_str)
     }
 
     /// Whether a node is a voter, including the outgoing voters of a joint change.
@@ -182,22 +182,22 @@ impl Membership {
         members.len() <= MEMBERS_MAX
             && self.contacts.keys().chain(self.data.keys()).all(|id| members.contains(id))
             && self.fenced.len() <= FENCED_MAX
-            && self.founding.members.len() <= MEMBERS_MAX
+            && self.bootstrap.members.len() <= MEMBERS_MAX
             && members.last().is_none_or(|id| id.0 <= self.last_id)
             && self.last_id < INDEX_MAX
             && self.learners.keys().all(|&id| !self.is_voter(id))
     }
 
     /// The second entry of a joint change, without the outgoing voters.
-    pub(super) fn settled(&self) -> Membership {
+    pub(super) fn leave_joint(&self) -> Membership {
         let mut next = Membership { outgoing: BTreeSet::new(), ..self.clone() };
-        next.forget_the_gone();
+        next.prune_removed();
         next
     }
 
     /// Drops the contact and data directory of every former member, and fences its name unless a
     /// current member uses it.
-    fn forget_the_gone(&mut self) {
+    fn prune_removed(&mut self) {
         let members = self.members();
         let known = self.contacts.keys().chain(self.data.keys()).copied().collect::<BTreeSet<_>>();
         let gone = known.difference(&members).filter_map(|&id| self.name_of(id));
@@ -212,8 +212,8 @@ impl Membership {
     /// The affected member, and the membership after the first entry of a change.
     pub(super) fn after(&self, change: &Change) -> Result<(NodeId, Membership), ChangeRefused> {
         match change {
-            Change::Add { contact, data, stays, rejoins } => {
-                let learner = Learner { replaces: None, stays: *stays };
+            Change::Add { contact, data, manual, rejoins } => {
+                let learner = Learner { replaces: None, manual: *manual };
                 self.with_learner(contact, *data, learner, *rejoins)
             }
             &Change::Promote(id) => {
@@ -235,7 +235,7 @@ impl Membership {
                     return Err(ChangeRefused::FenceFull);
                 }
                 if next.learners.remove(&id).is_some() {
-                    next.forget_the_gone();
+                    next.prune_removed();
                     return Ok((id, next));
                 }
                 if !next.voters.remove(&id) {
@@ -264,13 +264,13 @@ impl Membership {
         }
         next.fenced.remove(&contact.name);
         for (&id, known) in &self.contacts {
-            let acting = self.data.get(&id);
+            let bound = self.data.get(&id);
             if known.name != contact.name {
                 check_addresses(id, known, contact)?;
-            } else if acting.is_none_or(|acting| *acting == data) {
+            } else if bound.is_none_or(|bound| *bound == data) {
                 // An operator already added the node, or this request is a retry.
                 next.contacts.insert(id, contact.clone());
-                next.seat(id, data);
+                next.bind(id, data);
                 return Ok((id, next));
             } else if !rejoins {
                 return Err(ChangeRefused::NameTaken { name: known.name.clone(), id });
@@ -285,19 +285,19 @@ impl Membership {
         next.last_id = id.0;
         next.learners.insert(id, learner);
         next.contacts.insert(id, contact.clone());
-        next.seat(id, data);
-        next.forget_the_gone();
+        next.bind(id, data);
+        next.prune_removed();
         Ok((id, next))
     }
 
     /// The members with this name that are bound to a different data directory.
     pub(super) fn owners_of(&self, name: &str, data: DataId) -> Vec<NodeId> {
         let named = self.contacts.iter().filter(|(_, contact)| contact.name == name);
-        let acting = |id: &NodeId| self.data.get(id).is_some_and(|acting| *acting != data);
-        named.map(|(&id, _)| id).filter(acting).collect()
+        let bound = |id: &NodeId| self.data.get(id).is_some_and(|bound| *bound != data);
+        named.map(|(&id, _)| id).filter(bound).collect()
     }
 
-    fn seat(&mut self, id: NodeId, data: DataId) {
+    fn bind(&mut self, id: NodeId, data: DataId) {
         if data != DataId(0) {
             self.data.insert(id, data);
         }

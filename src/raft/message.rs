@@ -104,7 +104,7 @@ pub enum Body {
 impl Message {
     /// Attaches the sender's lease promise to a received heartbeat response. The duration is
     /// constant for a process, so it is sent once per connection, in the handshake.
-    pub fn promised(mut self, promise_ms: u64) -> Message {
+    pub fn with_promise(mut self, promise_ms: u64) -> Message {
         if let Body::HeartbeatReply { round } = self.body
             && promise_ms > 0
         {
@@ -191,12 +191,12 @@ pub enum Event {
         membership: Membership,
     },
     /// Sends the commit index to the followers now, rather than with the next entry or heartbeat.
-    TellCommitted,
+    BroadcastCommit,
     /// Transfers leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     /// Another node reports this membership as committed. That node was queried at a name and
     /// address supplied by the operator. The membership is trusted until the local log catches up.
-    Vouched(MembershipAt),
+    MembershipReported(MembershipAt),
     /// Requests a membership change.
     ChangeMembers {
         change: Change,

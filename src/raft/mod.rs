@@ -46,11 +46,11 @@ mod types;
 
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
-pub use membership::{Change, Contact, Founding, Learner, Membership, MembershipAt};
+pub use membership::{Bootstrap, Change, Contact, Learner, Membership, MembershipAt};
 pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
 pub use refusal::ChangeRefused;
 pub use role::RoleKind;
-pub use seats::{PeerMessage, Roster, Standing};
+pub use seats::{PeerMessage, PeerState, Roster};
 pub use types::{
     DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Term,
 };
@@ -108,12 +108,12 @@ pub struct Raft {
     role: Role,
     log: Log,
     /// A committed membership that is newer than the log, if another node has reported one.
-    vouched: Option<MembershipAt>,
+    reported: Option<MembershipAt>,
     durability: Durability,
     /// The monotonic time last passed to [`Raft::set_now`].
     now_ms: u64,
     /// Ticks until this node's lease promise expires.
-    bound_ticks: u32,
+    promise_ticks: u32,
     effects: Effects,
     election_elapsed: u32,
     election_timeout: u32,
@@ -155,10 +155,10 @@ impl Raft {
             hard,
             role: Role::Follower(Follower::default()),
             log,
-            vouched: None,
+            reported: None,
             durability,
             now_ms: 0,
-            bound_ticks: 0,
+            promise_ticks: 0,
             effects: Effects::default(),
             election_elapsed: 0,
             election_timeout: 0,
@@ -169,7 +169,7 @@ impl Raft {
         }
         raft.reset_election_timer();
         let members = raft.log.membership();
-        raft.bound_ticks = raft.bound_by_the_past(restored.promised_ms, members);
+        raft.promise_ticks = raft.restored_promise_ticks(restored.promised_ms, members);
         if members.voters == BTreeSet::from([raft.config.id]) && !members.is_joint() {
             // No other node can become leader, so there is no reason to wait.
             raft.election_timeout = 1;
@@ -242,33 +242,33 @@ impl Raft {
 
     /// A value that changes whenever the effective, committed or reported membership changes.
     pub fn membership_version(&self) -> (u64, Index, Index) {
-        let vouched = self.vouched.as_ref().map_or(Index(0), |at| at.index);
+        let reported = self.reported.as_ref().map_or(Index(0), |at| at.index);
         let committed = self.membership_at(self.hard.commit_index).index;
-        (self.log.membership_changes(), committed, vouched)
+        (self.log.membership_changes(), committed, reported)
     }
 
     /// The memberships known to this node, used to authorize peers.
     pub fn roster(&self) -> Roster<'_> {
         let latest = self.log.latest_membership();
-        let vouched = self.vouched.as_ref().filter(|at| at.index > latest.index);
+        let reported = self.reported.as_ref().filter(|at| at.index > latest.index);
         Roster {
             latest: &latest.membership,
             committed: &self.membership_at(self.hard.commit_index).membership,
-            vouched: vouched.map(|at| &at.membership),
+            reported: reported.map(|at| &at.membership),
         }
     }
 
     /// Whether this node's member ID is bound to another data directory, which bars this node.
-    pub fn is_unseated(&self) -> bool {
-        self.roster().standing(self.config.id, self.config.data) == Standing::OtherData
+    pub fn is_superseded(&self) -> bool {
+        self.roster().peer_state(self.config.id, self.config.data) == PeerState::OtherData
     }
 
     /// Adopts a membership reported by another node if it is newer than all known ones.
-    fn on_vouched(&mut self, members: MembershipAt) {
-        let newest = self.vouched.as_ref().map_or(Index(0), |at| at.index);
-        let is_news = members.index > newest.max(self.log.latest_membership().index);
-        if is_news && members.membership.is_sane() && members.index.0 < INDEX_MAX {
-            self.vouched = Some(members);
+    fn on_membership_reported(&mut self, members: MembershipAt) {
+        let newest = self.reported.as_ref().map_or(Index(0), |at| at.index);
+        let is_newer = members.index > newest.max(self.log.latest_membership().index);
+        if is_newer && members.membership.is_sane() && members.index.0 < INDEX_MAX {
+            self.reported = Some(members);
         }
     }
 
@@ -280,9 +280,9 @@ impl Raft {
     /// The leader's view of each follower: ID, match index, and whether it was recently active.
     pub fn followers(&self) -> Vec<(NodeId, Index, bool)> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
-        let patience = self.config.election_ticks;
+        let timeout = self.config.election_ticks;
         let peers = leader.peers.iter();
-        peers.map(|(&id, p)| (id, p.match_index, p.silent_ticks < patience)).collect()
+        peers.map(|(&id, p)| (id, p.match_index, p.silent_ticks < timeout)).collect()
     }
 
     /// Bytes that this leader has proposed but not committed. Exceeds
@@ -293,7 +293,7 @@ impl Raft {
     }
 
     /// The target of the leadership transfer in progress.
-    pub fn heir(&self) -> Option<NodeId> {
+    pub fn transferee(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
         leader.transfer.as_ref().map(|transfer| transfer.to)
     }
@@ -314,7 +314,7 @@ impl Raft {
         if self.durability.is_hard_state_durable() {
             self.effects.messages.push(message);
         } else if !self.durability.is_full() {
-            self.durability.hold(message);
+            self.durability.defer(message);
         }
     }
 

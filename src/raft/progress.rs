@@ -23,15 +23,15 @@ pub(super) struct Progress {
     /// Ticks since the last message of any kind from the follower.
     pub(super) silent_ticks: u32,
     /// The pending liveness probe that decides whether another data directory may replace it.
-    pub(super) question: Option<Question>,
+    pub(super) probe: Option<LivenessProbe>,
     /// Failed snapshot transfers since the follower last made progress. Determines the backoff.
-    lost_snapshots: u32,
-    snapshot_pause_ticks: u32,
+    failed_snapshots: u32,
+    snapshot_backoff_ticks: u32,
 }
 
 /// A heartbeat round that tests whether a member is still running.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Question {
+pub(super) struct LivenessProbe {
     pub(super) round: u64,
     /// Ticks since the probe was sent.
     pub(super) age_ticks: u32,
@@ -59,9 +59,9 @@ impl Progress {
             promised_until_ms: 0,
             stalled_ticks: 0,
             silent_ticks: u32::MAX,
-            question: None,
-            lost_snapshots: 0,
-            snapshot_pause_ticks: 0,
+            probe: None,
+            failed_snapshots: 0,
+            snapshot_backoff_ticks: 0,
         }
     }
 
@@ -98,33 +98,33 @@ impl Progress {
             return false;
         }
         self.stalled_ticks = 0;
-        let is_news = index > self.match_index;
-        if is_news {
-            self.lost_snapshots = 0;
+        let is_newer = index > self.match_index;
+        if is_newer {
+            self.failed_snapshots = 0;
         }
-        let agrees = index >= self.next_index.previous();
+        let is_match = index >= self.next_index.previous();
         self.match_index = self.match_index.max(index);
         self.next_index = self.next_index.max(self.match_index.next());
-        let snapshot_is_in = self.state == State::Snapshot && is_news;
+        let snapshot_acked = self.state == State::Snapshot && is_newer;
         // A late response to an earlier message must not complete the probe. Otherwise each such
         // response would resend the whole window, and with reordering the responses to those
         // messages would do so again.
-        let is_answer = matches!(self.state, State::Probe { .. }) && agrees;
-        if is_answer || snapshot_is_in {
-            self.become_replicate(agrees);
+        let is_response = matches!(self.state, State::Probe { .. }) && is_match;
+        if is_response || snapshot_acked {
+            self.become_replicate(is_match);
         }
-        is_news
+        is_newer
     }
 
     /// Starts pipelining. If the follower accepted the probe, it has that message's entries (though
     /// perhaps not yet durably), so they are not resent.
-    fn become_replicate(&mut self, agrees: bool) {
-        if !agrees {
+    fn become_replicate(&mut self, is_match: bool) {
+        if !is_match {
             self.in_flight.clear();
             self.in_flight_bytes = 0;
         }
-        let taken = self.in_flight.back().map_or(self.match_index, |&(last, _)| last);
-        self.next_index = self.match_index.max(taken).next();
+        let accepted = self.in_flight.back().map_or(self.match_index, |&(last, _)| last);
+        self.next_index = self.match_index.max(accepted).next();
         self.state = State::Replicate;
     }
 
@@ -140,8 +140,8 @@ impl Progress {
     /// Treats all messages in flight as lost. A lost probe is repeated at the same index: probing
     /// at the match index could send a needless snapshot to a follower that was only offline.
     pub(super) fn on_lost(&mut self) {
-        let asks = matches!(self.state, State::Probe { .. });
-        self.become_probe(if asks { self.next_index } else { Index(0) });
+        let is_probing = matches!(self.state, State::Probe { .. });
+        self.become_probe(if is_probing { self.next_index } else { Index(0) });
     }
 
     pub(super) fn become_snapshot(&mut self) {
@@ -150,44 +150,44 @@ impl Progress {
     }
 
     /// Records a message from the follower. If it was offline, the snapshot backoff is reset.
-    pub(super) fn on_heard(&mut self, patience_ticks: u32) {
-        if self.silent_ticks >= patience_ticks {
-            self.lost_snapshots = 0;
-            self.snapshot_pause_ticks = self.snapshot_pause_ticks.min(1);
+    pub(super) fn on_heard(&mut self, timeout_ticks: u32) {
+        if self.silent_ticks >= timeout_ticks {
+            self.failed_snapshots = 0;
+            self.snapshot_backoff_ticks = self.snapshot_backoff_ticks.min(1);
         }
         self.silent_ticks = 0;
     }
 
     /// Backs off exponentially after a failed snapshot transfer. A probe then determines whether
     /// the follower still needs a snapshot.
-    pub(super) fn pause_snapshots(&mut self, heartbeat_ticks: u32) {
-        let factor = 1 << self.lost_snapshots.min(SNAPSHOT_DOUBLINGS_MAX);
-        let pause = heartbeat_ticks.saturating_mul(factor).min(SNAPSHOT_PAUSE_TICKS_MAX);
-        self.snapshot_pause_ticks = pause;
-        self.lost_snapshots += 1;
+    pub(super) fn back_off_snapshots(&mut self, heartbeat_ticks: u32) {
+        let factor = 1 << self.failed_snapshots.min(SNAPSHOT_DOUBLINGS_MAX);
+        let pause = heartbeat_ticks.saturating_mul(factor).min(SNAPSHOT_BACKOFF_TICKS_MAX);
+        self.snapshot_backoff_ticks = pause;
+        self.failed_snapshots += 1;
     }
 
     /// Advances the timers. Returns whether the messages in flight have timed out.
-    pub(super) fn on_tick(&mut self, patience_ticks: u32) -> bool {
+    pub(super) fn on_tick(&mut self, timeout_ticks: u32) -> bool {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
-        if let Some(question) = &mut self.question {
-            question.age_ticks = question.age_ticks.saturating_add(1);
+        if let Some(probe) = &mut self.probe {
+            probe.age_ticks = probe.age_ticks.saturating_add(1);
         }
-        if self.snapshot_pause_ticks > 0 {
-            self.snapshot_pause_ticks -= 1;
-            if self.snapshot_pause_ticks == 0 && self.state == State::Snapshot {
+        if self.snapshot_backoff_ticks > 0 {
+            self.snapshot_backoff_ticks -= 1;
+            if self.snapshot_backoff_ticks == 0 && self.state == State::Snapshot {
                 self.become_probe(Index(0));
             }
         }
         let waits = matches!(self.state, State::Probe { sent: true }) || !self.in_flight.is_empty();
         self.stalled_ticks = if waits { self.stalled_ticks + 1 } else { 0 };
-        waits && self.stalled_ticks >= patience_ticks
+        waits && self.stalled_ticks >= timeout_ticks
     }
 }
 
 /// The snapshot backoff grows from one heartbeat interval to 20 seconds. The receiver keeps a
 /// partial snapshot for longer than that.
 const SNAPSHOT_DOUBLINGS_MAX: u32 = 16;
-const SNAPSHOT_PAUSE_TICKS_MAX: u32 = 2000;
+const SNAPSHOT_BACKOFF_TICKS_MAX: u32 = 2000;
 /// Maximum number of messages in flight to one follower, regardless of their size.
 const IN_FLIGHT_MAX: usize = 256;

@@ -6,13 +6,13 @@ use super::{Index, Membership, NodeId};
 
 impl Membership {
     /// The voter sets that each need a quorum: one, or two in a joint configuration.
-    fn halves(&self) -> impl Iterator<Item = &BTreeSet<NodeId>> {
+    fn voter_sets(&self) -> impl Iterator<Item = &BTreeSet<NodeId>> {
         std::iter::once(&self.voters).chain(self.is_joint().then_some(&self.outgoing))
     }
 
     /// The quorum size of a voter set: a majority, or all voters during bootstrap.
     fn quorum(&self, voters: &BTreeSet<NodeId>) -> usize {
-        if self.is_founding() { voters.len() } else { voters.len() / 2 + 1 }
+        if self.is_bootstrapping() { voters.len() } else { voters.len() / 2 + 1 }
     }
 
     /// Whether these nodes form a quorum of both the old and the new voters. During bootstrap a
@@ -20,13 +20,13 @@ impl Membership {
     pub fn has_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let agreeing = |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count();
         !self.voters.is_empty()
-            && self.halves().all(|voters| agreeing(voters) >= self.quorum(voters))
+            && self.voter_sets().all(|voters| agreeing(voters) >= self.quorum(voters))
     }
 
     /// Whether so many voters rejected a candidate that it can no longer reach a quorum.
     pub fn is_lost(&self, against: &BTreeSet<NodeId>) -> bool {
         let left = |voters: &BTreeSet<NodeId>| voters.difference(against).count();
-        self.voters.is_empty() || self.halves().any(|voters| left(voters) < self.quorum(voters))
+        self.voters.is_empty() || self.voter_sets().any(|voters| left(voters) < self.quorum(voters))
     }
 
     /// The highest index that a quorum has reached, given the index of each voter.
@@ -40,7 +40,7 @@ impl Membership {
         value_of: impl Fn(NodeId) -> T,
     ) -> T {
         let reached =
-            self.halves().map(|voters| quorum_value(voters, self.quorum(voters), &value_of));
+            self.voter_sets().map(|voters| quorum_value(voters, self.quorum(voters), &value_of));
         reached.min().expect("there is always one set of voters")
     }
 }
@@ -54,8 +54,8 @@ fn quorum_value<T: Ord + Copy + Default>(
     let mut reached: Vec<T> = voters.iter().map(|&voter| value_of(voter)).collect();
     reached.sort_unstable();
     // Take the `quorum`-th highest value: for three voters, the median.
-    let place = reached.len().checked_sub(quorum);
-    place.and_then(|place| reached.get(place)).copied().unwrap_or_default()
+    let position = reached.len().checked_sub(quorum);
+    position.and_then(|position| reached.get(position)).copied().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_never_a_quorum() {
+    fn an_empty_membership_has_no_quorum() {
         assert!(!Membership::default().has_quorum(&ids(&[1])));
         assert_eq!(Membership::default().quorum_index(|_| Index(5)), Index(0));
     }

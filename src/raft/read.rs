@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 
-use super::role::{Asker, Role, Round};
+use super::role::{ReadRequest, Role, Round};
 use super::{Body, Index, NodeId, Raft, ReadId};
 
 impl Raft {
     pub(super) fn on_read(&mut self, id: ReadId) {
         match &mut self.role {
-            Role::Leader(_) => self.on_asked(Asker { from: self.config.id, id }),
+            Role::Leader(_) => self.on_read_request(ReadRequest { from: self.config.id, id }),
             Role::Follower(follower) => match follower.leader {
                 Some(leader) if follower.reads.len() < READS_MAX => {
                     follower.reads.insert(id, 0);
@@ -26,19 +26,19 @@ impl Raft {
 
     pub(super) fn on_read_index(&mut self, from: NodeId, id: ReadId) {
         if matches!(self.role, Role::Leader(_)) {
-            self.on_asked(Asker { from, id });
+            self.on_read_request(ReadRequest { from, id });
         }
     }
 
-    fn on_asked(&mut self, asker: Asker) {
+    fn on_read_request(&mut self, request: ReadRequest) {
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.reads.waiting.len() >= READS_MAX {
-            if asker.from == self.config.id {
-                self.effects.reads_refused.push(asker.id);
+            if request.from == self.config.id {
+                self.effects.reads_refused.push(request.id);
             }
             return;
         }
-        leader.reads.waiting.push(asker);
+        leader.reads.waiting.push(request);
         if self.has_lease() {
             self.read_by_lease();
         }
@@ -50,13 +50,13 @@ impl Raft {
         let index = self.hard.commit_index;
         let Role::Leader(leader) = &mut self.role else { return };
         if index >= leader.noop_index {
-            let askers = std::mem::take(&mut leader.reads.waiting);
-            self.answer_reads(askers, index);
+            let requests = std::mem::take(&mut leader.reads.waiting);
+            self.confirm_reads(requests, index);
         }
     }
 
-    fn answer_reads(&mut self, askers: Vec<Asker>, index: Index) {
-        for Asker { from, id } in askers {
+    fn confirm_reads(&mut self, requests: Vec<ReadRequest>, index: Index) {
+        for ReadRequest { from, id } in requests {
             if from == self.config.id {
                 self.effects.reads.push((id, index));
             } else {
@@ -77,7 +77,7 @@ impl Raft {
         reads.in_flight = Some(Round {
             round: reads.round + 1,
             index: self.hard.commit_index,
-            askers: std::mem::take(&mut reads.waiting),
+            requests: std::mem::take(&mut reads.waiting),
         });
         self.send_heartbeats();
         self.maybe_finish_round();
@@ -98,7 +98,7 @@ impl Raft {
             return;
         }
         let Some(round) = leader.reads.in_flight.take() else { return };
-        self.answer_reads(round.askers, round.index);
+        self.confirm_reads(round.requests, round.index);
         self.maybe_start_round();
     }
 
@@ -116,10 +116,11 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => {
                 let round = leader.reads.in_flight.take();
-                let in_flight = round.into_iter().flat_map(|round| round.askers);
-                let askers = in_flight.chain(leader.reads.waiting.drain(..));
+                let in_flight = round.into_iter().flat_map(|round| round.requests);
+                let requests = in_flight.chain(leader.reads.waiting.drain(..));
                 let own = self.config.id;
-                let refused = askers.filter(|asker| asker.from == own).map(|asker| asker.id);
+                let refused =
+                    requests.filter(|request| request.from == own).map(|request| request.id);
                 self.effects.reads_refused.extend(refused);
             }
             Role::Follower(follower) => {
@@ -132,12 +133,12 @@ impl Raft {
 
     /// Rejects a follower's reads that the leader has not confirmed within an election timeout.
     pub(super) fn refuse_old_reads(&mut self) {
-        let patience = self.config.election_ticks;
+        let timeout = self.config.election_ticks;
         if let Role::Follower(follower) = &mut self.role {
             let old: Vec<ReadId> = follower
                 .reads
                 .iter()
-                .filter(|&(_, &age)| age >= patience)
+                .filter(|&(_, &age)| age >= timeout)
                 .map(|(&id, _)| id)
                 .collect();
             for id in old {

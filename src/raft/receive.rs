@@ -130,10 +130,10 @@ impl Raft {
         data: DataId,
         term: Term,
     ) -> bool {
-        let leads = term == self.hard.term && self.leader() == Some(from);
-        let standing = self.roster().standing(from, data);
+        let is_leader = term == self.hard.term && self.leader() == Some(from);
+        let state = self.roster().peer_state(from, data);
         let is_credible = term.0 <= self.hard.term.0.saturating_add(TERM_JUMP_MAX);
-        from != self.config.id && kind.is_allowed(standing, leads) && is_credible
+        from != self.config.id && kind.is_allowed(state, is_leader) && is_credible
     }
 }
 

@@ -12,7 +12,7 @@ pub enum ChangeRefused {
     #[error("leadership has just changed or is about to: try again")]
     NotReady,
     #[error("another change of the members is under way: try again when it is done")]
-    UnderWay,
+    InProgress,
     #[error("{0} is no member")]
     Unknown(NodeId),
     #[error("{0} is a voter already")]
@@ -31,14 +31,14 @@ pub enum ChangeRefused {
         "{id} is running under the name {name} and cannot be replaced: give the other machine its \
          own name and certificate, or stop the node first to replace it"
     )]
-    OwnerRuns {
+    OwnerAlive {
         name: String,
         /// The member that uses the name.
         id: NodeId,
     },
     /// The member with this name is being probed and may still respond.
     #[error("checking whether {0} is still running: try again")]
-    OwnerAsked(NodeId),
+    ProbingOwner(NodeId),
     /// The name belonged to a removed member.
     #[error(
         "{name} was removed from this cluster: an operator lets it in again with `quicraft member \

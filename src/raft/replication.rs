@@ -51,9 +51,9 @@ impl Raft {
         loop {
             let Role::Leader(leader) = &mut self.role else { return };
             let Some(peer) = leader.peers.get_mut(&to) else { return };
-            let has_news = matches!(peer.state, State::Probe { .. })
+            let has_work = matches!(peer.state, State::Probe { .. })
                 || peer.next_index <= self.log.last_index();
-            if !has_news || !peer.may_send(self.config.window_bytes_max) {
+            if !has_work || !peer.may_send(self.config.window_bytes_max) {
                 return;
             }
             let prev_log_index = peer.next_index.previous();
@@ -170,17 +170,17 @@ impl Raft {
     }
 
     pub(super) fn on_leader_tick(&mut self) {
-        let patience = self.config.election_ticks;
+        let timeout = self.config.election_ticks;
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(transfer) = &mut leader.transfer {
             transfer.elapsed += 1;
-            if transfer.elapsed >= patience {
+            if transfer.elapsed >= timeout {
                 leader.transfer = None;
             }
         }
         let mut lost = Vec::new();
         for (&id, peer) in &mut leader.peers {
-            if peer.on_tick(patience) {
+            if peer.on_tick(timeout) {
                 peer.on_lost();
                 lost.push(id);
             }
@@ -192,21 +192,21 @@ impl Raft {
         for id in lost {
             self.replicate_to(id);
         }
-        if self.election_elapsed >= patience {
+        if self.election_elapsed >= timeout {
             self.check_quorum();
         }
-        if self.is_held_up() {
+        if self.is_stalled() {
             self.on_transfer(None);
         }
     }
 
     /// Whether this leader's disk is hung while another voter's disk makes progress. Such a leader
     /// only slows down the cluster.
-    fn is_held_up(&self) -> bool {
+    fn is_stalled(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
-        let heir = self.best_heir().and_then(|id| leader.peers.get(&id));
+        let transferee = self.best_transferee().and_then(|id| leader.peers.get(&id));
         self.durability.is_hung(self.config.election_ticks)
-            && heir.is_some_and(|heir| heir.match_index > self.durability.index())
+            && transferee.is_some_and(|transferee| transferee.match_index > self.durability.index())
     }
 
     /// Steps down if no quorum has responded within an election timeout (thesis 6.2).
@@ -282,7 +282,7 @@ impl Raft {
         let first = index.next();
         let rises = self.log.term_at(index).is_some_and(|term| term <= first_new.term);
         if first <= self.hard.commit_index {
-            self.effects.contradictions.push((from, first));
+            self.effects.conflicts.push((from, first));
             return false;
         }
         if !rises {
@@ -312,10 +312,10 @@ impl Raft {
         follower.verified_index = follower.verified_index.max(verified);
         let agreed = follower.verified_index;
         if verified <= durable {
-            follower.owes_answer = true;
+            follower.owes_response = true;
         }
         self.commit_up_to(commit_index.min(agreed));
-        self.maybe_confirm();
+        self.maybe_ack();
     }
 
     fn commit_up_to(&mut self, index: Index) {
@@ -323,14 +323,14 @@ impl Raft {
     }
 
     /// Sends the durable match index to the leader if it has advanced or a response is owed.
-    fn maybe_confirm(&mut self) {
+    fn maybe_ack(&mut self) {
         let durable = self.durability.index();
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
         let match_index = follower.verified_index.min(durable);
-        if match_index > follower.told_index || follower.owes_answer {
-            follower.told_index = match_index;
-            follower.owes_answer = false;
+        if match_index > follower.acked_index || follower.owes_response {
+            follower.acked_index = match_index;
+            follower.owes_response = false;
             self.send(leader, Body::Appended { match_index });
         }
     }
@@ -360,7 +360,7 @@ impl Raft {
         self.count_own_vote();
         if rose {
             self.maybe_commit();
-            self.maybe_confirm();
+            self.maybe_ack();
         }
     }
 }

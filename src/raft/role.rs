@@ -20,9 +20,9 @@ pub(super) struct Follower {
     /// The last index known to match the leader's log, durable or not.
     pub(super) verified_index: Index,
     /// The last index acknowledged to this leader.
-    pub(super) told_index: Index,
+    pub(super) acked_index: Index,
     /// Whether the leader probed with entries that the log already had, and awaits a response.
-    pub(super) owes_answer: bool,
+    pub(super) owes_response: bool,
     /// Reads waiting for a read index from the leader, with their age in ticks.
     pub(super) reads: BTreeMap<ReadId, u32>,
 }
@@ -97,7 +97,7 @@ pub(super) struct Lease {
 pub(super) struct Reads {
     /// The newest round of heartbeats of this term.
     pub(super) round: u64,
-    pub(super) waiting: Vec<Asker>,
+    pub(super) waiting: Vec<ReadRequest>,
     pub(super) in_flight: Option<Round>,
 }
 
@@ -106,12 +106,12 @@ pub(super) struct Reads {
 pub(super) struct Round {
     pub(super) round: u64,
     pub(super) index: Index,
-    pub(super) askers: Vec<Asker>,
+    pub(super) requests: Vec<ReadRequest>,
 }
 
 /// A request for a read index, from the leader itself or from a follower.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Asker {
+pub(super) struct ReadRequest {
     pub(super) from: NodeId,
     pub(super) id: ReadId,
 }

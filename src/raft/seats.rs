@@ -13,14 +13,14 @@ use super::{DataId, Membership, NodeId};
 
 /// A sender's relationship to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum PeerState {
     Voter,
     /// A non-voting member according to the local log. A later entry may have promoted it.
     Learner,
     /// A voter whose removal is not committed yet (thesis 4.2.2).
     Leaving,
     /// A voter of a bootstrapping cluster, not yet bound to a data directory.
-    Founder,
+    InitialMember,
     /// A former member. Its ID is never used again.
     Removed,
     /// No known membership has assigned this ID. The sender is not a member, or was added after the
@@ -38,34 +38,34 @@ pub struct Roster<'a> {
     /// The latest committed membership.
     pub committed: &'a Membership,
     /// A membership reported by another node that is newer than the log.
-    pub vouched: Option<&'a Membership>,
+    pub reported: Option<&'a Membership>,
 }
 
 impl<'a> Roster<'a> {
     /// Classifies a sender by its member ID and data directory.
-    pub fn standing(&self, id: NodeId, data: DataId) -> Standing {
+    pub fn peer_state(&self, id: NodeId, data: DataId) -> PeerState {
         let Some(membership) = self.membership_of(id) else {
-            let all = [Some(self.latest), self.vouched];
+            let all = [Some(self.latest), self.reported];
             let is_removed = all.into_iter().flatten().any(|known| known.is_removed(id));
-            return if is_removed { Standing::Removed } else { Standing::Unknown };
+            return if is_removed { PeerState::Removed } else { PeerState::Unknown };
         };
         match membership.data.get(&id) {
-            Some(acting) if *acting != data => Standing::OtherData,
-            None if membership.is_founding() => Standing::Founder,
+            Some(bound) if *bound != data => PeerState::OtherData,
+            None if membership.is_bootstrapping() => PeerState::InitialMember,
             // An operator added the member, but no node has joined under its ID yet.
-            None => Standing::Unknown,
-            Some(_) if membership.voters.contains(&id) => Standing::Voter,
-            Some(_) if membership.learners.contains_key(&id) => Standing::Learner,
-            Some(_) => Standing::Leaving,
+            None => PeerState::Unknown,
+            Some(_) if membership.voters.contains(&id) => PeerState::Voter,
+            Some(_) if membership.learners.contains_key(&id) => PeerState::Learner,
+            Some(_) => PeerState::Leaving,
         }
     }
 
     /// The membership that contains a member, preferring the local log to a reported membership.
     pub fn membership_of(&self, id: NodeId) -> Option<&'a Membership> {
-        let all = [Some(self.latest), Some(self.committed), self.vouched];
+        let all = [Some(self.latest), Some(self.committed), self.reported];
         let known = || all.into_iter().flatten().filter(|known| known.is_member(id));
         // Skip the bootstrap membership if possible: it has no data directories.
-        known().find(|known| !known.is_founding()).or_else(|| known().next())
+        known().find(|known| !known.is_bootstrapping()).or_else(|| known().next())
     }
 }
 
@@ -95,9 +95,9 @@ pub enum PeerMessage {
     /// Reports the state hash of the sender's store.
     StateHash,
     /// Requests the committed membership.
-    AskMembers,
+    GetMembers,
     /// Requests the receiver's status report.
-    AskReport,
+    GetReport,
 }
 
 impl PeerMessage {
@@ -114,42 +114,42 @@ impl PeerMessage {
         PeerMessage::Forward,
         PeerMessage::Fetch,
         PeerMessage::StateHash,
-        PeerMessage::AskMembers,
-        PeerMessage::AskReport,
+        PeerMessage::GetMembers,
+        PeerMessage::GetReport,
     ];
 
     /// Whether a sender in this state may send this kind of message. `is_leader` means that the
     /// sender is the leader of the receiver's current term.
-    pub fn is_allowed(self, standing: Standing, leads: bool) -> bool {
+    pub fn is_allowed(self, state: PeerState, is_leader: bool) -> bool {
         use PeerMessage::*;
-        let has_seat = match standing {
-            Standing::Voter | Standing::Learner | Standing::Leaving => true,
+        let is_permitted = match state {
+            PeerState::Voter | PeerState::Learner | PeerState::Leaving => true,
             // All initial members voted for this leader. It may need to send a snapshot to one that
             // has been offline since then.
-            Standing::Founder if leads => true,
-            Standing::Founder => matches!(
+            PeerState::InitialMember if is_leader => true,
+            PeerState::InitialMember => matches!(
                 self,
-                RequestVote | VoteReply | AppendEntries | Appended | Fetch | AskMembers | AskReport
+                RequestVote | VoteReply | AppendEntries | Appended | Fetch | GetMembers | GetReport
             ),
-            Standing::Unknown => matches!(self, AskMembers),
-            Standing::Removed | Standing::OtherData => false,
+            PeerState::Unknown => matches!(self, GetMembers),
+            PeerState::Removed | PeerState::OtherData => false,
         };
-        has_seat && (leads || !matches!(self, TimeoutNow | ReadIndexReply | Snapshot))
+        is_permitted && (is_leader || !matches!(self, TimeoutNow | ReadIndexReply | Snapshot))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Standing::*;
+    use PeerState::*;
 
     /// The columns of the table in `docs/members.md`, except for the first.
-    const COLUMNS: [(&str, Standing, bool); 8] = [
+    const COLUMNS: [(&str, PeerState, bool); 8] = [
         ("leader of this term", Voter, true),
         ("voter", Voter, false),
         ("learner", Learner, false),
         ("leaving", Leaving, false),
-        ("founder", Founder, false),
+        ("founder", InitialMember, false),
         ("removed", Removed, false),
         ("unknown", Unknown, false),
         ("other data", OtherData, false),
@@ -168,8 +168,8 @@ mod tests {
         assert_eq!(rows[header][1..], names);
         for (row, kind) in rows[header + 2..].iter().zip(PeerMessage::ALL) {
             assert_eq!(row[0], format!("`{kind:?}`"));
-            for (cell, (name, standing, leads)) in row[1..].iter().zip(COLUMNS) {
-                let is_allowed = kind.is_allowed(standing, leads);
+            for (cell, (name, state, is_leader)) in row[1..].iter().zip(COLUMNS) {
+                let is_allowed = kind.is_allowed(state, is_leader);
                 assert_eq!(cell == "yes", is_allowed, "{kind:?} of a sender that is {name}");
                 assert!(["yes", "no"].contains(&cell.as_str()), "{kind:?}, {name}: {cell}");
             }
@@ -178,15 +178,19 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_that_leads_is_a_leader_like_any_other() {
+    fn an_initial_member_as_leader_has_all_leader_permissions() {
         for kind in PeerMessage::ALL {
-            assert_eq!(kind.is_allowed(Founder, true), kind.is_allowed(Voter, true), "{kind:?}");
+            assert_eq!(
+                kind.is_allowed(InitialMember, true),
+                kind.is_allowed(Voter, true),
+                "{kind:?}"
+            );
             assert!(!kind.is_allowed(OtherData, true) && !kind.is_allowed(Removed, true));
         }
     }
 
     #[test]
-    fn a_seat_is_an_id_with_its_data_directory() {
+    fn peer_state_depends_on_id_and_data_directory() {
         let mut latest = Membership::of([1, 2, 5].map(NodeId));
         latest.outgoing = [1, 2, 3].map(NodeId).into();
         latest.data.insert(NodeId(3), DataId(3));
@@ -194,38 +198,38 @@ mod tests {
         latest.last_id = 6;
         let mut committed = Membership::of([1, 2, 3].map(NodeId));
         committed.last_id = 4;
-        let vouched = Membership { last_id: 9, ..Membership::of([1, 2, 9].map(NodeId)) };
-        let judge = |vouched, id, data| {
-            let roster = Roster { latest: &latest, committed: &committed, vouched };
-            roster.standing(NodeId(id), DataId(data))
+        let reported = Membership { last_id: 9, ..Membership::of([1, 2, 9].map(NodeId)) };
+        let classify = |reported, id, data| {
+            let roster = Roster { latest: &latest, committed: &committed, reported };
+            roster.peer_state(NodeId(id), DataId(data))
         };
-        assert_eq!(judge(None, 1, 1), Voter);
-        assert_eq!(judge(None, 1, 7), OtherData);
-        assert_eq!(judge(None, 3, 3), Leaving);
-        assert_eq!(judge(None, 4, 4), Unknown, "added, but not joined yet");
-        assert_eq!(judge(None, 6, 6), Removed);
-        assert_eq!(judge(None, 0, 0), Removed, "zero is not a node ID");
-        assert_eq!(judge(None, 9, 9), Unknown);
-        assert_eq!(judge(Some(&vouched), 9, 9), Voter);
-        assert_eq!(judge(Some(&vouched), 9, 1), OtherData);
-        assert_eq!(judge(Some(&vouched), 7, 7), Removed, "by the reported membership");
+        assert_eq!(classify(None, 1, 1), Voter);
+        assert_eq!(classify(None, 1, 7), OtherData);
+        assert_eq!(classify(None, 3, 3), Leaving);
+        assert_eq!(classify(None, 4, 4), Unknown, "added, but not joined yet");
+        assert_eq!(classify(None, 6, 6), Removed);
+        assert_eq!(classify(None, 0, 0), Removed, "zero is not a node ID");
+        assert_eq!(classify(None, 9, 9), Unknown);
+        assert_eq!(classify(Some(&reported), 9, 9), Voter);
+        assert_eq!(classify(Some(&reported), 9, 1), OtherData);
+        assert_eq!(classify(Some(&reported), 7, 7), Removed, "by the reported membership");
         latest.learners.clear();
         assert_eq!(
-            Roster { latest: &latest, committed: &latest, vouched: None }
-                .standing(NodeId(4), DataId(4)),
+            Roster { latest: &latest, committed: &latest, reported: None }
+                .peer_state(NodeId(4), DataId(4)),
             Removed
         );
     }
 
     #[test]
-    fn founders_have_no_directories_yet() {
-        let founding = Membership { data: [].into(), ..Membership::of([1, 2].map(NodeId)) };
-        let roster = Roster { latest: &founding, committed: &founding, vouched: None };
-        assert_eq!(roster.standing(NodeId(1), DataId(77)), Founder);
-        assert_eq!(roster.standing(NodeId(3), DataId(77)), Unknown);
-        let founded = Membership::of([1, 2].map(NodeId));
-        let roster = Roster { vouched: Some(&founded), ..roster };
-        assert_eq!(roster.standing(NodeId(1), DataId(77)), OtherData, "bound to another ID");
-        assert_eq!(roster.standing(NodeId(1), DataId(1)), Voter);
+    fn initial_members_are_not_bound_to_directories() {
+        let bootstrap = Membership { data: [].into(), ..Membership::of([1, 2].map(NodeId)) };
+        let roster = Roster { latest: &bootstrap, committed: &bootstrap, reported: None };
+        assert_eq!(roster.peer_state(NodeId(1), DataId(77)), InitialMember);
+        assert_eq!(roster.peer_state(NodeId(3), DataId(77)), Unknown);
+        let bootstrapped = Membership::of([1, 2].map(NodeId));
+        let roster = Roster { reported: Some(&bootstrapped), ..roster };
+        assert_eq!(roster.peer_state(NodeId(1), DataId(77)), OtherData, "bound to another ID");
+        assert_eq!(roster.peer_state(NodeId(1), DataId(1)), Voter);
     }
 }

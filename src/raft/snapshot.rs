@@ -27,7 +27,7 @@ impl Raft {
         match index {
             // Only the follower can acknowledge the snapshot, so probe rather than assume a match.
             Some(index) => peer.become_probe(index.next()),
-            None => peer.pause_snapshots(self.config.heartbeat_ticks),
+            None => peer.back_off_snapshots(self.config.heartbeat_ticks),
         }
         // After a failure, the next probe waits for a heartbeat response. Retrying immediately
         // would busy-loop on a dead peer.

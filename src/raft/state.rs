@@ -57,7 +57,7 @@ impl Raft {
     /// One tick: elections, heartbeats, check-quorum, timeouts.
     pub(super) fn on_tick(&mut self) {
         self.election_elapsed = self.election_elapsed.saturating_add(1);
-        self.bound_ticks = self.bound_ticks.saturating_sub(1);
+        self.promise_ticks = self.promise_ticks.saturating_sub(1);
         self.durability.on_tick();
         match &mut self.role {
             Role::Follower(follower) => {
@@ -84,9 +84,9 @@ impl Raft {
             Event::SnapshotReceived { from, data, term, index, index_term, membership } => {
                 self.on_snapshot_received(from, data, term, index, index_term, membership);
             }
-            Event::TellCommitted => self.send_heartbeats(),
+            Event::BroadcastCommit => self.send_heartbeats(),
             Event::Transfer(to) => self.on_transfer(to),
-            Event::Vouched(members) => self.on_vouched(members),
+            Event::MembershipReported(members) => self.on_membership_reported(members),
             Event::ChangeMembers { change, contacts } => self.on_change_members(&change, contacts),
         }
     }

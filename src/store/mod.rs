@@ -162,14 +162,14 @@ impl Store {
                 ids.iter().for_each(|&id| _ = writing.end_lease(id));
                 Outcome::Done
             }
-            Command::AgeLeases { ref left_ms } => {
+            Command::CheckpointLeases { ref left_ms } => {
                 left_ms.iter().for_each(|&(id, left_ms)| self.leases.age(id, left_ms));
                 Outcome::Done
             }
             Command::RenewLease { id } => self.leases.renew(id),
             Command::OpenSession => Outcome::SessionOpened(self.sessions.open(index.0, owner)),
             Command::CloseSession(id) => self.sessions.close(id, owner),
-            Command::Write { session, seq, answered_below, ref op } => {
+            Command::Write { session, seq, acked_below: answered_below, ref op } => {
                 let number = Numbered { owner, session, seq, answered_below };
                 match self.sessions.begin(index.0, number) {
                     Ok(pending) => {
@@ -180,7 +180,7 @@ impl Store {
                     Err(outcome) => outcome,
                 }
             }
-            Command::WriteOnce { id, born, ref op } => {
+            Command::WriteOnce { id, since_index: born, ref op } => {
                 self.once.begin(owner, id, born).unwrap_or_else(|| {
                     let outcome = writing.apply(op);
                     let time_ms = self.sessions.time_ms();
@@ -203,7 +203,7 @@ impl Store {
             | Command::Compact { .. }
             | Command::RaiseLevel { .. }
             | Command::ExpireLeases { .. }
-            | Command::AgeLeases { .. }
+            | Command::CheckpointLeases { .. }
             | Command::RenewLease { .. }
             | Command::OpenSession
             | Command::CloseSession(_) => None,

@@ -96,7 +96,7 @@ impl World {
     fn transact(&mut self, txn: Txn<'_>) {
         self.seq += 1;
         let (session, seq) = (self.session, self.seq);
-        let command = Command::Write { session, seq, answered_below: seq, op: Op::Transact(txn) };
+        let command = Command::Write { session, seq, acked_below: seq, op: Op::Transact(txn) };
         let index = self.store.applied_index().next();
         let outcome = self.store.apply(index, Principal(1), &command);
         assert!(matches!(outcome, Outcome::Transacted { .. }), "{outcome:?}");

@@ -12,8 +12,8 @@ use quicraft::proto;
 use quicraft::proto::client::Status;
 use quicraft::proto::command::{Command, Level, Outcome, Principal, SessionId};
 use quicraft::proto::level::Levels;
-use quicraft::proto::peer::Want;
-use quicraft::raft::{Body, Config, DataId, Founding, Index, Message, NodeId, ReadId, RoleKind};
+use quicraft::proto::peer::FetchEntries;
+use quicraft::raft::{Body, Bootstrap, Config, DataId, Index, Message, NodeId, ReadId, RoleKind};
 use quicraft::store;
 use quicraft::wal::{self, Batch, Writer};
 
@@ -62,8 +62,8 @@ pub(crate) const CLUSTER: [u8; 16] = *b"cluster of tests";
 pub(crate) const STORE: store::Options = store::Options::new(256 << 20, 7);
 
 /// The bootstrap configuration of a cluster of `size` nodes.
-pub(crate) fn founding(size: usize) -> Founding {
-    Founding::of((1..=size as u64).map(|id| (NodeId(id), format!("n{id}"))))
+pub(crate) fn founding(size: usize) -> Bootstrap {
+    Bootstrap::of((1..=size as u64).map(|id| (NodeId(id), format!("n{id}"))))
 }
 
 impl Cluster {
@@ -169,7 +169,7 @@ impl Cluster {
     }
 
     /// The entries that a node would supply to repair a peer's WAL.
-    pub(crate) fn fetch(&self, node: usize, want: &Want) -> Option<Batch> {
+    pub(crate) fn fetch(&self, node: usize, want: &FetchEntries) -> Option<Batch> {
         let (node, _) = self.cells[node].running.as_ref().expect("the node is running");
         node.fetch(want)
     }

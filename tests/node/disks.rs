@@ -138,12 +138,12 @@ fn a_disk_that_the_log_has_filled_gets_room_when_keys_are_deleted() {
             let leader = cluster.elect();
             let key = format!("key{seq}");
             let op = Op::Delete { key: key.as_bytes() };
-            cluster.write(leader, &Command::Write { session, seq: seq + 1, answered_below: 0, op });
+            cluster.write(leader, &Command::Write { session, seq: seq + 1, acked_below: 0, op });
         }
         let leader = cluster.elect();
         let op = Op::Compact { revision: cluster.status(leader).revision };
         let seq = count + 1;
-        cluster.write(leader, &Command::Write { session, seq, answered_below: 0, op });
+        cluster.write(leader, &Command::Write { session, seq, acked_below: 0, op });
         // The backoff after a failed snapshot may be up to a minute.
         for _ in 0..100 {
             cluster.idle();
@@ -248,8 +248,7 @@ fn a_disk_that_is_full_of_old_values_gets_room_by_itself() {
             0 => Op::Compact { revision: cluster.status(leader).revision },
             _ => Op::Put { key: b"key", value: value.as_bytes() },
         };
-        let asked =
-            cluster.ask_write(leader, &Command::Write { session, seq, answered_below: 0, op });
+        let asked = cluster.ask_write(leader, &Command::Write { session, seq, acked_below: 0, op });
         if cluster.wait(leader, asked) == Answer::Refused(Refusal::NoSpace) {
             refused += 1;
             cluster.idle();

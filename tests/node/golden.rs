@@ -20,7 +20,7 @@ use crate::{append, put};
 const SESSION: SessionId = SessionId(4);
 const LAST: u64 = 62;
 const ONCE: Command<'_> =
-    Command::WriteOnce { id: 77, born: 4, op: Op::Put { key: b"once", value: b"1" } };
+    Command::WriteOnce { id: 77, since_index: 4, op: Op::Put { key: b"once", value: b"1" } };
 
 fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data-v1")
@@ -94,7 +94,7 @@ fn a_data_directory_of_the_first_version_is_gone_on_with() {
     assert!(node.applied().0 > Index(0), "the snapshot is not used");
     let members = node.core().roster().latest.clone();
     assert_eq!(members.voters.into_iter().collect::<Vec<_>>(), [NodeId(1)]);
-    assert_eq!(members.founding.members[&NodeId(1)], "n1");
+    assert_eq!(members.bootstrap.members[&NodeId(1)], "n1");
     assert_eq!(members.contacts[&NodeId(2)].client_address, "db2.example:7301");
     assert!(members.learners.contains_key(&NodeId(2)) && members.data.contains_key(&NodeId(1)));
 

@@ -16,7 +16,7 @@ const TTL_S: u64 = 30;
 impl Cluster {
     fn once(&mut self, node: usize, op: Op<'_>) -> Outcome {
         let born = self.status(node).applied_index;
-        self.write(node, &Command::WriteOnce { id: born, born, op })
+        self.write(node, &Command::WriteOnce { id: born, since_index: born, op })
     }
 
     /// Grants a lease and attaches a key to it.
@@ -119,7 +119,7 @@ fn requests_about_leases_that_make_no_sense_are_refused() {
     let session = SessionId(77);
     for (id, ttl_s) in [(LeaseId(0), 5), (ID, u64::MAX)] {
         let op = Op::GrantLease { id, ttl_s };
-        let ask = cluster.ask_write(0, &Command::Write { session, seq: 1, answered_below: 1, op });
+        let ask = cluster.ask_write(0, &Command::Write { session, seq: 1, acked_below: 1, op });
         assert!(matches!(cluster.wait(0, ask), Answer::Refused(Refusal::Invalid { .. })));
     }
     let ask = cluster.ask_alive(0);
@@ -150,7 +150,7 @@ fn a_transaction_does_not_visit_the_same_keys_hundreds_of_times() {
         Op::Transact(Txn { steps })
     };
     let session = cluster.open_session(0);
-    let command = Command::Write { session, seq: 1, answered_below: 1, op: runs(6) };
+    let command = Command::Write { session, seq: 1, acked_below: 1, op: runs(6) };
     let ask = cluster.ask_write(0, &command);
     assert!(matches!(cluster.wait(0, ask), Answer::Refused(Refusal::Invalid { .. })));
     assert_eq!(cluster.status(0).keys, 2000);

@@ -16,17 +16,17 @@ use answers::Answer;
 use cluster::Cluster;
 use quicraft::proto::client::{Refusal, Status};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
-use quicraft::proto::peer::Want;
+use quicraft::proto::peer::FetchEntries;
 use quicraft::raft::{Index, Term};
 
 fn put<'a>(session: SessionId, seq: u64, key: &'a str, value: &'a str) -> Command<'a> {
     let op = Op::Put { key: key.as_bytes(), value: value.as_bytes() };
-    Command::Write { session, seq, answered_below: 0, op }
+    Command::Write { session, seq, acked_below: 0, op }
 }
 
 fn append<'a>(session: SessionId, seq: u64, key: &'a str, value: &'a str) -> Command<'a> {
     let op = Op::Append { key: key.as_bytes(), value: value.as_bytes() };
-    Command::Write { session, seq, answered_below: 0, op }
+    Command::Write { session, seq, acked_below: 0, op }
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     let all = taken.iter().filter(|&&taken| taken).count();
     assert!((110..128).contains(&all), "{all} MiB were accepted");
     let delete = Op::Delete { key: b"k" };
-    let delete = Command::Write { session, seq: 401, answered_below: 1, op: delete };
+    let delete = Command::Write { session, seq: 401, acked_below: 1, op: delete };
     assert!(matches!(cluster.write(0, &delete), Outcome::Written { existed: true, .. }));
 }
 
@@ -301,7 +301,7 @@ fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
         let before = cluster.status(0).store_bytes;
         let (key, value) = (format!("key{}", seq % 100), value_of(seq));
         let op = Op::Put { key: key.as_bytes(), value: value.as_bytes() };
-        let command = Command::Write { session, seq, answered_below: seq, op };
+        let command = Command::Write { session, seq, acked_below: seq, op };
         assert!(matches!(cluster.write(0, &command), Outcome::Written { .. }));
         cluster.status(0).store_bytes < before
     };
@@ -362,12 +362,12 @@ fn entries_are_fetched_by_an_anchor_that_both_logs_have() {
     }
     let last = cluster.status(leader).last_log_index;
     let term = cluster.status(leader).term;
-    let want = |first, end, at: (u64, u64)| Want {
+    let want = |first, end, at: (u64, u64)| FetchEntries {
         first: Index(first),
         last: Index(end),
         anchor: (Index(at.0), Term(at.1)),
     };
-    let fetch = |want: Want| cluster.fetch(leader, &want);
+    let fetch = |want: FetchEntries| cluster.fetch(leader, &want);
     let found = fetch(want(last - 3, last - 1, (last, term))).unwrap();
     assert_eq!((found.first_index(), found.last_index()), (Index(last - 3), Index(last - 1)));
     for bad in [

@@ -19,7 +19,7 @@ fn a_node_stops_before_a_command_that_it_does_not_know() {
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     let op = Op::Put { key: b"key", value: b"value" };
-    cluster.write(leader, &Command::Write { session, seq: 1, answered_below: 1, op });
+    cluster.write(leader, &Command::Write { session, seq: 1, acked_below: 1, op });
     cluster.crash(leader);
     let unknown = append_unknown(&cluster);
     for _ in 0..2 {
@@ -62,7 +62,7 @@ fn needed(command: &Command<'_>) -> Level {
 }
 
 fn once(id: u64) -> Command<'static> {
-    Command::WriteOnce { id, born: 0, op: Op::Put { key: b"key", value: b"value" } }
+    Command::WriteOnce { id, since_index: 0, op: Op::Put { key: b"key", value: b"value" } }
 }
 
 impl Cluster {
@@ -164,7 +164,7 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
     let session = cluster.open_session(leader);
     for seq in 1..50 {
         let op = Op::Put { key: b"key", value: b"value" };
-        cluster.write(leader, &Command::Write { session, seq, answered_below: seq, op });
+        cluster.write(leader, &Command::Write { session, seq, acked_below: seq, op });
     }
     cluster.expect_equal_states();
     let leader = cluster.restart_as(&[NEW; 3]);
@@ -191,7 +191,7 @@ fn an_older_node_does_not_take_in_a_snapshot_of_a_higher_level() {
     let session = cluster.open_session(leader);
     for seq in 1..50 {
         let op = Op::Put { key: b"key", value: &[7; 4000] };
-        cluster.write(leader, &Command::Write { session, seq, answered_below: seq, op });
+        cluster.write(leader, &Command::Write { session, seq, acked_below: seq, op });
     }
     // The node has no log, and the next leader has no progress for it, so it gets the snapshot.
     cluster.levels[behind] = OLD;

@@ -23,7 +23,7 @@ fn snapshot() -> (Dir, PathBuf) {
     let mut store = Store::new(Options::new(1 << 20, 1)).unwrap();
     store.apply(Index(1), Principal(1), &Command::OpenSession);
     let op = Op::Put { key: b"key", value: b"value" };
-    let command = Command::Write { session: SessionId(1), seq: 1, answered_below: 1, op };
+    let command = Command::Write { session: SessionId(1), seq: 1, acked_below: 1, op };
     store.apply(Index(2), Principal(1), &command);
     let meta =
         SnapshotMeta { cluster: [9; 16], index: Index(2), term: Term(5), membership: vec![0] };

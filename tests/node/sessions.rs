@@ -14,7 +14,7 @@ use crate::cluster::Cluster;
 const DAY_MS: i64 = 24 * 3_600_000;
 
 fn delete(session: SessionId, seq: u64) -> Command<'static> {
-    Command::Write { session, seq, answered_below: seq, op: Op::Delete { key: b"k" } }
+    Command::Write { session, seq, acked_below: seq, op: Op::Delete { key: b"k" } }
 }
 
 impl Cluster {
@@ -203,7 +203,7 @@ fn a_leader_counts_on_from_the_snapshot_that_it_got() {
         for _ in 0..300 {
             seq += 1;
             let op = Op::Put { key: b"k", value: &value };
-            cluster.write(first, &Command::Write { session, seq, answered_below: seq, op });
+            cluster.write(first, &Command::Write { session, seq, acked_below: seq, op });
         }
         cluster.start(late);
         cluster.expect_equal_states();
@@ -236,7 +236,7 @@ fn unanswered_outcomes_take_room_of_the_store() {
     // Deleting a missing key needs memory only for the retained outcome.
     for seq in 1..=200 {
         let op = Op::Delete { key: b"k" };
-        cluster.write(0, &Command::Write { session, seq, answered_below: 1, op });
+        cluster.write(0, &Command::Write { session, seq, acked_below: 1, op });
     }
     let full = cluster.status(0).store_bytes;
     assert!(full >= opened + 200 * 24, "{opened} and then {full} bytes");

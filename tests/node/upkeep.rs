@@ -11,7 +11,7 @@ use crate::snapshots::Lost;
 
 /// A sessionless write, which leaves no state behind after one minute.
 fn once(id: u64, op: Op<'_>) -> Command<'_> {
-    Command::WriteOnce { id, born: u64::MAX >> 1, op }
+    Command::WriteOnce { id, since_index: u64::MAX >> 1, op }
 }
 
 impl Cluster {
@@ -35,7 +35,7 @@ impl Cluster {
             *seq += 1;
             let name = format!("fill/{key:06}");
             let op = Op::Put { key: name.as_bytes(), value: &value };
-            let put = Command::Write { session, seq: *seq, answered_below: *seq, op };
+            let put = Command::Write { session, seq: *seq, acked_below: *seq, op };
             let asked = self.ask_write(leader, &put);
             match self.wait(leader, asked) {
                 Answer::Outcome(Outcome::Written { .. }) => {}
@@ -53,7 +53,7 @@ impl Cluster {
         for seconds in 0..7200 {
             *seq += 1;
             let op = Op::Put { key: b"new", value: b"1" };
-            let put = Command::Write { session, seq: *seq, answered_below: *seq, op };
+            let put = Command::Write { session, seq: *seq, acked_below: *seq, op };
             let asked = self.ask_write(leader, &put);
             match self.wait(leader, asked) {
                 Answer::Outcome(Outcome::Written { .. }) => return seconds,
@@ -78,7 +78,7 @@ fn a_full_store_takes_writes_soon_after_keys_were_removed() {
             seq += 1;
             let name = format!("fill/{key:06}");
             let op = Op::Delete { key: name.as_bytes() };
-            let delete = Command::Write { session, seq, answered_below: seq, op };
+            let delete = Command::Write { session, seq, acked_below: seq, op };
             cluster.write(leader, &delete);
         }
         let seconds = cluster.seconds_until_room(leader, session, &mut seq);
@@ -93,7 +93,7 @@ fn the_memory_of_ended_history_goes_back_without_further_writes() {
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     let write = |cluster: &mut Cluster, seq, op| {
-        cluster.write(leader, &Command::Write { session, seq, answered_below: seq, op });
+        cluster.write(leader, &Command::Write { session, seq, acked_below: seq, op });
     };
     for seq in 1..=600 {
         write(&mut cluster, seq, Op::Put { key: b"hot", value: &[7; 10_000] });
@@ -117,7 +117,7 @@ fn a_full_store_of_live_keys_says_so_and_keeps_its_history() {
     cluster.seconds_pass(30);
     assert_eq!(cluster.status(leader).oldest_revision, before.oldest_revision);
     let op = Op::Put { key: b"new", value: b"1" };
-    let put = Command::Write { session, seq: seq + 1, answered_below: 1, op };
+    let put = Command::Write { session, seq: seq + 1, acked_below: 1, op };
     let asked = cluster.ask_write(leader, &put);
     assert_eq!(cluster.wait(leader, asked), Answer::Refused(Refusal::NoSpace));
 }
@@ -154,7 +154,7 @@ fn a_failed_compaction_of_a_full_store_is_tried_again() {
         seq += 1;
         let name = format!("fill/{key:06}");
         let op = Op::Delete { key: name.as_bytes() };
-        cluster.write(leader, &Command::Write { session, seq, answered_below: seq, op });
+        cluster.write(leader, &Command::Write { session, seq, acked_below: seq, op });
     }
     cluster.seconds_pass(5);
     cluster.lost = Lost::Nothing;

@@ -23,7 +23,7 @@ fn falsify(cluster: &Cluster, node: usize) {
             let next = store.applied_index().next();
             let command = match next.0 {
                 1 => Command::OpenSession,
-                seq => Command::Write { session: SessionId(1), seq, answered_below: seq, op },
+                seq => Command::Write { session: SessionId(1), seq, acked_below: seq, op },
             };
             store.apply(next, Principal(1), &command);
         }

@@ -73,7 +73,7 @@ async fn a_member_that_announces_less_than_the_cluster_has_is_refused() {
         data,
         to: NodeId(1),
         to_data: None,
-        founding: None,
+        bootstrap: None,
         peer_address: cluster.peer_endpoint(1),
         client_address: cluster.endpoint(1),
         level: Level(0),

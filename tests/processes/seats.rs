@@ -153,7 +153,7 @@ async fn pretend(cluster: &Cluster, i: usize, name: &str, (from, data): (u64, u6
         data: DataId(data),
         to: NodeId(i as u64 + 1),
         to_data: None,
-        founding: None,
+        bootstrap: None,
         peer_address: "203.0.113.1:1".to_owned(),
         client_address: "203.0.113.1:2".to_owned(),
         level: Level::FIRST,

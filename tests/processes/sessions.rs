@@ -77,7 +77,7 @@ fn theft(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'static>> {
         let writes = (1 + round * 4..6 + round * 4).map(move |seq| Command::Write {
             session,
             seq,
-            answered_below: if seq % 2 == 0 { seq } else { u64::MAX },
+            acked_below: if seq % 2 == 0 { seq } else { u64::MAX },
             op: op.clone(),
         });
         writes.chain([Command::CloseSession(session)])
@@ -147,7 +147,7 @@ async fn sessions_without_end_end_none_of_another() {
     assert_eq!(&client.get("log").await.unwrap().unwrap().bytes[..], b"0;1;");
     // The flooding client's own oldest session has been evicted.
     let op = Op::Put { key: b"k", value: b"v" };
-    let write = Command::Write { session: oldest.unwrap(), seq: 1, answered_below: 1, op };
+    let write = Command::Write { session: oldest.unwrap(), seq: 1, acked_below: 1, op };
     let outcomes = ask(&connection, FrameKind::WriteAnywhere, &[write]).await;
     assert_eq!(outcomes, [Outcome::SessionUnknown]);
     cluster.converge().await;

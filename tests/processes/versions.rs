@@ -40,7 +40,7 @@ fn node_greeting(versions: Versions) -> Vec<u8> {
         data: DataId(3),
         to: NodeId(0),
         to_data: None,
-        founding: None,
+        bootstrap: None,
         peer_address: String::new(),
         client_address: String::new(),
         level: Level::FIRST,
@@ -63,7 +63,7 @@ async fn greet_as_node(connection: &Connection, versions: Versions, then: &[u8])
 async fn refusal(connection: &Connection) {
     let closed = timeout(Duration::from_secs(5), connection.closed()).await.unwrap();
     let ConnectionError::ApplicationClosed(closed) = closed else { panic!("{closed}") };
-    assert_eq!(closed.error_code, Closing::OtherVersions.into());
+    assert_eq!(closed.error_code, Closing::VersionMismatch.into());
     assert_eq!(Versions::at_start_of(&closed.reason), Ok(VERSIONS));
 }
 
@@ -83,7 +83,7 @@ async fn a_greeting_of_a_later_version_is_understood_if_both_have_one_in_common(
 
     let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
     greet_as_node(&node, BOTH, &[]).await;
-    let answers = say(&node, &frame(FrameKind::AskMembers, &[])).await;
+    let answers = say(&node, &frame(FrameKind::GetMembers, &[])).await;
     let members: MembershipAt = decode(&answers[0].body, "members").unwrap();
     assert!(members.membership.name_of(NodeId(1)) == Some("n1"));
 }
@@ -128,7 +128,7 @@ fn refuse_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
                 // Ignore an abandoned handshake: the other side will retry.
                 let Ok((connection, _)) = quic::accept(incoming).await else { return };
                 let reason = [NEWER.to_bytes(), b" and more".to_vec()].concat();
-                connection.close(Closing::OtherVersions.into(), &reason);
+                connection.close(Closing::VersionMismatch.into(), &reason);
             });
         }
     };

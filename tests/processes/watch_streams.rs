@@ -41,7 +41,7 @@ impl Watching {
         let mut watching = Watching::open(connection, watch).await;
         let first = watching.next().await.unwrap();
         match decode(&first.body, "reply").unwrap() {
-            Reply::WatchBegins { from } => (watching, from),
+            Reply::WatchStart { from } => (watching, from),
             other => panic!("{other:?}"),
         }
     }
@@ -73,7 +73,8 @@ impl Watching {
         let mut lines = String::new();
         loop {
             let frame = self.next().await.expect("the watch ended early");
-            let Reply::Changes { until, goes_on, changes } = decode(&frame.body, "reply").unwrap()
+            let Reply::Changes { until, fragment: goes_on, changes } =
+                decode(&frame.body, "reply").unwrap()
             else {
                 panic!("{frame:?}")
             };
@@ -187,7 +188,7 @@ async fn ten_thousand_watches_on_one_connection_hear_each_their_own_key() {
     }
     for watching in &mut watches {
         let begins = watching.next().await.unwrap();
-        assert!(matches!(decode(&begins.body, "reply"), Ok(Reply::WatchBegins { from: 1 })));
+        assert!(matches!(decode(&begins.body, "reply"), Ok(Reply::WatchStart { from: 1 })));
     }
     assert_eq!(client.status(1).await.unwrap().watches, 10_000);
     for number in [0_u32, 77, 9_999] {

@@ -52,7 +52,7 @@ impl Checks {
         }
         self.commitment(id, up, down);
         self.read_freshness(effects);
-        assert!(effects.contradictions.is_empty(), "a correct peer conflicts with a commit");
+        assert!(effects.conflicts.is_empty(), "a correct peer conflicts with a commit");
         let (log, raft) = (&node.log, &node.raft);
         assert_eq!(
             log.last_index().max(log.snapshot.0),

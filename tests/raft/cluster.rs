@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quicraft::raft::{Config, DataId, Event, Founding, Index, Membership, Message, NodeId};
+use quicraft::raft::{Bootstrap, Config, DataId, Event, Index, Membership, Message, NodeId};
 
 use crate::node::{Disk, Node};
 use crate::trace;
@@ -45,7 +45,7 @@ impl Cluster {
         self.starts += 1;
         let config = Config { data, ..self.config_of(id) };
         let members = self.voters.iter().map(|&id| (id, crate::trace::name(id)));
-        let membership = Membership::founded_with(Founding::of(members));
+        let membership = Membership::initial(Bootstrap::of(members));
         let disk = Disk { membership, ..Disk::new(&self.voters) };
         self.nodes.insert(id, Node::new(config, disk));
     }
@@ -92,7 +92,7 @@ impl Cluster {
         let others = self.nodes.iter().filter(|(other, _)| **other != id);
         let known = others.map(|(_, node)| node.raft.membership_at(node.raft.last_index()).clone());
         let newest = known.max_by_key(|at| at.index).expect("another node is up");
-        self.step(id, Event::Vouched(newest));
+        self.step(id, Event::MembershipReported(newest));
     }
 
     pub(crate) fn node(&mut self, id: NodeId) -> &mut Node {
@@ -128,7 +128,7 @@ impl Cluster {
             let is_cut = self.cuts.contains(&(message.from, message.to));
             self.out.push_str(if is_cut { " (lost)\n" } else { "\n" });
             if !is_cut {
-                self.wires.push_back(message.promised(promise_ms));
+                self.wires.push_back(message.with_promise(promise_ms));
             }
         }
     }

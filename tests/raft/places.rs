@@ -32,7 +32,7 @@ fn ask(cluster: &mut Cluster, owner: NodeId) -> String {
     };
     let contacts = (1..=3).map(|id| (NodeId(id), contact(NodeId(id), &format!("n{id}")))).collect();
     let (contact, data) = (contact(owner, "copy"), DataId(8));
-    let change = Change::Add { contact, data, stays: false, rejoins: true };
+    let change = Change::Add { contact, data, manual: false, rejoins: true };
     cluster.take_trace();
     cluster.step(N1, Event::ChangeMembers { change, contacts });
     let trace = cluster.take_trace();

@@ -196,7 +196,7 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
             cluster.step(to.0, event);
         }
         Command::Forge { .. } => forge(cluster, command),
-        Command::TellCommitted { node } => cluster.step(node.0, Event::TellCommitted),
+        Command::TellCommitted { node } => cluster.step(node.0, Event::BroadcastCommit),
         Command::Transfer { node } => cluster.step(node.0, Event::Transfer(None)),
         Command::Add { node, name, stays, rejoins, data } => {
             let number = || name.trim_start_matches('n').parse().expect("names are n and a number");
@@ -207,7 +207,7 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
                 client_address: format!("{name}.{}:2", data.0),
             };
             let (stays, rejoins) = (*stays, *rejoins);
-            change(cluster, *node, Change::Add { contact, data, stays, rejoins });
+            change(cluster, *node, Change::Add { contact, data, manual: stays, rejoins });
         }
         Command::Promote { node, member } => change(cluster, *node, Change::Promote(member.0)),
         Command::Remove { node, member } => change(cluster, *node, Change::Remove(member.0)),

@@ -86,7 +86,7 @@ pub(crate) fn effects(out: &mut String, id: NodeId, effects: &Effects) {
     if effects.install_snapshot {
         line(out, id, "installs the snapshot");
     }
-    for (peer, index) in &effects.contradictions {
+    for (peer, index) in &effects.conflicts {
         line(out, id, &format!("is contradicted by {} at {index}", name(*peer)));
     }
 }
@@ -111,7 +111,7 @@ pub(crate) fn members(membership: &Membership) -> String {
         let learners = list(&mut membership.learners.keys());
         text.push_str(&format!(" ({learners})"));
     }
-    if membership.is_founding() {
+    if membership.is_bootstrapping() {
         text.push_str(" to be founded");
     }
     let others = membership.data.iter().filter(|(id, data)| id.0 != data.0);

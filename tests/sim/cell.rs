@@ -8,7 +8,7 @@ use quicraft::disk::{Disk, Fate, MemDisk};
 use quicraft::node::{self, Input, OpenOptions, Opening, Promise, Repair, Settings};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
-use quicraft::raft::{Config, Contact, DataId, Founding, NodeId, TICK_MS};
+use quicraft::raft::{Bootstrap, Config, Contact, DataId, NodeId, TICK_MS};
 use quicraft::store::{self, snapshot};
 use quicraft::wal;
 
@@ -68,7 +68,7 @@ pub(crate) struct Cell {
     /// Whether the node was bootstrapped with different initial members than its peers.
     pub(crate) is_odd: bool,
     /// The differing initial members of a misconfigured node.
-    pub(crate) other_founding: Option<Founding>,
+    pub(crate) other_founding: Option<Bootstrap>,
     /// The feature levels of the Quicraft version that the node runs.
     pub(crate) levels: Levels,
     pub(crate) tuning: Tuning,
@@ -116,7 +116,7 @@ impl Cell {
     }
 
     /// Initializes the data directory with the given initial members.
-    pub(crate) fn init_as(&self, options: &Options, founding: Founding) -> Result<(), String> {
+    pub(crate) fn init_as(&self, options: &Options, founding: Bootstrap) -> Result<(), String> {
         node::init(&self.open_options(options), founding).map_err(|error| error.to_string())
     }
 
@@ -359,8 +359,8 @@ fn ticks_left(promise: Promise, coverage: &mut Coverage) -> Option<(u64, Promise
 }
 
 /// The initial members of the cluster.
-pub(crate) fn founding(options: &Options) -> Founding {
-    Founding::of((1..=options.nodes as u64).map(|id| (NodeId(id), format!("n{id}"))))
+pub(crate) fn founding(options: &Options) -> Bootstrap {
+    Bootstrap::of((1..=options.nodes as u64).map(|id| (NodeId(id), format!("n{id}"))))
 }
 
 /// The addresses in every node's configuration.

@@ -142,11 +142,11 @@ impl Client {
             }
             Some(What::Write { session, seq: 0, op }) => {
                 let (id, born, op) = (*session, self.born, op.op());
-                encoded(number, &Command::WriteOnce { id, born, op })
+                encoded(number, &Command::WriteOnce { id, since_index: born, op })
             }
             Some(What::Write { session, seq, op }) => {
                 let (session, seq, op) = (SessionId(*session), *seq, op.op());
-                encoded(number, &Command::Write { session, seq, answered_below: seq, op })
+                encoded(number, &Command::Write { session, seq, acked_below: seq, op })
             }
         }
     }

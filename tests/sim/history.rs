@@ -40,7 +40,7 @@ impl Encoded {
     pub(crate) fn is_new(&self) -> bool {
         match self.op() {
             Op::RevokeUnused { .. } | Op::Users(_) => true,
-            Op::Transact(txn) => txn.makes_leases(),
+            Op::Transact(txn) => txn.creates_leases(),
             _ => false,
         }
     }

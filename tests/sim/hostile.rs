@@ -46,7 +46,7 @@ impl World {
                 let seqs = first..first + count;
                 let floor = *self.rng.pick(&[0, first, first + count, u64::MAX]);
                 let write =
-                    |seq| Command::Write { session, seq, answered_below: floor, op: op.clone() };
+                    |seq| Command::Write { session, seq, acked_below: floor, op: op.clone() };
                 seqs.map(|seq| encoded(number, &write(seq))).collect()
             }
         }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
-use quicraft::proto::limits::ONCE_KEPT_MS;
+use quicraft::proto::limits::ONCE_RETENTION_MS;
 
 use crate::coverage::Coverage;
 use crate::state::{Committed, State};
@@ -56,9 +56,10 @@ impl Model {
                     self.state.end_lease(by, *id);
                 }
             }
-            Command::RaiseLevel { .. } | Command::AgeLeases { .. } | Command::RenewLease { .. } => {
-            }
-            Command::WriteOnce { id, born, op } => {
+            Command::RaiseLevel { .. }
+            | Command::CheckpointLeases { .. }
+            | Command::RenewLease { .. } => {}
+            Command::WriteOnce { id, since_index: born, op } => {
                 if self.once.contains_key(id) {
                     coverage.count("once: retried write applied once");
                     return;
@@ -85,7 +86,7 @@ impl Model {
             Command::CloseSession(session) => {
                 self.sessions.remove(&session.0);
             }
-            Command::Write { session, seq, answered_below, op } => {
+            Command::Write { session, seq, acked_below: answered_below, op } => {
                 let Some(applied) = self.sessions.get(&session.0) else { return };
                 let floor = self.floors.entry(session.0).or_insert(1);
                 *floor = (*floor).max(*answered_below);
@@ -124,7 +125,7 @@ impl Model {
             if *time_ms == 0 {
                 *time_ms = now_ms;
             }
-            if self.time_ms - *time_ms >= ONCE_KEPT_MS {
+            if self.time_ms - *time_ms >= ONCE_RETENTION_MS {
                 self.horizon = self.horizon.max(*index);
             }
         }

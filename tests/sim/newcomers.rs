@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::limits::INVITATION_MS;
-use quicraft::proto::users::{Invitation, Newcomer, UsersOp};
+use quicraft::proto::users::{Invitation, Joiner, UsersOp};
 
 use crate::coverage::Coverage;
 use crate::history::{Told, What};
@@ -22,7 +22,7 @@ pub(crate) struct Machine {
     /// The machine's key, which survives its restarts.
     key: [u8; 32],
     /// The successful enrollments: each join token, and the identity that redeemed it.
-    let_in: Vec<([u8; 32], Newcomer)>,
+    let_in: Vec<([u8; 32], Joiner)>,
 }
 
 impl Machine {
@@ -45,11 +45,7 @@ impl Machine {
             }
             _ => {
                 let name = format!("n{}", 1 + rng.below(NAMES));
-                UsersOp::Admit {
-                    digest,
-                    newcomer: Box::new(Newcomer { key: self.key, name }),
-                    now_ms,
-                }
+                UsersOp::Admit { digest, joiner: Box::new(Joiner { key: self.key, name }), now_ms }
             }
         };
         Wish::write(&Op::Users(op))
@@ -59,7 +55,7 @@ impl Machine {
         let (What::Write { op, .. }, Told::Done { outcome, .. }) = (heard.what, heard.told) else {
             return;
         };
-        if let Op::Users(UsersOp::Admit { digest, newcomer, .. }) = op.op() {
+        if let Op::Users(UsersOp::Admit { digest, joiner: newcomer, .. }) = op.op() {
             match outcome {
                 Outcome::Done => {
                     coverage.count("joiner: admitted");

@@ -1,7 +1,7 @@
 //! Repair of corrupt WALs and snapshots from peers, over the simulated network.
 
 use quicraft::node::{Outcome, Wanted};
-use quicraft::proto::peer::{FetchedKeys, Want, WantKeys};
+use quicraft::proto::peer::{FetchEntries, FetchKeys, FetchedKeys};
 use quicraft::raft::NodeId;
 
 use crate::event::Event;
@@ -55,7 +55,7 @@ impl World {
         !is_cut && self.cells[other].paused_until <= self.now && !self.cells[other].is_odd
     }
 
-    fn fetch_entries(&mut self, at: usize, to: NodeId, want: Want) {
+    fn fetch_entries(&mut self, at: usize, to: NodeId, want: FetchEntries) {
         let other = &self.cells[to.0 as usize - 1];
         let answer = match (&other.running, &other.repair) {
             (Some(running), _) => running.node.fetch(&want),
@@ -70,13 +70,17 @@ impl World {
     }
 
     /// Streams keys from a peer to a node under repair. The stream may break at any message.
-    fn fetch_keys(&mut self, at: usize, to: NodeId, want: &WantKeys) {
+    fn fetch_keys(&mut self, at: usize, to: NodeId, want: &FetchKeys) {
         let Some(other) = &self.cells[to.0 as usize - 1].running else { return };
         let reader = other.node.ticket().reader;
         let repair = self.cells[at].repair.as_mut().expect("a repair is in progress");
         reader.export(want, |keys| {
             let is_taken = repair.answered_keys(to, keys);
-            assert!(is_taken || *keys == FetchedKeys::Lack, "n{} rejects the keys of {to}", at + 1);
+            assert!(
+                is_taken || *keys == FetchedKeys::Unavailable,
+                "n{} rejects the keys of {to}",
+                at + 1
+            );
             !self.rng.permille(100)
         });
     }

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use quicraft::disk::MemDisk;
 use quicraft::node::{Input, Output};
 use quicraft::raft::{
-    Body, DataId, Founding, Index, MembershipAt, Message, NodeId, ReadId, RoleKind, Standing, Term,
+    Body, Bootstrap, DataId, Index, MembershipAt, Message, NodeId, PeerState, ReadId, RoleKind,
+    Term,
 };
 
 use crate::alone::Known;
@@ -59,7 +60,7 @@ impl World {
         let own = node as u64 + 1;
         let other = 1 + self.rng.below(self.options.nodes as u64);
         let ids = [own, other, own % self.options.nodes as u64 + 1];
-        let founding = Founding::of(ids.map(|id| (NodeId(id), format!("n{id}"))));
+        let founding = Bootstrap::of(ids.map(|id| (NodeId(id), format!("n{id}"))));
         let cell = &mut self.cells[node];
         if founding.members.len() == self.options.nodes {
             // The random list happens to be the correct one.
@@ -96,7 +97,7 @@ impl World {
     /// Stops a node whose log says that its member ID is bound to another data directory.
     pub(crate) fn stop_unseated(&mut self, at: usize) {
         let running = self.cells[at].running.as_ref();
-        if running.is_some_and(|running| running.node.core().is_unseated()) {
+        if running.is_some_and(|running| running.node.core().is_superseded()) {
             self.unseat(at);
         }
     }
@@ -199,7 +200,7 @@ impl World {
         let picture = |node: &quicraft::node::Node| {
             let core = node.core();
             let place = (core.hard_state(), core.role(), core.leader(), core.last_index());
-            (place, node.members_version(), core.heir())
+            (place, node.members_version(), core.transferee())
         };
         let before = picture(&running.node);
         let mut forged = Output::default();
@@ -238,15 +239,18 @@ impl World {
         let jump = *self.rng.pick(&[0, 1, 1, 3]);
         let core = self.cells[node].running.as_ref()?.node.core();
         let term = Term(core.hard_state().term.0 + jump);
-        let standing = core.roster().standing(id, data);
-        if core.membership().is_founding() || id == core.id() {
+        let standing = core.roster().peer_state(id, data);
+        if core.membership().is_bootstrapping() || id == core.id() {
             return None;
         }
         match standing {
-            Standing::Unknown => self.coverage.count("forged: unknown peer"),
-            Standing::Removed => self.coverage.count("forged: removed member"),
-            Standing::OtherData => self.coverage.count("forged: clone of a member"),
-            Standing::Voter | Standing::Learner | Standing::Leaving | Standing::Founder => {
+            PeerState::Unknown => self.coverage.count("forged: unknown peer"),
+            PeerState::Removed => self.coverage.count("forged: removed member"),
+            PeerState::OtherData => self.coverage.count("forged: clone of a member"),
+            PeerState::Voter
+            | PeerState::Learner
+            | PeerState::Leaving
+            | PeerState::InitialMember => {
                 return None;
             }
         }

@@ -11,7 +11,7 @@ use quicraft::proto::lease::LeaseId;
 use quicraft::proto::limits::{INVITATION_MS, INVITATIONS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step};
-use quicraft::proto::users::{Newcomer, UsersOp, UsersRefusal};
+use quicraft::proto::users::{Joiner, UsersOp, UsersRefusal};
 use quicraft::store;
 
 use crate::steps::Shown;
@@ -75,7 +75,7 @@ pub(crate) struct State {
     /// The log index and new oldest readable revision of each history compaction.
     compacted: Vec<(u64, u64)>,
     /// The expiry time of each join token, and the machine that redeemed it, if any.
-    tokens: BTreeMap<[u8; 32], (u64, Option<Newcomer>)>,
+    tokens: BTreeMap<[u8; 32], (u64, Option<Joiner>)>,
     /// The keys changed by the revision in progress.
     changes: Vec<Vec<u8>>,
 }
@@ -140,9 +140,9 @@ impl State {
                 self.tokens.entry(*digest).or_insert((until_ms, None));
                 return Outcome::Done;
             }
-            UsersOp::Admit { digest, newcomer, now_ms } => {
+            UsersOp::Admit { digest, joiner: newcomer, now_ms } => {
                 let mut others = self.tokens.iter().filter(|(other, _)| *other != digest);
-                let has_name = |user: &Newcomer| user.name == newcomer.name;
+                let has_name = |user: &Joiner| user.name == newcomer.name;
                 let is_taken = others.any(|(_, (_, user))| user.as_ref().is_some_and(has_name));
                 match self.tokens.get_mut(digest) {
                     Some((end_ms, user)) if now_ms < end_ms => match user {

@@ -70,7 +70,7 @@ impl Truth {
 
     /// Whether bootstrap is complete: the log records the initial members' data directories.
     pub(crate) fn is_founded(&self) -> bool {
-        self.membership().is_some_and(|membership| !membership.is_founding())
+        self.membership().is_some_and(|membership| !membership.is_bootstrapping())
     }
 
     /// Whether `holders` are a quorum for the entry at `index`, either in the membership at that
@@ -234,7 +234,7 @@ impl Truth {
                 let proposed_us = self.clock.proposed(place)?;
                 ids.iter().try_for_each(|&id| self.lifetimes.end(id, proposed_us))?;
             }
-            Command::AgeLeases { .. } => coverage.count("lease: checkpointed"),
+            Command::CheckpointLeases { .. } => coverage.count("lease: checkpointed"),
             Command::RenewLease { .. } => coverage.count("lease: renewed through the log"),
             _ => {}
         }

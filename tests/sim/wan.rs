@@ -208,7 +208,7 @@ fn pour(world: &mut World, node: usize, session: SessionId) -> Result<u64, Broke
     let value = vec![7; (POURED_BYTES / POURED) as usize];
     for seq in ASKED + 1..=ASKED + POURED {
         let op = Op::Put { key: b"key", value: &value };
-        let body = write(&Command::Write { session, seq, answered_below: ASKED + 1, op });
+        let body = write(&Command::Write { session, seq, acked_below: ASKED + 1, op });
         running.ask(PROBE, 0, body);
     }
     world.wake(node, 0);
@@ -230,7 +230,7 @@ fn write(command: &Command<'_>) -> RequestBody {
 
 fn put(session: SessionId, seq: u64) -> RequestBody {
     let op = Op::Put { key: b"key", value: b"value" };
-    write(&Command::Write { session, seq, answered_below: seq, op })
+    write(&Command::Write { session, seq, acked_below: seq, op })
 }
 
 fn outcome(answer: &Answer) -> Option<Outcome> {

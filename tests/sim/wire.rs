@@ -7,7 +7,7 @@ use quicraft::node::{self, Admission, Stranger};
 use quicraft::proto;
 use quicraft::proto::command::Level;
 use quicraft::proto::greeting::{TailWith, VERSIONS};
-use quicraft::proto::peer::{PeerHello, Pledge};
+use quicraft::proto::peer::{LeasePromise, PeerHello};
 use quicraft::raft::{Body, Message, NodeId};
 use quicraft::wal::Batch;
 
@@ -53,13 +53,13 @@ impl World {
         let promise_ms = promise_ms.map_or(0, |running| running.node.core().promise_ms());
         Arc::new(PeerHello {
             versions: VERSIONS,
-            tail: TailWith(Pledge::of(promise_ms)),
+            tail: TailWith(LeasePromise::of(promise_ms)),
             from: message.from,
             data: message.data,
             to: message.to,
             to_data: None,
             // To save time, send the initial members only if either side is misconfigured.
-            founding: cell
+            bootstrap: cell
                 .other_founding
                 .clone()
                 .or_else(|| is_odd.then(|| founding(&self.options))),
@@ -91,7 +91,7 @@ impl World {
                 if is_answer && message.term == running.node.term() {
                     running.places.answered_us.insert(hello.from, self.now);
                 }
-                let message = message.promised(hello.promise_ms());
+                let message = message.with_promise(hello.promise_ms());
                 self.coverage.count(message_name(&message.body));
                 running.input.messages.push((message, batch));
                 running.input.levels.push((hello.from, hello.level));

@@ -167,9 +167,9 @@ fn of_users(refusal: UsersRefusal) -> Error {
 pub(super) fn of_txn(error: TxnError) -> Error {
     match error {
         TxnError::TooMany { .. }
-        | TxnError::TooManyInAll { .. }
+        | TxnError::TooManyTotal { .. }
         | TxnError::TooDeep
-        | TxnError::Runs => TOO_MANY_OPERATIONS,
+        | TxnError::BranchLength => TOO_MANY_OPERATIONS,
         TxnError::Key => TOO_LARGE,
         TxnError::DuplicateKey => {
             Error(Code::InvalidArgument, "duplicate key given in txn request")

@@ -79,7 +79,7 @@ fn end(connection: &Connection, stream: &Stream, error: &quic::Error) {
         quic::Error::OtherVersions(theirs) => {
             let text = format!("refused: {}", theirs.disagreement(client.name(), "this node"));
             refusals.warn(&text.clone(), text);
-            return connection.close(Closing::OtherVersions.into(), &VERSIONS.to_bytes());
+            return connection.close(Closing::VersionMismatch.into(), &VERSIONS.to_bytes());
         }
         quic::Error::Malformed(_) | quic::Error::Truncated => {
             refusals.warn(&cut_off.clone(), cut_off);

@@ -40,7 +40,7 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
             stream.answer_alone(number, &done);
         }
-        Inspect::DialBack { name, peer_address, client_address, number: shown } => {
+        Inspect::DialBack { name, peer_address, client_address, nonce: shown } => {
             let (who, addresses) = (&caller.identity.who, [&peer_address, &client_address]);
             let checked = check_joining(&name, addresses, who);
             checked.map_err(|reason| Refusal::Invalid { reason })?;

@@ -11,7 +11,7 @@ pub(super) fn op(kind: FrameKind) -> Op {
         FrameKind::Scan => Op::Scan,
         FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => Op::Transaction,
         FrameKind::Watch => Op::Watch,
-        FrameKind::AskSnapshot => Op::Snapshot,
+        FrameKind::GetSnapshot => Op::Snapshot,
         FrameKind::Status | FrameKind::Hello | FrameKind::Inspect => Op::Status,
         _ => Op::Write,
     }

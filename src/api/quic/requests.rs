@@ -158,7 +158,7 @@ impl Asking {
                 let question = decode(&frame, "inspect request")?;
                 inspect::answer(number, question, stream)?;
             }
-            FrameKind::Scan | FrameKind::Watch | FrameKind::AskSnapshot => {
+            FrameKind::Scan | FrameKind::Watch | FrameKind::GetSnapshot => {
                 answer_long(frame, stream)?;
             }
             FrameKind::Manage => {

@@ -67,7 +67,7 @@ async fn answer(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Rep
         };
         let pushed = stream.push(|buffer| {
             if !std::mem::replace(&mut has_begun, true) {
-                reply(buffer, request_id, &Reply::ScanBegins { revision: at.0 });
+                reply(buffer, request_id, &Reply::ScanStart { revision: at.0 });
             }
             let rows = page(scan, (&ready, at), &mut place);
             if !rows.is_empty() {
@@ -173,7 +173,7 @@ mod tests {
         let mut seq = 0;
         let mut write = |op: Op<'_>| {
             seq += 1;
-            let command = Command::Write { session, seq, answered_below: seq, op };
+            let command = Command::Write { session, seq, acked_below: seq, op };
             let index = store.applied_index().next();
             store.apply(index, Principal(1), &command);
         };

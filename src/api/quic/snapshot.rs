@@ -45,7 +45,7 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
     let mut throttle = snapshots.throttle();
-    let mut is_open = push(&Reply::SnapshotBegins { index: file.index().0, bytes: file.bytes() });
+    let mut is_open = push(&Reply::SnapshotStart { index: file.index().0, bytes: file.bytes() });
     while is_open && stream.room(QUEUED_BYTES_MAX).await.is_ok() {
         let chunk = match file.chunk().await {
             Ok(chunk) if chunk.is_empty() => break,

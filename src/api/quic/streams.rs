@@ -22,7 +22,7 @@ use crate::lock::Mutex;
 use crate::metrics::{End, Op};
 use crate::node::{Mailbox, Ticket};
 use crate::proto::client::{Refusal, Reply};
-use crate::proto::{STREAM_HALF_FRAME, STREAM_NOT_TAKEN};
+use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, IdMap, Progress, PushError};
 use crate::server::{Awaited, Caller, Service};
 
@@ -118,7 +118,7 @@ impl Streams {
         for stream in self.open.lock().values() {
             self.tell_slow(stream);
             let Some(code) = stream.stuck(now) else { continue };
-            let is_not_taken = code == STREAM_NOT_TAKEN;
+            let is_not_taken = code == STREAM_REPLIES_UNREAD;
             let count = if is_not_taken { &counts.not_taken } else { &counts.half_frames };
             count.fetch_add(1, Ordering::Relaxed);
             // Report the wait here: it never completes, so nothing else measures it.
@@ -373,9 +373,9 @@ impl Stream {
             seen.is_some_and(|since| now.duration_since(since) >= STUCK_PATIENCE)
         };
         state.ended = if is_long(state.taken.map(|(_, since)| since)) {
-            Some(STREAM_NOT_TAKEN)
+            Some(STREAM_REPLIES_UNREAD)
         } else {
-            is_long(state.half_frame.map(|(_, since)| since)).then_some(STREAM_HALF_FRAME)
+            is_long(state.half_frame.map(|(_, since)| since)).then_some(STREAM_PARTIAL_FRAME)
         };
         state.ended
     }

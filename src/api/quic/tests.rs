@@ -15,7 +15,7 @@ use crate::proto::client::{Consistency, Get, Scan, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::txn::Filter;
-use crate::proto::{self, STREAM_HALF_FRAME, STREAM_NOT_TAKEN};
+use crate::proto::{self, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, Keyring, Progress, WriterDriver};
 use crate::raft::Index;
 use crate::server::{Caller, Service};
@@ -135,7 +135,7 @@ fn store_with_rows() -> Store {
 
 fn put(store: &mut Store, seq: u64, key: &[u8], value: &[u8]) {
     let (session, op) = (SessionId(1), Op::Put { key, value });
-    let command = Command::Write { session, seq, answered_below: seq, op };
+    let command = Command::Write { session, seq, acked_below: seq, op };
     store.apply(store.applied_index().next(), OWNER, &command);
 }
 
@@ -247,7 +247,7 @@ async fn a_stream_of_which_nothing_is_taken_ends_with_its_code() {
     door.streams.end_stuck(now + STUCK_PATIENCE - Duration::from_secs(1));
     assert_eq!(stuck.look().await, None);
     door.streams.end_stuck(now + STUCK_PATIENCE);
-    assert_eq!(stuck.look().await, Some(Err(STREAM_NOT_TAKEN)));
+    assert_eq!(stuck.look().await, Some(Err(STREAM_REPLIES_UNREAD)));
     assert_eq!(idle.look().await, Some(Ok(())));
     assert!(stuck.stream.push(|_| ()).is_err());
     assert_eq!(door.service.status().doors.not_taken, 1);
@@ -267,7 +267,7 @@ async fn a_request_that_is_not_whole_in_time_ends_its_stream() {
     door.streams.end_stuck(now + STUCK_PATIENCE);
     assert_eq!(open.look().await, Some(Ok(())));
     door.streams.end_stuck(now + 2 * STUCK_PATIENCE);
-    assert_eq!(open.look().await, Some(Err(STREAM_HALF_FRAME)));
+    assert_eq!(open.look().await, Some(Err(STREAM_PARTIAL_FRAME)));
     assert_eq!(door.service.status().doors.half_frames, 1);
 }
 

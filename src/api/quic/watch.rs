@@ -43,7 +43,7 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
     };
     drop(asked);
     let _permit = stream.limits.take();
-    let begins = Reply::WatchBegins { from: subscription.watching.from.0 };
+    let begins = Reply::WatchStart { from: subscription.watching.from.0 };
     let mut is_open = stream.reply(number, &begins).is_ok();
     let (mut told, mut last) = (Revision(0), Instant::now());
     while is_open {
@@ -80,7 +80,7 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
 fn tell(buffer: &mut Vec<u8>, number: u64, news: &News<'_>, previous: bool) {
     let changes = news.changes.iter().map(|found| change(found, previous)).collect();
     let (until, goes_on) = (news.until.0, news.goes_on);
-    reply(buffer, number, &Reply::Changes { until, goes_on, changes });
+    reply(buffer, number, &Reply::Changes { until, fragment: goes_on, changes });
 }
 
 fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {

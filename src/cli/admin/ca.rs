@@ -82,7 +82,7 @@ type Members = Vec<(String, Authorities)>;
 async fn members(client: &Client) -> Result<Members> {
     let mut found = Vec::new();
     for member in client.current_members().await? {
-        let state = client.step_to_authority(member.id, AuthorityStep::Look).await;
+        let state = client.step_to_authority(member.id, AuthorityStep::Status).await;
         found.push((member.name, state?));
     }
     Ok(found)

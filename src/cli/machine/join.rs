@@ -101,7 +101,7 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
         name: own.name.clone(),
         peer_address: own.peer_address.clone(),
         client_address: own.client_address.clone(),
-        number: waiting.number,
+        nonce: waiting.number,
     };
     let mut reported = None;
     let mut give_up = None;
@@ -193,7 +193,7 @@ pub(crate) fn may_found(settings: &Settings) -> LocalBoxed<'_, Result> {
             Err(_) => return Ok(()),
         };
         let (members, leader) = (client.members(), client.leader());
-        let is_founded = leader.is_some() || client.cluster_mark().founding != 0;
+        let is_founded = leader.is_some() || client.cluster_mark().bootstrap != 0;
         client.close().await;
         let others = members.iter().filter(|member| member.name != settings.name);
         match others.max_by_key(|member| leader == Some(member.id)) {

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use crate::client::connections::answer::Answer;
 use crate::client::connections::dial_error::To;
 use crate::client::{Client, Error};
-use crate::proto::client::ClusterMark;
+use crate::proto::client::ClusterFingerprint;
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::{Finding, Inspect, Pass};
 
@@ -46,7 +46,7 @@ impl Client {
     }
 
     /// The cluster identity reported by the nodes.
-    pub(crate) fn cluster_mark(&self) -> ClusterMark {
+    pub(crate) fn cluster_mark(&self) -> ClusterFingerprint {
         self.inner.routes.mark()
     }
 }

@@ -108,7 +108,7 @@ impl Answer {
             Reply::Outcome(outcome) => Answer::Outcome(outcome),
             Reply::Value { meta, value } => Answer::Value(Value::new(body.slice_ref(value), meta)),
             Reply::NotFound => Answer::NotFound,
-            Reply::ScanBegins { revision } => Answer::ScanBegins { revision },
+            Reply::ScanStart { revision } => Answer::ScanBegins { revision },
             Reply::Rows(rows) => {
                 Answer::Rows(rows.iter().map(|row| owned_row(body, row)).collect())
             }
@@ -120,7 +120,7 @@ impl Answer {
             Reply::Large => Answer::Large,
             Reply::Managed { id } => Answer::Managed(id),
             Reply::SnapshotPending => Answer::SnapshotPending,
-            Reply::SnapshotBegins { index, bytes } => Answer::SnapshotBegins { index, bytes },
+            Reply::SnapshotStart { index, bytes } => Answer::SnapshotBegins { index, bytes },
             Reply::SnapshotChunk(bytes) => Answer::SnapshotChunk(body.slice_ref(bytes)),
             Reply::Transacted { revision, succeeded, results } => {
                 let own = |results: Vec<_>| {
@@ -130,8 +130,8 @@ impl Answer {
                 Answer::Transacted(Transacted { revision, succeeded, results })
             }
             Reply::Lease(reply) => Answer::Lease(reply),
-            Reply::WatchBegins { from } => Answer::WatchBegins { from },
-            Reply::Changes { until, goes_on, changes } => {
+            Reply::WatchStart { from } => Answer::WatchBegins { from },
+            Reply::Changes { until, fragment: goes_on, changes } => {
                 let changes = changes.iter().map(|change| Change::own(body, change)).collect();
                 Answer::Changes { until, goes_on, changes }
             }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::client::Error;
-use crate::proto::client::ClusterMark;
+use crate::proto::client::ClusterFingerprint;
 use crate::proto::greeting::Versions;
 use crate::quic::{self, Disconnect, Rejection};
 
@@ -52,7 +52,7 @@ pub(in crate::client) enum Misfit {
 /// A cluster that differs from the one this client is already connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::client) struct Elsewhere {
-    pub(in crate::client) mark: ClusterMark,
+    pub(in crate::client) mark: ClusterFingerprint,
     /// The names of the foreign cluster's members.
     pub(in crate::client) found: String,
     /// The names of the members that this client knows.

@@ -150,7 +150,7 @@ async fn send(
 ) -> Result<Answered, Failure> {
     let is_sent = &mut attempts.in_flight;
     let node_id = link.node_id();
-    let is_long = matches!(kind, FrameKind::Scan | FrameKind::AskSnapshot | FrameKind::Watch);
+    let is_long = matches!(kind, FrameKind::Scan | FrameKind::GetSnapshot | FrameKind::Watch);
     let mut is_found = false;
     if !is_long && request.bytes <= LARGE_BYTES {
         let frame = link.call(kind, request.encode, is_sent).await?;

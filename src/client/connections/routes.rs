@@ -23,7 +23,7 @@ use super::shared_task::Beating;
 use super::transport::Transport;
 use crate::lock::Mutex;
 #[cfg(feature = "server")]
-use crate::proto::client::ClusterMark;
+use crate::proto::client::ClusterFingerprint;
 use crate::proto::client::{HelloReply, MemberInfo};
 use crate::task;
 
@@ -260,7 +260,7 @@ impl Routes {
 
     /// The cluster identity reported by the nodes.
     #[cfg(feature = "server")]
-    pub(in crate::client) fn mark(&self) -> ClusterMark {
+    pub(in crate::client) fn mark(&self) -> ClusterFingerprint {
         self.state.lock().mark.clone()
     }
 

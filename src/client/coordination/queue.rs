@@ -91,7 +91,7 @@ impl Place {
         check_key(name)?;
         let lease = client.lease(client.lock_ttl).await?;
         let queue = Queue::of(name);
-        let own = queue.place(lease.id());
+        let own = queue.waiter_key(lease.id());
         // The key contains a fresh lease ID, so it cannot exist yet.
         let put = key(&*own).put(value).lease(lease.id());
         let done = client.txn().then(put).then(first(&queue)).commit().await;
@@ -200,7 +200,7 @@ async fn places(client: &Client, queue: &Queue) -> Result<(Vec<Row>, Revision), 
 }
 
 fn is_place(queue: &Queue, row: &Row) -> bool {
-    queue.has(&row.key, row.lease, row.version)
+    queue.is_waiter_key(&row.key, row.lease, row.version)
 }
 
 /// Reads the oldest key in a queue's range, which is not necessarily a queue entry.

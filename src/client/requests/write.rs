@@ -149,7 +149,10 @@ impl Client {
         let (id, born) = (draw_number(), self.inner.routes.applied_index());
         let op = sending.op;
         let encode = |body: &mut Vec<u8>| {
-            crate::proto::encode(&Command::WriteOnce { id, born, op: op.clone() }, body);
+            crate::proto::encode(
+                &Command::WriteOnce { id, since_index: born, op: op.clone() },
+                body,
+            );
         };
         let done = self.ask_command(sending.kind, sending.bytes, &encode, attempts).await?;
         let needs_session =
@@ -168,7 +171,7 @@ impl Client {
             let command = Command::Write {
                 session: seq.session.id,
                 seq: seq.number,
-                answered_below: seq.answered_below(),
+                acked_below: seq.answered_below(),
                 op: sending.op.clone(),
             };
             crate::proto::encode(&command, body);

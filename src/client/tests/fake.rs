@@ -13,8 +13,8 @@ use tokio::sync::Semaphore;
 use self::state::{Shared, apply};
 use crate::pki::{Authority, Credentials, Issue, Role};
 use crate::proto::client::{
-    ClusterMark, Get, HelloReply, MemberInfo, Meta, Refusal, Reply, RoleName, Row, Scan, ScanMode,
-    Status,
+    ClusterFingerprint, Get, HelloReply, MemberInfo, Meta, Refusal, Reply, RoleName, Row, Scan,
+    ScanMode, Status,
 };
 use crate::proto::command::{Command, Outcome, SessionId};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
@@ -263,10 +263,10 @@ impl Node {
 
     fn note(&self, shared: &mut Shared, frame: &Frame) {
         let (session, seq, below) = match decode(&frame.body, "c") {
-            Ok(Command::Write { session, seq, answered_below, .. }) => {
+            Ok(Command::Write { session, seq, acked_below: answered_below, .. }) => {
                 (session, seq, answered_below)
             }
-            Ok(Command::WriteOnce { id, born, .. }) => (SessionId(id), 0, born),
+            Ok(Command::WriteOnce { id, since_index: born, .. }) => (SessionId(id), 0, born),
             _ => return,
         };
         shared.writes.push((self.reached(shared, frame), session, seq, below));
@@ -317,7 +317,10 @@ impl Node {
             members[0].client_address.clone_from(address);
         }
         let leader = if is_alone { Some(self.id) } else { leader };
-        let mark = ClusterMark { founding: 1 + u64::from(is_alone), ..ClusterMark::default() };
+        let mark = ClusterFingerprint {
+            bootstrap: 1 + u64::from(is_alone),
+            ..ClusterFingerprint::default()
+        };
         let (node_id, value_bytes_max) = (self.id, 4 << 20);
         HelloReply {
             version: 1,
@@ -374,7 +377,7 @@ fn scan(shared: &Shared, scan: &Scan<'_>, id: u64, out: &mut Vec<u8>) {
     let more = rows.len() as u64 > scan.limit;
     rows.truncate(usize::try_from(scan.limit).unwrap_or(usize::MAX));
     let revision = scan.revision.unwrap_or(shared.revision);
-    reply(out, id, &Reply::ScanBegins { revision });
+    reply(out, id, &Reply::ScanStart { revision });
     for (number, page) in rows.chunks(10).enumerate() {
         if shared.pages_max == Some(number) {
             return;

@@ -24,7 +24,7 @@ impl Cluster {
 
     fn apply(&mut self, command: &Command<'_>) -> Outcome {
         self.entries += 1;
-        let owner = Principal(u64::from(!command.is_of_cluster()));
+        let owner = Principal(u64::from(!command.is_internal()));
         let outcome = self.store.apply(self.store.applied_index().next(), owner, command);
         self.lessor.follow(true, &mut self.store);
         outcome
@@ -32,7 +32,7 @@ impl Cluster {
 
     fn write(&mut self, op: Op<'_>) -> Outcome {
         let id = self.store.applied_index().0;
-        self.apply(&Command::WriteOnce { id, born: id, op })
+        self.apply(&Command::WriteOnce { id, since_index: id, op })
     }
 
     /// Grants a lease and attaches `keys` keys to it.

@@ -14,7 +14,7 @@ use crate::node::{Admission, Error};
 use crate::proto;
 use crate::proto::command::Revision;
 use crate::raft::{
-    EntryKind, Founding, HardState, INDEX_MAX, Index, Membership, NodeId, Standing, Term,
+    Bootstrap, EntryKind, HardState, INDEX_MAX, Index, Membership, NodeId, PeerState, Term,
 };
 use crate::store::snapshot::{self, SnapshotMeta};
 use crate::wal::{self, BatchBuilder};
@@ -23,8 +23,8 @@ use crate::wal::{self, BatchBuilder};
 ///
 /// # Errors
 /// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
-pub fn init(options: &OpenOptions, founding: Founding) -> Result<(), Error> {
-    let membership = Membership::founded_with(founding);
+pub fn init(options: &OpenOptions, founding: Bootstrap) -> Result<(), Error> {
+    let membership = Membership::initial(founding);
     let wal::Opened { mut log, mut writer, recovered } = open_fresh(options)?;
     // A blank WAL left by an interrupted attempt may be reused.
     if !is_blank(&recovered) {
@@ -72,7 +72,7 @@ pub fn restore(
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     snapshots.create()?;
     let origin = origin(from.digest(file)?, skipped);
-    let membership = Membership::founded_with(Founding { members, origin });
+    let membership = Membership::initial(Bootstrap { members, origin });
     let mut encoded = Vec::new();
     proto::encode(&membership, &mut encoded);
     let written = snapshots.adopt(from, file, skipped, |meta| SnapshotMeta {
@@ -165,8 +165,11 @@ pub fn is_unseated(options: OpenOptions) -> Result<bool, Error> {
     match opening {
         Opening::Ready(opened) => {
             let core = opened.node.core();
-            let standing = core.roster().standing(core.id(), core.data());
-            Ok(matches!(standing, Standing::Founder | Standing::OtherData | Standing::Removed))
+            let standing = core.roster().peer_state(core.id(), core.data());
+            Ok(matches!(
+                standing,
+                PeerState::InitialMember | PeerState::OtherData | PeerState::Removed
+            ))
         }
         Opening::Repair(_) => Ok(false),
     }

@@ -17,8 +17,8 @@ use super::{
 };
 use crate::node::{Admission, Peer, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
-use crate::proto::peer::{FETCH_BYTES_MAX, FetchedKeys, Want, WantKeys};
-use crate::raft::{Contact, Founding, Membership, NodeId, Payload};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchedKeys};
+use crate::raft::{Bootstrap, Contact, Membership, NodeId, Payload};
 use crate::store::Mending;
 use crate::wal::{self, Batch, Damaged};
 
@@ -49,9 +49,9 @@ pub struct Repair {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wanted {
     /// Log entries.
-    Entries(Want),
+    Entries(FetchEntries),
     /// The keys of one snapshot shard.
-    Keys(WantKeys),
+    Keys(FetchKeys),
 }
 
 /// The progress of a repair.
@@ -156,7 +156,7 @@ impl Repair {
     ) -> Repair {
         let membership = match membership.members().is_empty() {
             // The configuration has only IDs and names, not data directories.
-            true => Membership::founded_with(Founding::of(options.founders.clone())),
+            true => Membership::initial(Bootstrap::of(options.founders.clone())),
             false => membership.clone(),
         };
         let contact = |id: NodeId| {
@@ -286,7 +286,11 @@ impl Repair {
             Some(snapshot) => Wanted::Keys(snapshot.wanted()?),
             None => {
                 let gap = self.log.as_ref()?.wanted().first()?;
-                Wanted::Entries(Want { first: gap.first, last: gap.last, anchor: gap.anchor })
+                Wanted::Entries(FetchEntries {
+                    first: gap.first,
+                    last: gap.last,
+                    anchor: gap.anchor,
+                })
             }
         };
         if self.asked != self.id() {
@@ -299,7 +303,7 @@ impl Repair {
     }
 
     /// Handles a peer's response: the entries, or `None` if it does not have them.
-    pub fn answered(&mut self, from: NodeId, want: Want, answer: Option<Batch>) {
+    pub fn answered(&mut self, from: NodeId, want: FetchEntries, answer: Option<Batch>) {
         let Some(log) = &mut self.log else { return };
         if log.wanted().first().is_none_or(|gap| gap.first != want.first) {
             // Another peer has supplied these entries in the meantime.
@@ -337,7 +341,7 @@ impl Repair {
     }
 
     /// The entries that a peer requested, if they are verified in this node's corrupt WAL.
-    pub fn fetch(&self, want: &Want) -> Option<Batch> {
+    pub fn fetch(&self, want: &FetchEntries) -> Option<Batch> {
         self.log.as_ref()?.read(want.anchor, (want.first, want.last), FETCH_BYTES_MAX)
     }
 

@@ -75,7 +75,7 @@ mod tests {
         for _ in 0..1000 {
             let next = store.applied_index().next();
             let op = Op::Put { key: b"key", value: &[7; 300] };
-            store.apply(next, Principal(1), &Command::WriteOnce { id: next.0, born: 0, op });
+            store.apply(next, Principal(1), &Command::WriteOnce { id: next.0, since_index: 0, op });
         }
         let next = store.applied_index().next();
         store.apply(next, Principal::CLUSTER, &Command::Compact { below: u64::MAX });

@@ -17,15 +17,15 @@ use serde::de::{
 pub(super) fn every<T: Deserialize<'static>>() -> Vec<T> {
     let (mut values, mut choices, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     loop {
-        let mut maker = Maker { choices, made: 0, last: 0, variants: Vec::new() };
-        let value = T::deserialize(&mut maker).expect("the types accept any value");
+        let mut generator = Generator { choices, made: 0, last: 0, variants: Vec::new() };
+        let value = T::deserialize(&mut generator).expect("the types accept any value");
         let count = seen.len();
-        seen.extend(maker.variants);
+        seen.extend(generator.variants);
         // Keep only values with a new variant: all combinations would be thousands.
         if seen.len() > count || values.is_empty() {
             values.push(value);
         }
-        choices = maker.choices;
+        choices = generator.choices;
         // Advance the last enum that has variants left, and reset all enums after it.
         while choices.pop_if(|(variant, count)| *variant + 1 == *count).is_some() {}
         match choices.last_mut() {
@@ -36,7 +36,7 @@ pub(super) fn every<T: Deserialize<'static>>() -> Vec<T> {
 }
 
 /// A deserializer that generates a value.
-struct Maker {
+struct Generator {
     /// The chosen variant and the variant count of each enum, in the order encountered.
     choices: Vec<(u32, u32)>,
     /// The number of enums encountered so far.
@@ -47,7 +47,7 @@ struct Maker {
     variants: Vec<(&'static str, u32)>,
 }
 
-impl Maker {
+impl Generator {
     fn number(&mut self) -> u8 {
         self.last += 1;
         self.last
@@ -69,7 +69,7 @@ macro_rules! numbers {
     )*};
 }
 
-impl Deserializer<'static> for &mut Maker {
+impl Deserializer<'static> for &mut Generator {
     type Error = Unknown;
 
     numbers! {
@@ -117,11 +117,11 @@ impl Deserializer<'static> for &mut Maker {
     }
 
     fn deserialize_seq<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Unknown> {
-        visitor.visit_seq(Elements { maker: self, left: 1 })
+        visitor.visit_seq(Elements { generator: self, left: 1 })
     }
 
     fn deserialize_map<V: Visitor<'static>>(self, visitor: V) -> Result<V::Value, Unknown> {
-        visitor.visit_map(Elements { maker: self, left: 1 })
+        visitor.visit_map(Elements { generator: self, left: 1 })
     }
 
     fn deserialize_tuple<V: Visitor<'static>>(
@@ -129,7 +129,7 @@ impl Deserializer<'static> for &mut Maker {
         left: usize,
         visitor: V,
     ) -> Result<V::Value, Unknown> {
-        visitor.visit_seq(Elements { maker: self, left })
+        visitor.visit_seq(Elements { generator: self, left })
     }
 
     fn deserialize_struct<V: Visitor<'static>>(
@@ -164,7 +164,7 @@ impl Deserializer<'static> for &mut Maker {
 
 /// The elements of a list, map or struct.
 struct Elements<'a> {
-    maker: &'a mut Maker,
+    generator: &'a mut Generator,
     left: usize,
 }
 
@@ -177,7 +177,7 @@ impl SeqAccess<'static> for Elements<'_> {
     ) -> Result<Option<S::Value>, Unknown> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
-        seed.deserialize(&mut *self.maker).map(Some)
+        seed.deserialize(&mut *self.generator).map(Some)
     }
 }
 
@@ -195,11 +195,11 @@ impl MapAccess<'static> for Elements<'_> {
         &mut self,
         seed: S,
     ) -> Result<S::Value, Unknown> {
-        seed.deserialize(&mut *self.maker)
+        seed.deserialize(&mut *self.generator)
     }
 }
 
-impl EnumAccess<'static> for &mut Maker {
+impl EnumAccess<'static> for &mut Generator {
     type Error = Unknown;
     type Variant = Self;
 
@@ -212,7 +212,7 @@ impl EnumAccess<'static> for &mut Maker {
     }
 }
 
-impl VariantAccess<'static> for &mut Maker {
+impl VariantAccess<'static> for &mut Generator {
     type Error = Unknown;
 
     fn unit_variant(self) -> Result<(), Unknown> {

@@ -16,8 +16,8 @@ use super::greeting::{Hello, TailWith, VERSIONS, Versions};
 use super::inspect::Inspect;
 use super::lease::{LeaseId, LeaseRequest};
 use super::peer::{
-    Fetched, FetchedKeys, PeerHello, SnapshotDone, SnapshotHeader, SnapshotNeedless,
-    SnapshotWanted, StateHash, SyncTime, Want, WantKeys,
+    FetchEntries, FetchKeys, Fetched, FetchedKeys, PeerHello, SnapshotDone, SnapshotHeader,
+    SnapshotSkip, SnapshotWanted, StateHash, SyncTime,
 };
 use super::{Malformed, decode, encode};
 use crate::raft::{MembershipAt, Message};
@@ -36,7 +36,7 @@ fn line(kind: FrameKind, request_id: u64, body: impl FnOnce(&mut Vec<u8>)) -> St
 fn the_documents_show_the_bytes_of_a_put_and_a_get() {
     let document = include_str!("../../../docs/protocol.md");
     let op = Op::Put { key: b"k", value: b"v" };
-    let put = Command::Write { session: SessionId(7), seq: 1, answered_below: 1, op };
+    let put = Command::Write { session: SessionId(7), seq: 1, acked_below: 1, op };
     let written = Outcome::Written { revision: 2, existed: false };
     let get = Get { key: b"k", consistency: Consistency::Linearizable, revision: None };
     let meta = Meta { revision: 2, create_revision: 2, version: 1, lease: LeaseId::NONE };
@@ -78,7 +78,7 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::Watch => frames::<Watch<'_>>(kind),
         FrameKind::Get => frames::<Get<'_>>(kind),
         FrameKind::Scan => frames::<Scan<'_>>(kind),
-        FrameKind::Status | FrameKind::AskSnapshot | FrameKind::AskMembers => {
+        FrameKind::Status | FrameKind::GetSnapshot | FrameKind::GetMembers => {
             format!("{kind:?}\n    {}\n", line(kind, 1, |_| ()))
         }
         FrameKind::Reply => frames::<Reply<'_>>(kind),
@@ -95,24 +95,24 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::Forward => frames::<(&str, Command<'_>)>(kind),
         FrameKind::ForwardLease => frames::<(&str, LeaseRequest)>(kind),
         FrameKind::ForwardManage => frames::<(&str, Manage)>(kind),
-        FrameKind::Fetch => frames::<Want>(kind),
+        FrameKind::Fetch => frames::<FetchEntries>(kind),
         FrameKind::Fetched => frames::<Fetched<'_>>(kind),
         FrameKind::SnapshotWanted => frames::<SnapshotWanted>(kind),
         FrameKind::StateHash => frames::<StateHash>(kind),
         FrameKind::SyncTime => frames::<SyncTime>(kind),
-        FrameKind::SnapshotNeedless => frames::<SnapshotNeedless>(kind),
-        FrameKind::FetchKeys => frames::<WantKeys>(kind),
+        FrameKind::SnapshotSkip => frames::<SnapshotSkip>(kind),
+        FrameKind::FetchKeys => frames::<FetchKeys>(kind),
         FrameKind::FetchedKeys => frames::<FetchedKeys<'_>>(kind),
         FrameKind::Members => frames::<MembershipAt>(kind),
         // JSON bodies, whose readers ignore unknown fields.
-        FrameKind::AskReport | FrameKind::Report => {
+        FrameKind::GetReport | FrameKind::Report => {
             format!("{kind:?}: an empty object\n    {}\n", line(kind, 1, |body| body.extend(b"{}")))
         }
     }
 }
 
 #[test]
-fn every_message_and_command_has_the_bytes_that_it_had() {
+fn every_message_and_command_matches_the_golden_file() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/protocol-v1.txt");
     let kinds = (0..=u8::MAX).filter_map(FrameKind::from_u8);
     let now: String = kinds.map(golden).collect();
@@ -133,7 +133,7 @@ fn every_message_and_command_has_the_bytes_that_it_had() {
 }
 
 #[test]
-fn two_speak_the_highest_version_that_both_know() {
+fn the_highest_common_version_is_negotiated() {
     let range = |min, max| Versions { min, max };
     for (ours, theirs, common) in [
         (range(1, 1), range(1, 1), Some(1)),
@@ -149,7 +149,7 @@ fn two_speak_the_highest_version_that_both_know() {
 }
 
 #[test]
-fn a_greeting_may_end_with_anything_of_the_length_that_it_names() {
+fn a_hello_accepts_any_tail_of_the_declared_length() {
     let greeting = |tail: &[u8]| [&VERSIONS.to_bytes()[..], tail].concat();
     let long = [&[0xC8, 0x01][..], &[0xFF; 200]].concat();
     for tail in [&[0][..], &[3, 1, 2, 3], &long] {

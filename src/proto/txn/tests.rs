@@ -21,7 +21,7 @@ fn check<const N: usize>(steps: [Step<'_>; N]) -> Result<(), TxnError> {
 }
 
 #[test]
-fn no_key_is_written_twice_on_any_way_through() {
+fn no_key_is_written_twice_on_any_path() {
     let twice = Err(TxnError::DuplicateKey);
     assert_eq!(check([put("a"), put("b")]), Ok(()));
     assert_eq!(check([put("a"), put("a")]), twice);
@@ -36,11 +36,15 @@ fn no_key_is_written_twice_on_any_way_through() {
 }
 
 #[test]
-fn runs_fit_into_each_other_and_have_limits() {
-    assert_eq!(check([branch(1, 1), put("a")]), Err(TxnError::Runs));
-    assert_eq!(check([branch(u32::MAX, 1), put("a")]), Err(TxnError::Runs));
+fn branches_nest_properly_and_have_limits() {
+    assert_eq!(check([branch(1, 1), put("a")]), Err(TxnError::BranchLength));
+    assert_eq!(check([branch(u32::MAX, 1), put("a")]), Err(TxnError::BranchLength));
     let inner = [branch(1, 0), branch(1, 0), put("a"), put("b")];
-    assert_eq!(check(inner), Err(TxnError::Runs), "the inner branch overruns the outer one");
+    assert_eq!(
+        check(inner),
+        Err(TxnError::BranchLength),
+        "the inner branch overruns the outer one"
+    );
     assert_eq!(check([put("a"), put("b"), put("c")]), Ok(()));
     let four = [put("a"), put("b"), put("c"), put("d")];
     assert_eq!(check(four), Err(TxnError::TooMany { max: 3 }));
@@ -50,8 +54,8 @@ fn runs_fit_into_each_other_and_have_limits() {
     };
     assert_eq!(deep(TXN_DEPTH_MAX as u32), Ok(()));
     assert_eq!(deep(TXN_DEPTH_MAX as u32 + 2), Err(TxnError::TooDeep));
-    let many = Txn { steps: vec![branch(0, 0); 3 * TXN_RUNS + 1] };
-    assert_eq!(many.check(3), Err(TxnError::TooManyInAll { max: 3 * TXN_RUNS }));
+    let many = Txn { steps: vec![branch(0, 0); 3 * TXN_TOTAL_FACTOR + 1] };
+    assert_eq!(many.check(3), Err(TxnError::TooManyTotal { max: 3 * TXN_TOTAL_FACTOR }));
     assert_eq!(check([put("")]), Err(TxnError::Key));
     let one = Compare {
         keys: KeyRange::key(b""),

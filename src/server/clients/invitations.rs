@@ -16,7 +16,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::limits::INVITATION_MS;
-use crate::proto::users::{Invitation, Newcomer, UsersOp, UsersRefusal};
+use crate::proto::users::{Invitation, Joiner, UsersOp, UsersRefusal};
 use crate::server::activity::wall_clock_ms;
 
 impl Service {
@@ -40,7 +40,7 @@ impl Service {
         let token = self.desk.draw(joins, credentials.signer()).map_err(invalid)?;
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
         let (role, until_ms) = (role.map(|role| role.to_string()), wall_clock_ms() + INVITATION_MS);
-        let invitation = Invitation { name, role, signer, until_ms, newcomer: None };
+        let invitation = Invitation { name, role, signer, until_ms, joiner: None };
         let op = UsersOp::Invite {
             digest: token_digest(token.secret()),
             invitation: Box::new(invitation),
@@ -97,21 +97,21 @@ impl Service {
             if self.credentials().signer().map(token_digest) != Some(known.signer) {
                 return Err(REPLACED.to_owned());
             }
-            let name = match &known.newcomer {
+            let name = match &known.joiner {
                 Some(newcomer) if newcomer.key != key => return Err(TAKEN.to_owned()),
                 Some(newcomer) => newcomer.name.clone(),
                 None => {
                     let members = self.members().0;
                     let is_taken = |name: &str| {
                         let who = Who::Node { name: name.to_owned() };
-                        let newcomers = invitations.values().filter_map(|it| it.newcomer.as_ref());
+                        let newcomers = invitations.values().filter_map(|it| it.joiner.as_ref());
                         members.iter().any(|member| member.name == name)
                             || self.membership.is_fenced(&who)
                             || newcomers.into_iter().any(|newcomer| newcomer.name == name)
                     };
                     let name = name_for(known, request, is_taken)?;
-                    let newcomer = Box::new(Newcomer { key, name: name.clone() });
-                    let op = UsersOp::Admit { digest, newcomer, now_ms: wall_clock_ms() };
+                    let newcomer = Box::new(Joiner { key, name: name.clone() });
+                    let op = UsersOp::Admit { digest, joiner: newcomer, now_ms: wall_clock_ms() };
                     match self.apply(&registrar, &Op::Users(op), until).await {
                         Ok(Outcome::UsersRefused(
                             UsersRefusal::NameTaken | UsersRefusal::InvitationTaken,

@@ -29,7 +29,7 @@ use crate::node::{Answer, Asker, Request, RequestBody, Ticket};
 use crate::pki::{Credentials, Identity};
 use crate::proto::client::{Consistency, MemberInfo, Refusal, Status};
 use crate::proto::command::Revision;
-use crate::proto::peer::{FETCH_BYTES_MAX, Want};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::proto::report::Start;
 use crate::quic::Keyring;
 use crate::raft::Index;
@@ -232,7 +232,7 @@ impl Service {
     }
 
     /// Reads log entries that another node is missing. Returns `None` if the request queue is full.
-    pub(crate) async fn fetch(&self, want: Want) -> Option<Option<Batch>> {
+    pub(crate) async fn fetch(&self, want: FetchEntries) -> Option<Option<Batch>> {
         match self.ask_at_once(RequestBody::Fetch(want), FETCH_BYTES_MAX).await {
             Answer::Fetched(found) => Some(found),
             _ => None,

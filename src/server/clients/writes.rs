@@ -36,7 +36,8 @@ impl Service {
             let session = *opened?;
             let number = timeout_at(until, shared.number()).await.map_err(|_| Refusal::BUSY)?;
             let Number { seq, answered_below, .. } = number;
-            let command = Command::Write { session, seq, answered_below, op: op.clone() };
+            let command =
+                Command::Write { session, seq, acked_below: answered_below, op: op.clone() };
             match self.insist(caller, encode(&command), until).await? {
                 Some(outcome) => return Ok(outcome),
                 None => self.session_pool.forget(caller.owner(), &shared),

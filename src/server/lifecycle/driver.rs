@@ -262,7 +262,7 @@ impl Driver {
             let members = self.node.member_infos();
             self.service.published().members = members;
             self.service.membership.admission.send_replace(Arc::new(Admission::of(&self.node)));
-            if self.node.core().is_unseated() {
+            if self.node.core().is_superseded() {
                 let by = "the replicated log".to_owned();
                 self.service.membership.ends(Error::OtherData { by });
             }
@@ -284,7 +284,8 @@ impl Driver {
         }
         self.service.watches.set_cut_off(now >= leaderless.since + WATCHES_PATIENCE);
         let membership = self.node.core().membership();
-        let (is_blank, is_founding) = (membership.members().is_empty(), membership.is_founding());
+        let (is_blank, is_founding) =
+            (membership.members().is_empty(), membership.is_bootstrapping());
         let is_time = is_blank || now >= leaderless.since + leaderless.patience;
         if is_time && now >= leaderless.next_question {
             leaderless.next_question = now + QUESTION_EVERY;

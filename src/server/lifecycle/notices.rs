@@ -65,7 +65,7 @@ impl Notices {
     /// Logs differences between the configured and the actual members, once those are known.
     fn compare(&mut self, node: &Node) {
         let membership = node.core().membership();
-        if membership.members().is_empty() || membership.is_founding() {
+        if membership.members().is_empty() || membership.is_bootstrapping() {
             return;
         }
         let Some((name, members)) = self.configured.take() else { return };

@@ -13,7 +13,7 @@ use crate::disk::OsDisk;
 use crate::node::{Answer, Input, Outcome, Repair, Request, RequestBody, Wanted};
 use crate::proto;
 use crate::proto::client::Refusal;
-use crate::proto::peer::{FetchedKeys, Want};
+use crate::proto::peer::{FetchEntries, FetchedKeys};
 use crate::raft::NodeId;
 use crate::server::activity::clock_ms;
 use crate::server::joined::Joined;
@@ -28,7 +28,7 @@ use crate::wal::Batch;
 /// Data received from a peer during a repair.
 enum Found {
     /// The requested entries, or `None` if the peer does not have them.
-    Entries(Want, Option<Batch>),
+    Entries(FetchEntries, Option<Batch>),
     /// An encoded message containing keys.
     Keys(Bytes),
 }

@@ -8,23 +8,23 @@ use serde::Serialize;
 
 use crate::node::Admission;
 use crate::proto;
-use crate::proto::client::ClusterMark;
+use crate::proto::client::ClusterFingerprint;
 use crate::raft::{DataId, NodeId};
 use crate::server::Membership;
 
 impl Membership {
     /// The fingerprint of this node's cluster; empty until the node's member ID is bound to it.
-    pub fn mark(&self) -> ClusterMark {
+    pub fn mark(&self) -> ClusterFingerprint {
         let admission = self.admission.borrow().clone();
-        if admission.is_seated() { mark_of(&admission) } else { ClusterMark::default() }
+        if admission.is_seated() { mark_of(&admission) } else { ClusterFingerprint::default() }
     }
 }
 
 /// The fingerprint for this membership. It has no bindings until the cluster is bootstrapped.
-pub(crate) fn mark_of(admission: &Admission) -> ClusterMark {
+pub(crate) fn mark_of(admission: &Admission) -> ClusterFingerprint {
     let members = &admission.committed().membership;
     let founding = admission.founding().map_or(0, |founding| short_digest(founding).max(1));
-    ClusterMark { founding, seats: members.data.iter().map(seat).collect() }
+    ClusterFingerprint { bootstrap: founding, bindings: members.data.iter().map(seat).collect() }
 }
 
 /// A member's ID, and the digest of its binding to a data directory.

@@ -10,9 +10,9 @@ use super::replaced_data::set_aside;
 use crate::disk::OsDisk;
 use crate::pki::Credentials;
 use crate::proto::address::check_address;
-use crate::proto::client::{ClusterMark, Manage};
+use crate::proto::client::{ClusterFingerprint, Manage};
 use crate::proto::command::Revision;
-use crate::raft::{Founding, NodeId};
+use crate::raft::{Bootstrap, NodeId};
 use crate::server::joined::Joined;
 use crate::server::setup::{check_writable, draw_data, load_credentials, open_options, own_member};
 use crate::server::{Error, Known, Settings, joined};
@@ -38,7 +38,7 @@ pub struct Admitted {
 /// # Errors
 /// If the directory already has data or a pending join, or on a disk error.
 pub fn init(settings: &Settings) -> Result<(), Error> {
-    node::init(&founder_options(settings)?, Founding::of(founders(settings)))?;
+    node::init(&founder_options(settings)?, Bootstrap::of(founders(settings)))?;
     Ok(())
 }
 
@@ -95,7 +95,7 @@ pub fn own_place(settings: &Settings) -> Result<Option<(u64, Vec<String>)>, Erro
 ///
 /// # Errors
 /// See [`prepare_join`].
-pub fn is_foreign(settings: &Settings, theirs: &ClusterMark) -> Result<bool, Error> {
+pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bool, Error> {
     // The old WAL remains until the replacement member's WAL has been created.
     let is_replaced = Joined::read(&OsDisk, &settings.data)?.is_some_and(|joined| joined.replaces);
     if is_replaced || !node::holds_data(&OsDisk, &settings.data)? {
@@ -103,12 +103,12 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterMark) -> Result<bool, Err
     }
     let options = open_options(settings, &load_credentials(settings)?)?;
     let (id, own) = seat((&options.raft.id, &node::data_id(&options)?));
-    match theirs.seats.get(&id) {
+    match theirs.bindings.get(&id) {
         Some(acting) => Ok(*acting != own),
         // An initial member of another cluster, or a member that was removed from this one.
         None => {
             let admission = node::admission_of(options)?;
-            Ok(admission.is_some_and(|admission| mark_of(&admission).contradicts(theirs)))
+            Ok(admission.is_some_and(|admission| mark_of(&admission).conflicts_with(theirs)))
         }
     }
 }

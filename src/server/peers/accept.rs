@@ -21,7 +21,7 @@ use crate::proto::limits::{CONTACT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
 use crate::quic::{self, FrameReader};
-use crate::raft::{Contact, Message, PeerMessage, Standing};
+use crate::raft::{Contact, Message, PeerMessage, PeerState};
 use crate::server::Service;
 use crate::server::membership::{Speaker, check_contact};
 use crate::task;
@@ -66,7 +66,7 @@ impl Door {
             Ok(Err(quic::Error::OtherVersions(theirs))) => {
                 let text = format!("rejected: {}", theirs.disagreement(&name, "this node"));
                 self.service.gates.peer.refusals.warn(&text.clone(), text);
-                connection.close(Closing::OtherVersions.into(), &VERSIONS.to_bytes());
+                connection.close(Closing::VersionMismatch.into(), &VERSIONS.to_bytes());
                 return;
             }
             Ok(Err(error)) => {
@@ -80,7 +80,7 @@ impl Door {
         let judged = admission.borrow_and_update().judge(&speaker.hello, &speaker.name);
         match judged {
             Err(stranger) => return self.refuse(&connection, &speaker, &stranger),
-            Ok(Standing::Unknown) => return self.answer_stranger(&connection).await,
+            Ok(PeerState::Unknown) => return self.answer_stranger(&connection).await,
             Ok(_) => self.welcome(&connection, &speaker),
         }
         reader.set_frame_bytes_max(PEER_FRAME_BYTES_MAX);
@@ -147,7 +147,7 @@ impl Door {
         let answered = timeout(HELLO_PATIENCE, async {
             let Ok((send, recv)) = connection.accept_bi().await else { return };
             let asked = Frames::of(recv, STRANGER_BYTES_MAX).next().await;
-            if asked.is_ok_and(|frame| frame.kind == FrameKind::AskMembers) {
+            if asked.is_ok_and(|frame| frame.kind == FrameKind::GetMembers) {
                 let admission = self.service.membership.admission.borrow().clone();
                 discovery::receive(send, &admission).await;
             }
@@ -188,8 +188,8 @@ impl Door {
                 PeerMessage::Forward
             }
             FrameKind::Fetch | FrameKind::FetchKeys => PeerMessage::Fetch,
-            FrameKind::AskMembers => PeerMessage::AskMembers,
-            FrameKind::AskReport => PeerMessage::AskReport,
+            FrameKind::GetMembers => PeerMessage::GetMembers,
+            FrameKind::GetReport => PeerMessage::GetReport,
             _ => PeerMessage::Snapshot,
         };
         if !self.is_allowed(kind, speaker) {
@@ -205,8 +205,8 @@ impl Door {
                 fetch::receive_keys(&first, send, from, &self.service).await;
             }
             (PeerMessage::Fetch, _) => fetch::receive(&first, send, from, &self.service).await,
-            (PeerMessage::AskReport, _) => reports::receive(&first, send, &self.service).await,
-            (PeerMessage::AskMembers, _) => {
+            (PeerMessage::GetReport, _) => reports::receive(&first, send, &self.service).await,
+            (PeerMessage::GetMembers, _) => {
                 let admission = self.service.membership.admission.borrow().clone();
                 discovery::receive(send, &admission).await;
             }
@@ -273,7 +273,7 @@ impl Door {
                 if frame.kind != FrameKind::Raft || !is_its_own {
                     return Err(Malformed("message: wrong kind or sender").into());
                 }
-                messages.push((message.promised(speaker.hello.promise_ms()), batch));
+                messages.push((message.with_promise(speaker.hello.promise_ms()), batch));
             }
             if !messages.is_empty() {
                 self.service.inbox.receive(&mut messages).await;
@@ -322,7 +322,7 @@ fn code(stranger: &Stranger) -> Closing {
         Stranger::Removed => Closing::Removed,
         Stranger::Misdirected => Closing::Misdirected,
         Stranger::OtherData => Closing::OtherData,
-        Stranger::FoundedDifferently { .. } => Closing::FoundedDifferently,
+        Stranger::FoundedDifferently { .. } => Closing::BootstrapMismatch,
         Stranger::TooOld { .. } => Closing::TooOld,
     }
 }

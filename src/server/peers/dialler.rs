@@ -17,7 +17,7 @@ use crate::proto::frame::{FrameKind, encode_frame};
 use crate::proto::greeting::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
-use crate::proto::peer::{PeerHello, Pledge};
+use crate::proto::peer::{LeasePromise, PeerHello};
 use crate::quic::{self, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
 use crate::server::{Member, Phase, Service};
@@ -45,11 +45,11 @@ impl Common {
             data: self.data,
             to,
             to_data,
-            founding: self.service.membership.admission.borrow().founding().cloned(),
+            bootstrap: self.service.membership.admission.borrow().founding().cloned(),
             peer_address: self.advertised.peer_address.clone(),
             client_address: self.advertised.client_address.clone(),
             level: Levels::OWN.highest,
-            tail: TailWith(Pledge::of(self.promise_ms)),
+            tail: TailWith(LeasePromise::of(self.promise_ms)),
         }
     }
 }

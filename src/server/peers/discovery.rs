@@ -44,7 +44,7 @@ async fn ask_on(connection: &Connection, common: &Common) -> Option<MembershipAt
     let hello = framed(FrameKind::PeerHello, &common.hello(NodeId(0), None));
     let mut greeting = connection.open_uni().await.ok()?;
     greeting.write_all(&hello).await.ok()?;
-    let question = framed(FrameKind::AskMembers, &());
+    let question = framed(FrameKind::GetMembers, &());
     let answer = streams::ask(connection, &question, MEMBERS_BYTES_MAX).await.ok()?;
     if answer.kind != FrameKind::Members {
         return None;

@@ -13,27 +13,27 @@ use super::snapshots::RATE_MIN;
 use super::streams::{self, Frames, framed};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::FRAME_BYTES_MAX;
-use crate::proto::peer::{FETCH_BYTES_MAX, Fetched, Want, WantKeys};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, Fetched};
 use crate::proto::{self, Malformed};
 use crate::server::Service;
 use crate::task;
 use crate::wal::Batch;
 
 /// Requests log entries from a peer. Returns `None` if there is no valid response.
-pub(crate) async fn ask(connection: &Connection, want: Want) -> Option<Option<Batch>> {
+pub(crate) async fn ask(connection: &Connection, want: FetchEntries) -> Option<Option<Batch>> {
     let question = framed(FrameKind::Fetch, &want);
     let answer = timeout(PATIENCE, streams::ask(connection, &question, FRAME_BYTES_MAX));
     let decoded = decode(&answer.await.ok()?.ok()?, want);
     decoded.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}")).ok()
 }
 
-fn decode(answer: &Frame, want: Want) -> Result<Option<Batch>, Malformed> {
+fn decode(answer: &Frame, want: FetchEntries) -> Result<Option<Batch>, Malformed> {
     if answer.kind != FrameKind::Fetched {
         return Err(Malformed("fetch response"));
     }
     match proto::decode(&answer.body, "fetch response")? {
-        Fetched::Lack => Ok(None),
-        Fetched::Have { entries } => {
+        Fetched::Unavailable => Ok(None),
+        Fetched::Entries { entries } => {
             let entries: Bytes = answer.body.slice_ref(entries);
             let batch = Batch::decode(want.first, entries).map_err(|_| Malformed("log entries"))?;
             Ok(Some(batch))
@@ -47,8 +47,8 @@ pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service
     let Some(answer) = service.fetch(want).await else { return };
     let bytes = answer.map(|batch| batch.bytes());
     let answer = match &bytes {
-        Some(entries) => Fetched::Have { entries },
-        None => Fetched::Lack,
+        Some(entries) => Fetched::Entries { entries },
+        None => Fetched::Unavailable,
     };
     streams::answer(send, &framed(FrameKind::Fetched, &answer)).await;
 }
@@ -57,7 +57,7 @@ pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service
 pub(crate) struct KeysAnswer(Frames);
 
 /// Requests keys from a peer. Returns `None` if the request cannot be sent.
-pub(crate) async fn ask_keys(connection: &Connection, want: &WantKeys) -> Option<KeysAnswer> {
+pub(crate) async fn ask_keys(connection: &Connection, want: &FetchKeys) -> Option<KeysAnswer> {
     let question = framed(FrameKind::FetchKeys, want);
     let frames = timeout(PATIENCE, streams::begin(connection, &question, FRAME_BYTES_MAX));
     Some(KeysAnswer(frames.await.ok()?.ok()?))
@@ -78,7 +78,7 @@ pub(crate) async fn receive_keys(
     from: &str,
     service: &Service,
 ) {
-    let Some(want) = question::<WantKeys>(frame, from, service) else { return };
+    let Some(want) = question::<FetchKeys>(frame, from, service) else { return };
     let reader = service.published().ticket.as_ref().map(|ticket| ticket.reader.clone());
     let Some(reader) = reader else { return };
     let (pages, mut next) = mpsc::channel(1);

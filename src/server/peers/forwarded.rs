@@ -22,8 +22,8 @@ use crate::pki::Identity;
 use crate::proto::client::{Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::lease::LeaseRequest;
-use crate::proto::peer::forward_parts;
-use crate::proto::{self, STREAM_NOT_TAKEN};
+use crate::proto::peer::split_forward;
+use crate::proto::{self, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
 use crate::server::{Account, Caller, Requests, Service};
@@ -70,7 +70,7 @@ pub(crate) async fn receive(
             _ = &mut writing, if is_written => (is_read, is_written) = (false, false),
             found = timeout(PATIENCE, room), if is_read && !has_room => if found.is_err() {
                 service.accounts.count_not_taken();
-                writer.abort(STREAM_NOT_TAKEN);
+                writer.abort(STREAM_REPLIES_UNREAD);
             },
         }
     }
@@ -145,7 +145,7 @@ impl Taken<'_> {
 
     /// Decodes a frame into the client's identity and request, and adds the client to `callers`.
     fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a str, Handed<'a>), String> {
-        let (client, rest) = forward_parts(&frame.body).map_err(|error| error.to_string())?;
+        let (client, rest) = split_forward(&frame.body).map_err(|error| error.to_string())?;
         let handed = match frame.kind {
             FrameKind::Forward => Handed::Write(rest),
             FrameKind::ForwardLease => {
@@ -189,7 +189,7 @@ impl Taken<'_> {
             }
         });
         if told == Err(PushError::Full) {
-            writer.abort(STREAM_NOT_TAKEN);
+            writer.abort(STREAM_REPLIES_UNREAD);
         }
         self.open -= mail.len();
         self.account.answered(mail.len());

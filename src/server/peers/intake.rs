@@ -17,8 +17,8 @@ use crate::disk;
 use crate::node::{ReceivedSnapshot, Transfer};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::peer::{
-    NEEDLESS_RANGES_MAX, NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotNeedless, SnapshotWanted,
-    chunk_parts,
+    NO_SPACE, SKIP_RANGES_MAX, SnapshotDone, SnapshotHeader, SnapshotSkip, SnapshotWanted,
+    split_chunk,
 };
 use crate::proto::{self, Malformed};
 use crate::quic;
@@ -96,17 +96,17 @@ impl Receiver {
                     }
                     Arrived::Kept(index) => renewed = Some(server::Error::NoRoomBeside { index }),
                 }
-                SnapshotDone { installed: true, damaged: false }
+                SnapshotDone { installed: true, corrupt: false }
             }
             Err(error) => {
                 if let Error::NoRoom { .. } = error {
-                    frames.stop(NO_ROOM);
+                    frames.stop(NO_SPACE);
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_without_room.add(1);
                 }
                 service.undelivered.lost((id, Way::From), from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_damage());
-                SnapshotDone { installed: false, damaged }
+                SnapshotDone { installed: false, corrupt: damaged }
             }
         };
         streams::answer(send, &framed(FrameKind::SnapshotDone, &done)).await;
@@ -196,7 +196,7 @@ impl Receiver {
 /// Sends the sender the byte ranges that already exist locally. Returns false if not yet known.
 async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
     let Some(needless) = transfer.needless() else { return false };
-    let needless = needless.iter().take(NEEDLESS_RANGES_MAX);
+    let needless = needless.iter().take(SKIP_RANGES_MAX);
     let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
     if !ranges.is_empty() {
         let here: u64 = ranges.iter().map(|(from, end)| end - from).sum();
@@ -205,9 +205,7 @@ async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -
             "resuming the snapshot transfer from {from}: already have {here} of {all} bytes"
         );
         // Ignore errors: a broken stream is detected when the next chunk does not arrive.
-        let _ = send
-            .write_all(&framed(FrameKind::SnapshotNeedless, &SnapshotNeedless { ranges }))
-            .await;
+        let _ = send.write_all(&framed(FrameKind::SnapshotSkip, &SnapshotSkip { ranges })).await;
     }
     true
 }
@@ -259,7 +257,7 @@ fn add(transfer: &mut Transfer, pieces: &[Frame]) -> Result<(), Error> {
         if frame.kind != FrameKind::SnapshotChunk {
             return Err(Malformed("snapshot chunk").into());
         }
-        let (got, piece) = chunk_parts(&frame.body)?;
+        let (got, piece) = split_chunk(&frame.body)?;
         if !transfer.is_next(got, piece.len()) {
             let (expected, bytes) = (transfer.offset(), transfer.header().bytes);
             return Err(Error::Place { got, expected, bytes });

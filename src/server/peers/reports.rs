@@ -145,7 +145,7 @@ impl Service {
 
 /// Requests a report from a peer.
 async fn ask(connection: &Connection, question: Question, id: NodeId) -> Result<Report, String> {
-    let question = encode(FrameKind::AskReport, &question);
+    let question = encode(FrameKind::GetReport, &question);
     let answer = streams::ask(connection, &question, REPORT_BYTES_MAX).await;
     let answer = answer.map_err(|error| match error {
         quic::Error::Lost(_) => text::part(&error.to_string()),

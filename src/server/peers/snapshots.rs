@@ -20,7 +20,7 @@ use crate::lock::Mutex;
 use crate::node::{self, Sent};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
-use crate::proto::peer::{NO_ROOM, SnapshotDone, SnapshotHeader, SnapshotNeedless, SnapshotWanted};
+use crate::proto::peer::{NO_SPACE, SnapshotDone, SnapshotHeader, SnapshotSkip, SnapshotWanted};
 use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::{Index, NodeId, Term};
@@ -148,7 +148,7 @@ async fn send_to(
 /// Whether the receiver stopped the stream for lack of disk space. Older versions give no reason.
 async fn lacks_room(stream: &SendStream) -> bool {
     let stopped = timeout(REASON_PATIENCE, stream.stopped()).await;
-    matches!(stopped, Ok(Ok(Some(code))) if code == NO_ROOM.into())
+    matches!(stopped, Ok(Ok(Some(code))) if code == NO_SPACE.into())
 }
 
 async fn send_file(
@@ -172,8 +172,8 @@ async fn send_file(
     let needless = Mutex::new(Vec::new());
     let answer = async {
         let mut frame = answers.next().await?;
-        if frame.kind == FrameKind::SnapshotNeedless {
-            let SnapshotNeedless { ranges } = proto::decode(&frame.body, "snapshot response")?;
+        if frame.kind == FrameKind::SnapshotSkip {
+            let SnapshotSkip { ranges } = proto::decode(&frame.body, "snapshot response")?;
             *needless.lock() = ranges;
             frame = answers.next().await?;
         }
@@ -226,7 +226,7 @@ fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
     let done: SnapshotDone = proto::decode(&frame.body, "snapshot response")?;
     match done {
         SnapshotDone { installed: true, .. } => Ok(index),
-        SnapshotDone { damaged: true, .. } => Err(Error::Damaged),
+        SnapshotDone { corrupt: true, .. } => Err(Error::Damaged),
         SnapshotDone { .. } => Err(Error::Refused),
     }
 }

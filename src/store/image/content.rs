@@ -64,7 +64,7 @@ impl Image {
         let has_values = self.frozen.extents().next().is_some();
         let keys_bytes: u64 = self.frozen.parts.iter().map(FrozenPart::bytes).sum();
         let is_cut =
-            self.level >= level::PIECES && (has_values || keys_bytes > self.piece_bytes.into());
+            self.level >= level::CHUNKS && (has_values || keys_bytes > self.piece_bytes.into());
         self.header.has_files =
             dir.in_use.is_some() && (is_cut || self.level >= level::VALUE_FILES && has_values);
         if !self.header.has_files {

@@ -20,7 +20,7 @@ use super::snapshot::SnapshotMeta;
 use crate::proto::Malformed;
 use crate::proto::command::Revision;
 use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
-use crate::proto::peer::{FETCH_BYTES_MAX, FetchedKeys, KeyVersion, WantKeys};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchKeys, FetchedKeys, KeyVersion};
 use crate::store::keys::arena::Arena;
 use crate::store::keys::change_log::{Entry, Moment};
 use crate::store::keys::tree::Tree;
@@ -35,7 +35,7 @@ pub struct Mending {
 }
 
 struct Filling {
-    want: WantKeys,
+    want: FetchKeys,
     tree: Tree,
     /// The last received key whose version predates the oldest revision, for checking the order.
     last_key: Vec<u8>,
@@ -63,10 +63,10 @@ impl Mending {
     }
 
     /// The request for the keys of the first corrupt shard, or `None` if all shards are intact.
-    pub fn wanted(&self) -> Option<WantKeys> {
+    pub fn wanted(&self) -> Option<FetchKeys> {
         let Content { parts, header, held_from, .. } = &self.content;
         let number = self.first_damaged()?;
-        Some(WantKeys {
+        Some(FetchKeys {
             from: parts[number].from.to_vec(),
             before: parts.get(number + 1).map(|next| next.from.to_vec()),
             oldest: held_from.0,
@@ -81,7 +81,7 @@ impl Mending {
     pub fn supply(&mut self, fetched: &FetchedKeys<'_>) -> Result<(), Malformed> {
         let unasked = Malformed("shard repair response");
         match (fetched, self.filling.take()) {
-            (&FetchedKeys::Begin { oldest }, begun) => {
+            (&FetchedKeys::Start { oldest }, begun) => {
                 drop(begun);
                 self.filling = Some(self.begin(oldest).ok_or(unasked)?);
             }
@@ -90,7 +90,7 @@ impl Mending {
                 self.filling = Some(filling);
             }
             (FetchedKeys::End, Some(filling)) => self.end(filling).ok_or(unasked)?,
-            (FetchedKeys::Versions(_) | FetchedKeys::End | FetchedKeys::Lack, _) => {
+            (FetchedKeys::Versions(_) | FetchedKeys::End | FetchedKeys::Unavailable, _) => {
                 return Err(unasked);
             }
         }
@@ -119,7 +119,7 @@ impl Mending {
         let keys = self.content.parts[self.first_damaged()?].counts.keys;
         let mut tree = Tree::with_room(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
         tree.use_extents(true);
-        let want = WantKeys { oldest, ..want };
+        let want = FetchKeys { oldest, ..want };
         Some(Filling { want, tree, last_key: Vec::new(), last_change: None })
     }
 
@@ -172,18 +172,18 @@ impl Reader {
     /// Streams the response to a peer's shard repair request, stopping early if `send` returns
     /// false. Sends nothing if this store has not reached the requested revision. The transfer is
     /// slow, so only the shards that overlap the requested keys are kept alive.
-    pub fn export(self, want: &WantKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
+    pub fn export(self, want: &FetchKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
         let reader = self.narrow(&want.from, want.before.as_deref());
         let oldest = want.oldest.max(reader.held_from().0);
         if want.newest > reader.latest().0 {
             return;
         }
         if oldest > want.newest {
-            send(&FetchedKeys::Lack);
+            send(&FetchedKeys::Unavailable);
             return;
         }
         let mut versions = reader.versions(want, oldest).peekable();
-        let mut goes_on = send(&FetchedKeys::Begin { oldest });
+        let mut goes_on = send(&FetchedKeys::Start { oldest });
         while goes_on && versions.peek().is_some() {
             let mut bytes = 0;
             let page = std::iter::from_fn(|| {
@@ -201,7 +201,7 @@ impl Reader {
     /// The older versions that are still live at revision `oldest`, then all changes since then.
     fn versions<'a>(
         &'a self,
-        want: &'a WantKeys,
+        want: &'a FetchKeys,
         oldest: u64,
     ) -> impl Iterator<Item = KeyVersion<'a>> {
         let to = want.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);

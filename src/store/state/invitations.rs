@@ -1,7 +1,7 @@
 //! The replicated table of join tokens, with which nodes and clients enroll.
 
 use crate::proto::limits::{INVITATION_MS, INVITATIONS_MAX};
-use crate::proto::users::{Invitation, Invitations, Newcomer, UsersRefusal};
+use crate::proto::users::{Invitation, Invitations, Joiner, UsersRefusal};
 
 /// Adds a join token, identified by the digest of its secret, and removes expired tokens.
 ///
@@ -28,21 +28,21 @@ pub(super) fn add(
 pub(super) fn take(
     all: &mut Invitations,
     digest: &[u8; 32],
-    newcomer: &Newcomer,
+    newcomer: &Joiner,
     now_ms: u64,
 ) -> Result<(), UsersRefusal> {
     let has_name = |it: &Invitation| {
-        it.role.is_none() && it.newcomer.as_ref().is_some_and(|used| used.name == newcomer.name)
+        it.role.is_none() && it.joiner.as_ref().is_some_and(|used| used.name == newcomer.name)
     };
     let is_taken = all.iter().any(|(other, it)| other != digest && has_name(it));
     let known = all.get_mut(digest).filter(|known| now_ms < known.until_ms);
     let known = known.ok_or(UsersRefusal::InvitationUnknown)?;
-    match &known.newcomer {
+    match &known.joiner {
         Some(used) if used == newcomer => Ok(()),
         Some(_) => Err(UsersRefusal::InvitationTaken),
         None if known.name.is_none() && is_taken => Err(UsersRefusal::NameTaken),
         None => {
-            known.newcomer = Some(newcomer.clone());
+            known.joiner = Some(newcomer.clone());
             Ok(())
         }
     }
@@ -60,7 +60,7 @@ mod tests {
             until_ms,
             ..Invitation::default()
         };
-        let new = |key, name: &str| Newcomer { key: [key; 32], name: name.to_owned() };
+        let new = |key, name: &str| Joiner { key: [key; 32], name: name.to_owned() };
         assert_eq!(add(&mut all, [1; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
         assert_eq!(add(&mut all, [2; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
         assert_eq!(add(&mut all, [3; 32], &invite(Some("n1"), INVITATION_MS + 5)), Ok(()));

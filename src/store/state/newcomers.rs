@@ -22,7 +22,7 @@ impl Newcomers {
             UsersOp::RevokeCertificates { owner, revocation } => {
                 // Drop the owner's join tokens, which could be used to obtain a new certificate.
                 self.invitations.retain(|_, it| {
-                    let newcomer = it.newcomer.as_ref().map(|newcomer| &newcomer.name);
+                    let newcomer = it.joiner.as_ref().map(|newcomer| &newcomer.name);
                     let is_for = |name: Option<&String>| name == Some(&owner.name);
                     let is_of_kind = it.role.is_none() == owner.is_node;
                     !(is_of_kind && (is_for(it.name.as_ref()) || is_for(newcomer)))
@@ -32,7 +32,7 @@ impl Newcomers {
             UsersOp::Invite { digest, invitation } => {
                 invitations::add(&mut self.invitations, *digest, invitation)
             }
-            UsersOp::Admit { digest, newcomer, now_ms } => {
+            UsersOp::Admit { digest, joiner: newcomer, now_ms } => {
                 invitations::take(&mut self.invitations, digest, newcomer, *now_ms)
             }
             _ => Err(UsersRefusal::Invalid),

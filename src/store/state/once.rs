@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::proto::command::{Outcome, Principal};
-use crate::proto::limits::{ONCE_KEPT_MS, ONCE_MAX, ONCE_PER_PRINCIPAL_MAX};
+use crate::proto::limits::{ONCE_MAX, ONCE_PER_PRINCIPAL_MAX, ONCE_RETENTION_MS};
 
 /// The cached outcomes of recent sessionless writes.
 #[derive(Clone, Debug, Default)]
@@ -78,7 +78,7 @@ impl Once {
         // Writes applied before the first `Clock` command have no time yet: date them now.
         let timeless = self.kept.iter_mut().take_while(|kept| kept.time_ms == 0);
         timeless.for_each(|kept| kept.time_ms = now_ms);
-        let is_old = |kept: &mut Kept| now_ms.saturating_sub(kept.time_ms) >= ONCE_KEPT_MS;
+        let is_old = |kept: &mut Kept| now_ms.saturating_sub(kept.time_ms) >= ONCE_RETENTION_MS;
         while let Some(Kept { index, owner, id, .. }) = self.kept.pop_front_if(is_old) {
             self.horizon = index;
             self.outcomes.remove(&(owner, id));

@@ -38,14 +38,14 @@ pub(crate) fn next(
         Command::CloseSession(id) => [3, id.0, 0, 0],
         Command::Compact { below } => [7, below, 0, 0],
         Command::RaiseLevel { to } => [11, to.0.into(), 0, 0],
-        Command::ExpireLeases { .. } | Command::AgeLeases { .. } | Command::RenewLease { .. } => {
-            [13, encoded_hash(command), 0, 0]
-        }
-        Command::Write { session, seq, answered_below, ref op } => {
+        Command::ExpireLeases { .. }
+        | Command::CheckpointLeases { .. }
+        | Command::RenewLease { .. } => [13, encoded_hash(command), 0, 0],
+        Command::Write { session, seq, acked_below: answered_below, ref op } => {
             let (tag, content) = op_hash(op);
             [tag, hash::mix(session.0, seq), answered_below, content]
         }
-        Command::WriteOnce { id, born, ref op } => {
+        Command::WriteOnce { id, since_index: born, ref op } => {
             let (tag, content) = op_hash(op);
             [tag + 4, id, born, content]
         }

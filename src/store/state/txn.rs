@@ -77,7 +77,7 @@ impl Taken {
             if let Step::If { compares, then, otherwise } = &txn.steps[at] {
                 let holds = compares.iter().all(|compare| holds(compare, reader, before));
                 self.held.push(holds);
-                let [first, second] = Txn::runs(at, *then, *otherwise);
+                let [first, second] = Txn::branches(at, *then, *otherwise);
                 next = second.end;
                 self.walk(txn, if holds { first } else { second }, reader, before);
             }

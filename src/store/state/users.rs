@@ -181,7 +181,7 @@ impl Users {
                 self.newcomers.change(op)?;
             }
         }
-        Ok(op.changes_rights())
+        Ok(op.changes_permissions())
     }
 
     fn grant(&mut self, role: &str, permission: &Permission) -> Result<(), UsersRefusal> {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::{OPTIONS, apply, next, open, open_as, write};
 use crate::disk::OsDisk;
 use crate::proto::command::{Command, Level, Op, Principal, Revision};
-use crate::proto::level::{EXTENTS, PIECES, VALUE_FILES};
+use crate::proto::level::{CHUNKS, EXTENTS, VALUE_FILES};
 use crate::raft::{Index, Term};
 use crate::store::image::snapshot::{Dir, SnapshotMeta, name};
 use crate::store::{Outgoing, Pace, Range, Store};
@@ -33,7 +33,7 @@ fn store(level: Level) -> Store {
         let key = [b'a' + (seq % 3) as u8];
         write(&mut store, first, seq, 1, Op::Put { key: &key, value: &seq.to_le_bytes() });
         let op = Op::Append { key: b"log", value: b"line\n" };
-        let command = Command::Write { session: second, seq, answered_below: seq, op };
+        let command = Command::Write { session: second, seq, acked_below: seq, op };
         store.apply(next(&store), other, &command);
     }
     apply(&mut store, &Command::Clock { now_ms: 1_700_000_001_000 });
@@ -75,7 +75,7 @@ fn dir(path: &Path) -> Dir {
 /// The directory of the golden snapshot for a feature level.
 fn golden(level: Level) -> PathBuf {
     let name = match level {
-        level if level >= PIECES => "snapshot-v6-pieces",
+        level if level >= CHUNKS => "snapshot-v6-pieces",
         level if level >= VALUE_FILES => "snapshot-v6",
         level if level >= EXTENTS => "snapshot-v5-extents",
         _ => "snapshot-v5",
@@ -90,7 +90,7 @@ fn content(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     files.map(|file| (name(&file), fs::read(file.path()).unwrap())).collect()
 }
 
-const LEVELS: [Level; 4] = [Level::FIRST, EXTENTS, VALUE_FILES, PIECES];
+const LEVELS: [Level; 4] = [Level::FIRST, EXTENTS, VALUE_FILES, CHUNKS];
 
 #[test]
 fn a_snapshot_is_written_as_ever() {
@@ -107,7 +107,7 @@ fn is_written_as_ever(level: Level) {
     };
     save(&mut store);
     // Write further snapshots, so that the last one contains a patch file.
-    if level >= PIECES {
+    if level >= CHUNKS {
         add_keys(&mut store);
         save(&mut store);
         patch(&mut store);
@@ -163,11 +163,11 @@ fn is_read_and_written_to(level: Level) {
 
 #[test]
 fn a_patch_is_read() {
-    let mut made = store(PIECES);
+    let mut made = store(CHUNKS);
     add_keys(&mut made);
     patch(&mut made);
-    let path = golden(PIECES).join(name(made.applied_index()));
-    let (loaded, _) = Store::load(&dir(&golden(PIECES)), &path, OPTIONS).unwrap();
+    let path = golden(CHUNKS).join(name(made.applied_index()));
+    let (loaded, _) = Store::load(&dir(&golden(CHUNKS)), &path, OPTIONS).unwrap();
     let (ours, theirs) = (made.reader(), loaded.reader());
     assert!(ours.scan(Range::ALL, ours.latest()).eq(theirs.scan(Range::ALL, theirs.latest())));
     assert_eq!(theirs.get(b"b", theirs.latest()).unwrap().value, b"patched");

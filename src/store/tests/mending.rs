@@ -138,7 +138,10 @@ fn a_node_that_is_behind_is_silent_and_one_without_the_history_says_so() {
     compact(&mut twins.whole.store, now);
     twins.whole.store.compact_now().unwrap();
     let lack = answer(&twins.whole.store, &mending);
-    assert_eq!(proto::decode::<FetchedKeys<'_>>(&lack[0], "keys").unwrap(), FetchedKeys::Lack);
+    assert_eq!(
+        proto::decode::<FetchedKeys<'_>>(&lack[0], "keys").unwrap(),
+        FetchedKeys::Unavailable
+    );
     assert!(supply(&mut mending, &lack).is_err());
     assert!(mending.write(&place.dir).is_err());
 }

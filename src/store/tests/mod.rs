@@ -55,7 +55,7 @@ impl Client {
     /// Builds the command that the next write would send.
     fn command<'a>(&self, op: Op<'a>) -> Command<'a> {
         let seq = self.seq + 1;
-        Command::Write { session: self.session, seq, answered_below: seq, op }
+        Command::Write { session: self.session, seq, acked_below: seq, op }
     }
 
     fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome {
@@ -80,7 +80,7 @@ const OWNER: Principal = Principal(77);
 
 /// Applies a command as the next entry, on behalf of `OWNER` or, if required, of the cluster.
 fn apply(store: &mut Store, command: &Command<'_>) -> Outcome {
-    let owner = if command.is_of_cluster() { Principal::CLUSTER } else { OWNER };
+    let owner = if command.is_internal() { Principal::CLUSTER } else { OWNER };
     store.apply(next(store), owner, command)
 }
 
@@ -102,7 +102,7 @@ fn write(
     answered_below: u64,
     op: Op<'_>,
 ) -> Outcome {
-    apply(store, &Command::Write { session, seq, answered_below, op })
+    apply(store, &Command::Write { session, seq, acked_below: answered_below, op })
 }
 
 /// A small pseudorandom generator for test data (xorshift64*).
@@ -155,8 +155,8 @@ fn only_a_command_that_changes_a_key_makes_a_revision() {
         Command::Compact { below: 2 },
         Command::OpenSession,
         Command::CloseSession(SessionId(77)),
-        Command::Write { session, seq: 2, answered_below: 1, op: put.clone() },
-        Command::Write { session: SessionId(77), seq: 1, answered_below: 1, op: put },
+        Command::Write { session, seq: 2, acked_below: 1, op: put.clone() },
+        Command::Write { session: SessionId(77), seq: 1, acked_below: 1, op: put },
     ] {
         apply(&mut store, &command);
         assert_eq!(newest(&store), (Revision(3), Revision(3)), "{command:?}");

@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use super::history::{dir, meta};
 use super::{Client, OPTIONS, OWNER, Random, apply, next};
 use crate::proto::command::{Command, Op, Outcome, Principal};
-use crate::proto::limits::{ONCE_KEPT_MS, ONCE_MAX, ONCE_PER_PRINCIPAL_MAX};
+use crate::proto::limits::{ONCE_MAX, ONCE_PER_PRINCIPAL_MAX, ONCE_RETENTION_MS};
 use crate::store::{Pace, Store};
 
 const APPEND: Op<'static> = Op::Append { key: b"k", value: b"x" };
 
 fn send(store: &mut Store, owner: Principal, id: u64, born: u64) -> Outcome {
-    store.apply(next(store), owner, &Command::WriteOnce { id, born, op: APPEND })
+    store.apply(next(store), owner, &Command::WriteOnce { id, since_index: born, op: APPEND })
 }
 
 /// Applies one no-op write per ID, which caches an outcome but uses no arena space.
 fn flood(store: &mut Store, owner: Principal, ids: std::ops::Range<u64>) {
     for id in ids {
-        let command = Command::WriteOnce { id, born: 0, op: Op::Delete { key: b"none" } };
+        let command = Command::WriteOnce { id, since_index: 0, op: Op::Delete { key: b"none" } };
         store.apply(next(store), owner, &command);
     }
 }
@@ -45,7 +45,7 @@ fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
     // Write IDs are scoped to their owner.
     assert_ne!(send(&mut store, Principal(OWNER.0 + 1), 7, 1), first);
     assert_eq!(send(&mut restarted(&mut store), OWNER, 7, 1), first);
-    pass(&mut store, ONCE_KEPT_MS - 1);
+    pass(&mut store, ONCE_RETENTION_MS - 1);
     assert_eq!(send(&mut store, OWNER, 7, 1), first);
     pass(&mut store, 1);
     for store in [&mut restarted(&mut store), &mut store] {
@@ -84,7 +84,7 @@ fn too_many_are_refused_and_end_neither_sessions_nor_what_is_remembered() {
     assert!(matches!(send(&mut store, other, 1, 0), Outcome::Written { .. }));
     assert!(store.once.len() < 2 * ONCE_MAX);
     pass(&mut store, 1000);
-    pass(&mut store, ONCE_KEPT_MS);
+    pass(&mut store, ONCE_RETENTION_MS);
     assert_eq!(store.once.len(), 0);
 }
 
@@ -123,7 +123,7 @@ fn no_write_is_applied_twice_however_late_and_often_it_comes() {
         let Sent { owner, id, born, outcome } = &mut sent[place as usize];
         let key = [owner.0.to_le_bytes(), id.to_le_bytes()].concat();
         let op = Op::Append { key: &key, value: b"x" };
-        let command = Command::WriteOnce { id: *id, born: *born, op };
+        let command = Command::WriteOnce { id: *id, since_index: *born, op };
         let index = store.applied_index().next();
         let before = store.revision();
         let found = store.apply(index, *owner, &command);

@@ -98,7 +98,7 @@ fn another_principal_changes_nothing_of_a_session() {
     let first = write(&mut store, session, 1, 1, APPEND);
     clock(&mut store, 1000);
     let steal = |store: &mut Store, seq, answered_below| {
-        let command = Command::Write { session, seq, answered_below, op: APPEND };
+        let command = Command::Write { session, seq, acked_below: answered_below, op: APPEND };
         store.apply(next(store), thief, &command)
     };
     // Another principal can change neither the session's floor nor its cached outcomes, and cannot
@@ -161,7 +161,7 @@ fn one_session_too_many_ends_the_principals_own_that_was_used_longest_ago() {
     for _ in 0..SESSIONS_MAX {
         open(&mut store);
     }
-    let command = Command::Write { session: others, seq: 1, answered_below: 1, op: APPEND };
+    let command = Command::Write { session: others, seq: 1, acked_below: 1, op: APPEND };
     let outcome = store.apply(next(&store), other, &command);
     assert!(matches!(outcome, Outcome::Written { .. }), "{outcome:?}");
     assert_eq!(store.sessions(), SESSIONS_PER_PRINCIPAL_MAX + 1);
@@ -192,7 +192,7 @@ fn when_there_are_too_many_in_all_one_ends_of_the_principal_that_has_most() {
     }
     assert_eq!(store.sessions(), SESSIONS_MAX);
     for (owner, session) in (100..).zip(late).chain([(1, few)]) {
-        let command = Command::Write { session, seq: 1, answered_below: 1, op: APPEND };
+        let command = Command::Write { session, seq: 1, acked_below: 1, op: APPEND };
         let outcome = store.apply(next(&store), Principal(owner), &command);
         assert!(matches!(outcome, Outcome::Written { .. }), "{owner}: {outcome:?}");
     }
@@ -205,7 +205,7 @@ fn fill(store: &mut Store, owner: Principal) -> usize {
         let session = open_as(store, owner);
         for seq in 1..=SESSION_IN_FLIGHT_MAX as u64 {
             let op = Op::Delete { key: b"k" };
-            let command = Command::Write { session, seq, answered_below: 1, op };
+            let command = Command::Write { session, seq, acked_below: 1, op };
             match store.apply(next(store), owner, &command) {
                 Outcome::Written { .. } => count += 1,
                 Outcome::SessionFull => return count,
@@ -261,7 +261,7 @@ fn what_is_counted_is_what_is_there() {
             0 => Command::OpenSession,
             1 => Command::CloseSession(session),
             2 if step % 50 == 0 => Command::Clock { now_ms: step * SESSION_IDLE_MS_MAX / 5000 },
-            _ => Command::Write { session, seq, answered_below: seq / 2, op: APPEND },
+            _ => Command::Write { session, seq, acked_below: seq / 2, op: APPEND },
         };
         let outcome = store.apply(next(&store), owner, &command);
         if let Outcome::SessionOpened(session) = outcome {

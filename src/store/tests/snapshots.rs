@@ -55,7 +55,7 @@ fn work(stores: &mut [&mut Store], sessions: &[SessionId], seed: u64) {
         let command = match random.below(50) {
             0 => Command::Clock { now_ms },
             1 => Command::OpenSession,
-            _ => Command::Write { session, seq, answered_below: seq.saturating_sub(500), op },
+            _ => Command::Write { session, seq, acked_below: seq.saturating_sub(500), op },
         };
         let outcomes: Vec<Outcome> =
             stores.iter_mut().map(|store| apply(store, &command)).collect();

@@ -44,7 +44,7 @@ impl Place {
         let has_new_lease = lease == 0;
         let lease = lease_or_new(call, lease).await?;
         let (queue, id) = (Queue::of(name), LeaseId(lease as u64));
-        let key = queue.place(id);
+        let key = queue.waiter_key(id);
         keys::check(&key)?;
         let (value, lease_of_key) = (NewValue::Set(value), NewLease::Attach(id));
         let put = Step::Put { key: &key, value, lease: lease_of_key, previous: false };
@@ -118,7 +118,7 @@ pub(crate) fn places<'r>(
     at: Revision,
 ) -> impl Iterator<Item = Row<'r>> {
     let rows = reader.scan(Range::of(&queue.keys()), at);
-    rows.filter(|row| queue.has(row.key, LeaseId(row.lease), row.version))
+    rows.filter(|row| queue.is_waiter_key(row.key, LeaseId(row.lease), row.version))
 }
 
 /// Renews the lease, if there is one, while its client waits. Never returns.

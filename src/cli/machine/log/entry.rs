@@ -23,7 +23,7 @@ pub(super) fn text(body: &[u8], bodies: bool) -> String {
             let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
             format!("expire leases {}", ids.join(", "))
         }
-        Command::AgeLeases { left_ms } => {
+        Command::CheckpointLeases { left_ms } => {
             let left = left_ms.iter().map(|(id, left_ms)| format!("{id} has {left_ms} ms left"));
             format!("leases: {}", left.collect::<Vec<_>>().join(", "))
         }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::client::connections::connection::Link;
 use crate::client::connections::dial_error::{DialError, Elsewhere, Misfit};
-use crate::proto::client::{ClusterMark, HelloReply, MemberInfo};
+use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
 use crate::proto::greeting::TailWith;
 use crate::text;
 
@@ -36,7 +36,7 @@ pub(super) struct State {
     pub(super) value_bytes_max: Option<u64>,
     pub(super) applied_index: u64,
     /// The cluster identity reported by the nodes.
-    pub(super) mark: ClusterMark,
+    pub(super) mark: ClusterFingerprint,
     pub(super) next: usize,
     pub(super) closed: bool,
 }
@@ -74,20 +74,20 @@ impl State {
     ) -> Result<Vec<Arc<Link>>, DialError> {
         let HelloReply { members, tail: TailWith(mark), .. } = hello;
         let mut strangers = Vec::new();
-        if self.mark.contradicts(mark) {
+        if self.mark.conflicts_with(mark) {
             if self.is_right() || !self.is_all_of(address, hello) {
                 let (found, known) = (names(members), names(self.members.values()));
                 let elsewhere = Elsewhere { mark: mark.clone(), found, known };
                 return Err(DialError::elsewhere(address, elsewhere));
             }
             strangers = self.open_links().cloned().collect();
-            (self.mark, self.members) = (ClusterMark::default(), BTreeMap::new());
+            (self.mark, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
             (self.leader_link, self.applied_index) = (None, 0);
             self.slots.clear();
         }
-        if mark.founding != 0 {
-            self.mark.founding = mark.founding;
-            self.mark.seats.extend(&mark.seats);
+        if mark.bootstrap != 0 {
+            self.mark.bootstrap = mark.bootstrap;
+            self.mark.bindings.extend(&mark.bindings);
         }
         // A lagging node may not know the newest members.
         if !members.is_empty() && hello.applied_index >= self.applied_index {
@@ -118,7 +118,7 @@ impl State {
                 Slot::Down {
                     error: DialError { misfit: Some(Misfit::Cluster(found)), .. },
                     ..
-                } => !found.mark.contradicts(mark),
+                } => !found.mark.conflicts_with(mark),
                 Slot::Down { .. } | Slot::Dialling { .. } | Slot::Up(_) => false,
             };
             known == address

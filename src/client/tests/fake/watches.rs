@@ -63,14 +63,14 @@ pub(super) async fn serve(
         let first = match (leads, from < history.oldest) {
             (false, _) => Reply::Refused(Refusal::NotLeader { leader: None }),
             (_, true) => Reply::Refused(Refusal::Compacted { oldest: history.oldest }),
-            _ => Reply::WatchBegins { from },
+            _ => Reply::WatchStart { from },
         };
         let sent = history.changes.partition_point(|change| change.0 < from);
         let cut = history.cuts.pop_front().unwrap_or(usize::MAX);
         (first, sent, cut)
     };
     let _ = send.write_all(&with(&first)).await;
-    while matches!(first, Reply::WatchBegins { .. }) && cut > 0 {
+    while matches!(first, Reply::WatchStart { .. }) && cut > 0 {
         let bytes = {
             let shared = shared.lock().unwrap();
             let message = shared.history.message(sent).filter(|_| !shared.mute.contains(&node));
@@ -78,7 +78,7 @@ pub(super) async fn serve(
                 sent += changes.len();
                 let until = changes.last().unwrap().0;
                 let changes = changes.iter().map(change).collect();
-                with(&Reply::Changes { until, goes_on, changes })
+                with(&Reply::Changes { until, fragment: goes_on, changes })
             })
         };
         match bytes {

@@ -49,7 +49,11 @@ fn beyond_the_limit_of_lines_requests_are_counted() {
 #[test]
 fn long_keys_are_cut() {
     let key = |bytes: &[u8]| {
-        key(&Command::WriteOnce { id: 1, born: 1, op: Op::Put { key: bytes, value: b"secret" } })
+        key(&Command::WriteOnce {
+            id: 1,
+            since_index: 1,
+            op: Op::Put { key: bytes, value: b"secret" },
+        })
     };
     assert_eq!(key(b"k").as_deref(), Some("k"));
     assert_eq!(key(&[b'x'; 65]).unwrap(), "x".repeat(64) + "…");

@@ -35,7 +35,7 @@ impl Store {
 
     /// The size above which a shard is split.
     fn part_bytes_max(&self) -> u64 {
-        let has_parts = self.level >= level::PARTS;
+        let has_parts = self.level >= level::SHARDS;
         if has_parts { self.options.part_bytes.max(self.bytes() / PART_SHARE) } else { u64::MAX }
     }
 

@@ -174,7 +174,7 @@ impl<'a> Chance<'a> {
             }
             31 => {
                 let left_ms = (0..self.below(4)).map(|_| (self.lease(), self.below(9000)));
-                Next::OfCluster(Command::AgeLeases { left_ms: left_ms.collect() })
+                Next::OfCluster(Command::CheckpointLeases { left_ms: left_ms.collect() })
             }
             32 => Next::OfCluster(Command::RenewLease { id }),
             33 if self.one_in(16) => {

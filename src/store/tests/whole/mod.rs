@@ -93,7 +93,7 @@ impl<'a> Run<'a> {
     fn step(&mut self, chance: &mut Chance<'a>) -> bool {
         self.seq += 1;
         let (session, seq) = (self.session, self.seq);
-        let write = |op| Command::Write { session, seq, answered_below: seq, op };
+        let write = |op| Command::Write { session, seq, acked_below: seq, op };
         let mut told = None;
         let (command, expected) = match chance.next(&self.truth) {
             Next::Write(op) => {

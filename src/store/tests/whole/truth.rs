@@ -58,7 +58,7 @@ impl Truth {
             Command::Write { op, .. } => return self.write(op),
             Command::Compact { below } => self.compact((*below).min(self.revision)),
             Command::ExpireLeases { ids } => ids.iter().for_each(|id| _ = self.end_lease(id.0)),
-            Command::AgeLeases { left_ms } => {
+            Command::CheckpointLeases { left_ms } => {
                 for (id, left_ms) in left_ms {
                     self.leases.entry(id.0).and_modify(|lease| lease.left_ms = Some(*left_ms));
                 }

@@ -23,7 +23,7 @@ impl World {
     fn write(&mut self, op: Op<'_>) {
         self.seq += 1;
         let (session, seq) = (self.session, self.seq);
-        let command = Command::Write { session, seq, answered_below: seq, op };
+        let command = Command::Write { session, seq, acked_below: seq, op };
         let index = self.store.applied_index().next();
         let outcome = self.store.apply(index, Principal(1), &command);
         assert!(matches!(outcome, Outcome::Written { .. }), "{outcome:?}");
