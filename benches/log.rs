@@ -23,7 +23,7 @@ use harness::Cluster;
 use hdrhistogram::Histogram;
 use quicraft::disk::OsDisk;
 use quicraft::raft::{DataId, EntryKind, Index, NodeId, Term};
-use quicraft::wal::{self, BatchBuilder, Identity, LogIo, Opened, Opening, Options};
+use quicraft::wal::{self, BatchBuilder, Identity, LogIo, OpenOutcome, OpenedLog, Options};
 
 const OWNER: Identity = Identity { cluster: [1; 16], node: NodeId(1), data: DataId(1) };
 const BODY_BYTES: usize = 1024;
@@ -45,14 +45,14 @@ fn main() {
     cluster(setting("LOG_BENCH_SECONDS", 4));
 }
 
-fn open(dir: &Path, io: LogIo) -> Opened {
+fn open(dir: &Path, io: LogIo) -> OpenedLog {
     let opening = wal::open(Arc::new(OsDisk), dir, OWNER, Options::new(io)).unwrap();
-    let Opening::Whole(opened) = opening else { panic!("the WAL is corrupt") };
+    let OpenOutcome::Intact(opened) = opening else { panic!("the WAL is corrupt") };
     *opened
 }
 
 /// Appends one batch of `count` entries of `bytes` bytes each, and fsyncs it.
-fn append(log: &mut Opened, count: usize, bytes: usize) {
+fn append(log: &mut OpenedLog, count: usize, bytes: usize) {
     let mut builder = BatchBuilder::new(log.log.last_index().next());
     let body = vec![0x5a; bytes];
     (0..count).for_each(|_| {

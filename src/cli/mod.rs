@@ -28,7 +28,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use self::data::DataCommand;
 pub use self::tools::failure::EXIT_CODES;
 use self::tools::{ClientFlags, Failure, Result, print_bytes, print_line, say};
-use crate::disk::survive_file_limits;
+use crate::disk::install_sigxfsz_handler;
 
 /// A durable, replicated, ordered key-value store in one binary
 #[derive(Debug, Parser)]
@@ -164,7 +164,8 @@ pub fn main() -> ExitCode {
 /// Checks resource limits and environment variables before any command runs. Returns warnings.
 fn prepare(definition: &clap::Command) -> Result<Vec<String>, String> {
     tools::environment::check_files(FILES_MIN)?;
-    survive_file_limits().map_err(|error| format!("cannot install a signal handler: {error}"))?;
+    install_sigxfsz_handler()
+        .map_err(|error| format!("cannot install a signal handler: {error}"))?;
     tools::environment::check_variables(definition, std::env::vars_os())
 }
 

@@ -115,7 +115,7 @@ fn files(data: &Path) -> String {
 }
 
 fn segments(log: &Path) -> String {
-    match wal::heads(&ReadDisk::default(), log) {
+    match wal::segment_headers(&ReadDisk::default(), log) {
         Ok(heads) => heads.join("\n") + "\n",
         Err(error) => format!("{error}\n"),
     }

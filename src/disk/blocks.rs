@@ -5,19 +5,19 @@ use super::BLOCK_BYTES;
 /// A buffer of bytes to be written at a block boundary of a file. The last, partial block is
 /// retained, because it is rewritten together with the next bytes.
 #[derive(Debug, Default)]
-pub struct Blocks {
+pub struct AlignedBuffer {
     memory: Vec<u8>,
     /// The offset of the first block-aligned address in `memory`.
     skip: usize,
     len: usize,
 }
 
-impl Blocks {
+impl AlignedBuffer {
     /// Appends bytes to the buffer.
     pub fn extend(&mut self, bytes: &[u8]) {
         let end = self.len + bytes.len();
         if self.skip + end.next_multiple_of(BLOCK_BYTES) > self.memory.len() {
-            self.move_to((2 * end).next_multiple_of(BLOCK_BYTES));
+            self.reallocate((2 * end).next_multiple_of(BLOCK_BYTES));
         }
         self.memory[self.skip + self.len..self.skip + end].copy_from_slice(bytes);
         self.len = end;
@@ -31,17 +31,17 @@ impl Blocks {
     }
 
     /// Drops all but the partial last block, and shrinks the buffer to about `capacity_max`.
-    pub fn keep_last(&mut self, kept_max: usize) {
+    pub fn keep_last(&mut self, capacity_max: usize) {
         let full = self.len / BLOCK_BYTES * BLOCK_BYTES;
         self.memory.copy_within(self.skip + full..self.skip + self.len, self.skip);
         self.len -= full;
-        if self.memory.len() > kept_max + 2 * BLOCK_BYTES {
-            self.move_to(kept_max.next_multiple_of(BLOCK_BYTES));
+        if self.memory.len() > capacity_max + 2 * BLOCK_BYTES {
+            self.reallocate(capacity_max.next_multiple_of(BLOCK_BYTES));
         }
     }
 
     /// Reallocates the buffer with a capacity of `bytes`, and realigns its content.
-    fn move_to(&mut self, bytes: usize) {
+    fn reallocate(&mut self, bytes: usize) {
         let mut memory = vec![0; bytes + BLOCK_BYTES];
         let skip = memory.as_ptr().align_offset(BLOCK_BYTES);
         memory[skip..skip + self.len].copy_from_slice(&self.memory[self.skip..][..self.len]);
@@ -54,8 +54,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_blocks_on_a_boundary_with_the_last_one_kept() {
-        let mut blocks = Blocks::default();
+    fn output_is_block_aligned_and_the_partial_block_is_retained() {
+        let mut blocks = AlignedBuffer::default();
         let (mut file, mut at, mut wanted) = (Vec::new(), 0, Vec::new());
         for length in [1, 0, 63, 4032, 1, 4096, 70_000, 5, 200_000, 4091] {
             let bytes: Vec<u8> = (0..length).map(|i| (i % 251) as u8 + 1).collect();

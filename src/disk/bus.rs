@@ -11,7 +11,7 @@ pub const EXIT_BUS: i32 = 75;
 ///
 /// # Errors
 /// If the handler cannot be installed.
-pub fn explain_bus_errors(line: String) -> io::Result<()> {
+pub fn install_sigbus_handler(line: String) -> io::Result<()> {
     // Leak the message: the handler must not allocate, and lives as long as the process.
     let line: &'static str = line.leak();
     // SAFETY: the handler calls write and _exit only, which are async-signal-safe (POSIX.1-2017,
@@ -30,7 +30,7 @@ pub fn explain_bus_errors(line: String) -> io::Result<()> {
 ///
 /// # Errors
 /// If the handler cannot be installed.
-pub fn survive_file_limits() -> io::Result<()> {
+pub fn install_sigxfsz_handler() -> io::Result<()> {
     // SAFETY: the handler does nothing.
     unsafe { signal_hook_registry::register(libc::SIGXFSZ, || {}) }.map(|_| ())
 }

@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The I/O counters of a [`CountedDisk`].
 #[derive(Debug, Default)]
-pub struct Work {
-    steps: AtomicU64,
+pub struct IoCounters {
+    operations: AtomicU64,
     read_bytes: AtomicU64,
     announced_bytes: AtomicU64,
 }
 
-impl Work {
+impl IoCounters {
     /// The number of completed file operations.
-    pub fn steps(&self) -> u64 {
-        self.steps.load(Ordering::Relaxed)
+    pub fn operations(&self) -> u64 {
+        self.operations.load(Ordering::Relaxed)
     }
 
     /// The bytes read so far, and the total that recovery announced it would read.
@@ -26,7 +26,7 @@ impl Work {
     }
 
     pub(super) fn step(&self) {
-        self.steps.fetch_add(1, Ordering::Relaxed);
+        self.operations.fetch_add(1, Ordering::Relaxed);
     }
 
     pub(super) fn read(&self, bytes: usize) {
@@ -40,11 +40,11 @@ impl Work {
 
 /// The real disk, with I/O counters.
 #[derive(Clone, Debug, Default)]
-pub struct CountedDisk(Arc<Work>);
+pub struct CountedDisk(Arc<IoCounters>);
 
 impl CountedDisk {
     /// The I/O counters, which clones of this disk share.
-    pub fn work(&self) -> &Arc<Work> {
+    pub fn counters(&self) -> &Arc<IoCounters> {
         &self.0
     }
 }
@@ -55,16 +55,16 @@ mod tests {
     use crate::disk::Disk;
 
     #[test]
-    fn bytes_are_counted_when_they_have_come() {
+    fn only_successful_reads_count_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, path) = (CountedDisk::default(), dir.path().join("file"));
         disk.announce(&|| 10);
         let file = disk.create(&path).unwrap();
         file.write_at(0, b"0123456789").unwrap();
-        let before = disk.work().steps();
+        let before = disk.counters().operations();
         disk.clone().open(&path).unwrap().read_at(3, &mut [0; 7]).unwrap();
         assert!(file.read_at(9, &mut [0; 2]).is_err(), "a read past the end fails");
-        assert_eq!(disk.work().read_bytes(), (7, 10));
-        assert_eq!(disk.work().steps(), before + 2);
+        assert_eq!(disk.counters().read_bytes(), (7, 10));
+        assert_eq!(disk.counters().operations(), before + 2);
     }
 }

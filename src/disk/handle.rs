@@ -12,7 +12,7 @@ use std::time::Duration;
 use memmap2::MmapRaw;
 
 use super::process;
-use super::system::is_alone;
+use super::system::is_only_handle;
 use crate::lock::Mutex;
 
 /// An open file or memory map that is closed in the background if closing may free disk blocks.
@@ -34,27 +34,27 @@ pub(super) trait Close: Send + 'static {
 
 impl Close for fs::File {
     fn may_free(&self) -> bool {
-        self.metadata().is_ok_and(|about| about.nlink() == 0)
+        self.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
     }
 }
 
 /// A file that was opened by name and then unlinked. Unlike an `O_TMPFILE` file, it can never be
 /// linked again.
 #[derive(Debug)]
-pub(super) struct Removed(pub(super) fs::File);
+pub(super) struct UnlinkedFile(pub(super) fs::File);
 
-impl Close for Removed {
+impl Close for UnlinkedFile {
     fn may_free(&self) -> bool {
         self.0.may_free()
     }
 
     fn bytes(&self) -> u64 {
-        self.0.metadata().map_or(0, |about| about.len())
+        self.0.metadata().map_or(0, |metadata| metadata.len())
     }
 
     fn free(&self) {
         let mut left = self.bytes();
-        if left < LONG_BYTES || !self.may_free() || !is_alone(&self.0) {
+        if left < LARGE_BYTES || !self.may_free() || !is_only_handle(&self.0) {
             return;
         }
         while left > 0 {
@@ -98,62 +98,62 @@ impl<T: Close> Drop for Handle<T> {
 }
 
 /// The queue of handles for the background thread to close.
-struct Waiting {
+struct CloseQueue {
     open: Vec<Box<dyn Close>>,
     /// The total bytes that closing the queued handles will free.
     bytes: u64,
-    is_closed_by_thread: bool,
+    has_thread: bool,
 }
 
-impl Waiting {
+impl CloseQueue {
     /// Bounds the disk space and descriptors held by the queue: a snapshot has thousands of files.
-    fn has_room(&self, bytes: u64, free_bytes: u64, files_max: Option<u64>) -> bool {
-        self.bytes + bytes <= free_bytes / AMPLE
-            && files_max.is_none_or(|max| (self.open.len() as u64) < max / AMPLE)
+    fn has_capacity(&self, bytes: u64, free_bytes: u64, files_max: Option<u64>) -> bool {
+        self.bytes + bytes <= free_bytes / QUEUE_DIVISOR
+            && files_max.is_none_or(|max| (self.open.len() as u64) < max / QUEUE_DIVISOR)
     }
 }
 
-static WAITING: Mutex<Waiting> =
-    Mutex::new(Waiting { open: Vec::new(), bytes: 0, is_closed_by_thread: false });
+static CLOSE_QUEUE: Mutex<CloseQueue> =
+    Mutex::new(CloseQueue { open: Vec::new(), bytes: 0, has_thread: false });
 
 /// Whether freeing another unlinked file of `bytes` bytes may be deferred to the background.
-pub(super) fn may_wait(bytes: u64, free_bytes: u64) -> bool {
-    WAITING.lock().has_room(bytes, free_bytes, process::files_max())
+pub(super) fn may_defer(bytes: u64, free_bytes: u64) -> bool {
+    CLOSE_QUEUE.lock().has_capacity(bytes, free_bytes, process::files_max())
 }
 
 fn close_later(open: Box<dyn Close>) {
     let bytes = open.bytes();
-    let mut waiting = WAITING.lock();
-    waiting.bytes += bytes;
-    waiting.open.push(open);
-    if !waiting.is_closed_by_thread {
+    let mut queue = CLOSE_QUEUE.lock();
+    queue.bytes += bytes;
+    queue.open.push(open);
+    if !queue.has_thread {
         // The thread is detached, because the kernel closes any remaining files at exit. If
         // spawning fails, the next call retries.
         let thread = std::thread::Builder::new().name("close".into()).spawn(close_all);
-        waiting.is_closed_by_thread = thread.is_ok();
+        queue.has_thread = thread.is_ok();
     }
 }
 
 fn close_all() {
     loop {
-        let mut waiting = WAITING.lock();
-        let Some(next) = waiting.open.pop() else {
-            waiting.is_closed_by_thread = false;
+        let mut queue = CLOSE_QUEUE.lock();
+        let Some(next) = queue.open.pop() else {
+            queue.has_thread = false;
             return;
         };
-        drop(waiting);
+        drop(queue);
         let bytes = next.bytes();
         next.free();
         drop(next);
-        let mut waiting = WAITING.lock();
-        waiting.bytes = waiting.bytes.saturating_sub(bytes);
+        let mut queue = CLOSE_QUEUE.lock();
+        queue.bytes = queue.bytes.saturating_sub(bytes);
     }
 }
 
 /// The minimum size of a file that is freed incrementally.
-pub(super) const LONG_BYTES: u64 = 1 << 20;
+pub(super) const LARGE_BYTES: u64 = 1 << 20;
 /// The close queue may hold at most 1/N of the free disk space and of the descriptor limit.
-const AMPLE: u64 = 16;
+const QUEUE_DIVISOR: u64 = 16;
 /// Bytes that are freed in one step.
 const STEP_BYTES: u64 = 16 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -181,9 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_file_is_freed_unless_somebody_still_reads_it() {
+    fn an_unlinked_file_is_freed_unless_it_is_still_open() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-        let file = Removed(fs::OpenOptions::new().read(true).write(true).open(&path).unwrap());
+        let file = UnlinkedFile(fs::OpenOptions::new().read(true).write(true).open(&path).unwrap());
         file.0.set_len(3 * STEP_BYTES).unwrap();
         file.free();
         assert_eq!(file.bytes(), 3 * STEP_BYTES, "the file is still linked");
@@ -197,20 +197,20 @@ mod tests {
     }
 
     #[test]
-    fn removed_files_leave_most_of_the_disk_and_of_the_descriptors() {
+    fn the_close_queue_bounds_disk_space_and_descriptors() {
         let open = (0..64).map(|_| Box::new(tempfile::tempfile().unwrap()) as Box<dyn Close>);
-        let waiting = Waiting { open: open.collect(), bytes: 90, is_closed_by_thread: true };
-        assert!(waiting.has_room(10, 1600, None));
-        assert!(!waiting.has_room(11, 1600, None));
-        assert!(waiting.has_room(10, 1600, Some(2048)));
-        assert!(!waiting.has_room(10, 1600, Some(1024)));
+        let queue = CloseQueue { open: open.collect(), bytes: 90, has_thread: true };
+        assert!(queue.has_capacity(10, 1600, None));
+        assert!(!queue.has_capacity(11, 1600, None));
+        assert!(queue.has_capacity(10, 1600, Some(2048)));
+        assert!(!queue.has_capacity(10, 1600, Some(1024)));
     }
 
     #[test]
     fn only_what_may_free_blocks_is_closed_by_another_thread() {
-        let (tell, closed_by) = sync_channel(8);
+        let (sender, closed_by) = sync_channel(8);
         for may_free in [true, false, true, true, false] {
-            drop(Handle::new(Probe(may_free, tell.clone())));
+            drop(Handle::new(Probe(may_free, sender.clone())));
             assert_eq!(closed_by.recv().unwrap() != thread::current().id(), may_free);
         }
         let file = tempfile::NamedTempFile::new().unwrap();

@@ -44,7 +44,7 @@ impl OsMap {
     }
 
     /// Whether the file is still as long as the map.
-    fn is_whole(&self, file: &fs::File) -> bool {
+    fn has_full_length(&self, file: &fs::File) -> bool {
         file.metadata().is_ok_and(|meta| meta.len() >= self.memory.len() as u64)
     }
 
@@ -87,7 +87,9 @@ impl Map for OsMap {
         match self.memory.advise_range(Advice::PopulateWrite, page, offset + bytes.len() - page) {
             // If the file was truncated, acknowledged data is lost, so go ahead and let the store
             // raise SIGBUS.
-            Err(error) if error.raw_os_error() != Some(libc::EINVAL) && self.is_whole(file) => {
+            Err(error)
+                if error.raw_os_error() != Some(libc::EINVAL) && self.has_full_length(file) =>
+            {
                 return false;
             }
             // Kernels before 5.14 lack MADV_POPULATE_WRITE and return EINVAL.

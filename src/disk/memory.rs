@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use self::content::Content;
-pub use self::faults::Fate;
+pub use self::faults::SectorFate;
 use super::{Access, Disk, Error, File, Lock, Map, Result, Space};
 
 /// An in-memory file system that also tracks the state a crash would leave. Clones share the files.
@@ -34,9 +34,9 @@ struct State {
     syncs: u64,
     fail_sync_at: Option<(u64, io::ErrorKind)>,
     /// The number of modifications that succeed before a simulated power failure.
-    power_left: Option<u64>,
+    changes_left: Option<u64>,
     /// The number of reads that succeed before simulated file descriptor exhaustion.
-    looks_left: Option<u64>,
+    reads_left: Option<u64>,
 }
 
 impl MemDisk {
@@ -73,7 +73,7 @@ impl MemDisk {
     /// The current content of a file, including unsynced writes. `None` if it does not exist.
     pub fn dump(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.lock_state();
-        state.names.get(path).map(|id| state.files[id].now.clone())
+        state.names.get(path).map(|id| state.files[id].current.clone())
     }
 
     /// An independent copy of the disk, without its locks and scheduled faults.
@@ -83,8 +83,8 @@ impl MemDisk {
             locks: BTreeSet::new(),
             syncs: 0,
             fail_sync_at: None,
-            power_left: None,
-            looks_left: None,
+            changes_left: None,
+            reads_left: None,
             ..state.clone()
         };
         MemDisk { state: Arc::new(Mutex::new(copy)) }
@@ -97,7 +97,7 @@ impl MemDisk {
 
 impl State {
     fn used_bytes(&self) -> u64 {
-        self.names.values().map(|id| self.files[id].now.len() as u64).sum()
+        self.names.values().map(|id| self.files[id].current.len() as u64).sum()
     }
 
     fn free_bytes(&self) -> u64 {
@@ -106,14 +106,14 @@ impl State {
 
     /// Counts a modification, and fails if the simulated power failure has occurred.
     fn change(&mut self, path: &Path) -> Result<()> {
-        let has_power = count_down(&mut self.power_left);
+        let has_power = count_down(&mut self.changes_left);
         if has_power { Ok(()) } else { Err(fail("access", path, io::ErrorKind::Other)) }
     }
 
     /// Counts a read of a file or directory, and fails with EMFILE once `reads_left` is used up.
-    fn look(&mut self, op: &'static str, path: &Path) -> Result<()> {
+    fn count_read(&mut self, op: &'static str, path: &Path) -> Result<()> {
         let error = || Error::from_io(op, path, io::Error::from_raw_os_error(libc::EMFILE));
-        if count_down(&mut self.looks_left) { Ok(()) } else { Err(error()) }
+        if count_down(&mut self.reads_left) { Ok(()) } else { Err(error()) }
     }
 
     /// Counts an fsync of a file, and fails if this fsync was scheduled to fail.
@@ -122,20 +122,20 @@ impl State {
         self.syncs += 1;
         if let Some((_, kind)) = self.fail_sync_at.filter(|(at, _)| *at == self.syncs) {
             let content = self.content(id);
-            content.given_up = Some(content.now.clone());
+            content.dropped = Some(content.current.clone());
             return Err(fail("sync", path, kind));
         }
         Ok(())
     }
 
     fn grow(&mut self, path: &Path, id: u64, bytes: u64) -> Result<()> {
-        let old = self.files[&id].now.len() as u64;
+        let old = self.files[&id].current.len() as u64;
         let grown = bytes.saturating_sub(old);
         if grown > 0 && grown > self.free_bytes() {
             return Err(fail("allocate", path, io::ErrorKind::StorageFull));
         }
         if grown > 0 {
-            self.content(id).now.resize(bytes as usize, 0);
+            self.content(id).current.resize(bytes as usize, 0);
             self.content(id).touch(old as usize..bytes as usize);
         }
         Ok(())
@@ -169,7 +169,7 @@ impl Disk for MemDisk {
 
     fn list(&self, path: &Path) -> Result<Vec<String>> {
         let mut state = self.lock_state();
-        state.look("list", path)?;
+        state.count_read("list", path)?;
         if !state.dirs.contains(path) {
             return Err(fail("list", path, io::ErrorKind::NotFound));
         }
@@ -185,7 +185,7 @@ impl Disk for MemDisk {
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
         let mut state = self.lock_state();
-        state.look("open", path)?;
+        state.count_read("open", path)?;
         let id =
             *state.names.get(path).ok_or_else(|| fail("open", path, io::ErrorKind::NotFound))?;
         Ok(Arc::new(MemFile { state: self.state.clone(), id, path: path.to_owned() }))
@@ -193,7 +193,7 @@ impl Disk for MemDisk {
 
     fn create(&self, path: &Path) -> Result<Arc<dyn File>> {
         let mut state = self.lock_state();
-        state.look("create", path)?;
+        state.count_read("create", path)?;
         state.change(path)?;
         let id = state.files.len() as u64;
         state.files.insert(id, Content::default());
@@ -246,7 +246,7 @@ impl Disk for MemDisk {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn Lock>> {
         let mut state = self.lock_state();
-        state.look("lock", path)?;
+        state.count_read("lock", path)?;
         if !state.locks.insert(path.to_owned()) {
             return Err(Error::Locked { path: path.to_owned() });
         }
@@ -282,8 +282,8 @@ struct MemFile {
 impl File for MemFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
         let mut state = lock(&self.state);
-        state.look("read", &self.path)?;
-        let now = &state.content(self.id).now;
+        state.count_read("read", &self.path)?;
+        let now = &state.content(self.id).current;
         let start = (offset as usize).min(now.len());
         let bytes = now.get(start..start + buffer.len());
         let bytes = bytes.ok_or_else(|| fail("read", &self.path, io::ErrorKind::UnexpectedEof))?;
@@ -313,7 +313,7 @@ impl File for MemFile {
     }
 
     fn bytes(&self) -> Result<u64> {
-        Ok(lock(&self.state).content(self.id).now.len() as u64)
+        Ok(lock(&self.state).content(self.id).current.len() as u64)
     }
 
     fn allocate(&self, bytes: u64, _access: Access) -> Result<()> {
@@ -321,40 +321,40 @@ impl File for MemFile {
         File::sync(self)
     }
 
-    fn hold(&self, bytes: u64) -> Result<()> {
+    fn reserve(&self, bytes: u64) -> Result<()> {
         lock(&self.state).grow(&self.path, self.id, bytes)
     }
 
-    fn cut(&self, bytes: u64) -> Result<()> {
+    fn truncate(&self, bytes: u64) -> Result<()> {
         let mut state = lock(&self.state);
         state.change(&self.path)?;
-        state.content(self.id).cut(bytes as usize);
+        state.content(self.id).truncate(bytes as usize);
         Ok(())
     }
 
-    fn forget_cache(&self) -> Result<()> {
+    fn drop_cache(&self) -> Result<()> {
         let mut state = lock(&self.state);
         let content = state.content(self.id);
-        if content.given_up.take().is_some() {
-            content.now.clone_from(&content.durable);
+        if content.dropped.take().is_some() {
+            content.current.clone_from(&content.durable);
         }
         Ok(())
     }
 
     fn map(&self, _access: Access) -> Result<Arc<dyn Map>> {
-        lock(&self.state).look("map", &self.path)?;
+        lock(&self.state).count_read("map", &self.path)?;
         Ok(Arc::new(self.clone()))
     }
 }
 
 impl Map for MemFile {
     fn bytes(&self) -> usize {
-        lock(&self.state).content(self.id).now.len()
+        lock(&self.state).content(self.id).current.len()
     }
 
     fn read_at(&self, offset: usize, buffer: &mut [u8]) {
         let mut state = lock(&self.state);
-        buffer.copy_from_slice(&state.content(self.id).now[offset..offset + buffer.len()]);
+        buffer.copy_from_slice(&state.content(self.id).current[offset..offset + buffer.len()]);
     }
 
     fn write_at(&self, offset: usize, bytes: &[u8]) -> bool {

@@ -41,17 +41,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use blocks::Blocks;
-pub use bus::{BUS_ERROR, EXIT_BUS, explain_bus_errors, survive_file_limits};
-pub use counted::{CountedDisk, Work};
-pub use memory::{Fate, MemDisk};
-pub use new_file::{NewFile, Steady, behind_links, parent, write_new};
+pub use blocks::AlignedBuffer;
+pub use bus::{BUS_ERROR, EXIT_BUS, install_sigbus_handler, install_sigxfsz_handler};
+pub use counted::{CountedDisk, IoCounters};
+pub use memory::{MemDisk, SectorFate};
+pub use new_file::{NewFile, PacedWriter, parent, resolve_links, write_new};
 pub use os::OsDisk;
 pub use process::{
     ProcessLoad, ProcessUsage, Space, disk_bytes, is_read_only, process_load, process_usage,
 };
 pub use read_only::ReadDisk;
-pub use reserve::{Lent, Reserve};
+pub use reserve::{Reserve, ReserveLoan};
 
 /// The result of a disk operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -68,7 +68,7 @@ pub enum Error {
         /// The file or directory.
         path: PathBuf,
         /// The exhausted resource.
-        full: Full,
+        full: SpaceLimit,
     },
     /// Another process holds the lock.
     #[error(
@@ -93,7 +93,7 @@ pub enum Error {
 
 /// The limit behind an out-of-space error. Its `Display` text includes the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Full {
+pub enum SpaceLimit {
     /// The file system is full.
     Disk,
     /// The user, group or project quota is exceeded.
@@ -102,12 +102,12 @@ pub enum Full {
     FileSize,
 }
 
-impl fmt::Display for Full {
+impl fmt::Display for SpaceLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Full::Disk => "the disk is full: free some space",
-            Full::Quota => "the disk quota is exceeded: free some space, or raise the quota",
-            Full::FileSize => {
+            SpaceLimit::Disk => "the disk is full: free some space",
+            SpaceLimit::Quota => "the disk quota is exceeded: free some space, or raise the quota",
+            SpaceLimit::FileSize => {
                 "the process's file size limit is exceeded: raise ulimit -f (LimitFSIZE=)"
             }
         })
@@ -119,9 +119,9 @@ impl Error {
     pub fn from_io(op: &'static str, path: &Path, source: io::Error) -> Error {
         let path = path.to_owned();
         let full = match source.kind() {
-            io::ErrorKind::StorageFull => Full::Disk,
-            io::ErrorKind::QuotaExceeded => Full::Quota,
-            io::ErrorKind::FileTooLarge => Full::FileSize,
+            io::ErrorKind::StorageFull => SpaceLimit::Disk,
+            io::ErrorKind::QuotaExceeded => SpaceLimit::Quota,
+            io::ErrorKind::FileTooLarge => SpaceLimit::FileSize,
             _ => return Error::Io { op, path, source: Arc::new(source) },
         };
         Error::NoSpace { op, path, full }
@@ -134,7 +134,7 @@ impl Error {
 
     /// Whether the data is permanently unreadable (a media error or a truncated file). Other read
     /// errors, such as running out of descriptors or memory, may be transient.
-    pub fn is_lost(&self) -> bool {
+    pub fn is_data_loss(&self) -> bool {
         let Error::Io { source, .. } = self else { return false };
         match source.raw_os_error() {
             Some(code) => MEDIUM_ERRORS.contains(&code),
@@ -198,7 +198,7 @@ pub trait File: Debug + Send + Sync {
     }
     /// Disables readahead for this handle, because it would keep the device busy and delay the
     /// fsyncs of other files.
-    fn read_no_further(&self) {}
+    fn disable_readahead(&self) {}
     /// The file length in bytes.
     fn bytes(&self) -> Result<u64>;
     /// Grows an empty file to `bytes` zeros backed by real blocks, and syncs it. `access` is how it
@@ -212,10 +212,10 @@ pub trait File: Debug + Send + Sync {
     ///
     /// # Errors
     /// [`Error::NoSpace`] if the disk is full. The file then keeps its previous length.
-    fn hold(&self, bytes: u64) -> Result<()>;
+    fn reserve(&self, bytes: u64) -> Result<()>;
     /// Truncates the file to `bytes`, freeing the rest. It is not synced, so callers must tolerate
     /// the truncated data reappearing after a crash.
-    fn cut(&self, bytes: u64) -> Result<()>;
+    fn truncate(&self, bytes: u64) -> Result<()>;
     /// Writes `blocks` and makes them durable. Offset and length must be multiples of
     /// [`BLOCK_BYTES`]. Direct I/O is used if the file was allocated for it and the buffer is
     /// aligned, as an [`AlignedBuffer`] is. After a failure the file must not be written.
@@ -224,7 +224,7 @@ pub trait File: Debug + Send + Sync {
         self.sync()
     }
     /// Evicts the file's clean pages from the page cache, so that reads come from the device.
-    fn forget_cache(&self) -> Result<()>;
+    fn drop_cache(&self) -> Result<()>;
     /// Memory-maps the file at its current length. Later writes are visible through the map.
     fn map(&self, access: Access) -> Result<Arc<dyn Map>>;
 }

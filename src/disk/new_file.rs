@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, OFlags};
 use tempfile::TempPath;
 
-use super::handle::{Close, LONG_BYTES, Removed};
+use super::handle::{Close, LARGE_BYTES, UnlinkedFile};
 use super::system::write_back;
 
 /// A file being written, which appears under its final name only in [`NewFile::publish`].
@@ -57,8 +57,8 @@ impl NewFile {
     fn create_named(at: PathBuf, mode: u32, replaces: bool) -> io::Result<NewFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(true).mode(mode);
-        let made = temporary_names().make_in(parent(&at), |path| options.open(path))?;
-        let (file, temporary) = made.into_parts();
+        let created = temporary_names().make_in(parent(&at), |path| options.open(path))?;
+        let (file, temporary) = created.into_parts();
         Ok(NewFile { file, temporary: Some(temporary), at, replaces })
     }
 
@@ -84,7 +84,7 @@ impl NewFile {
                 temporary_names().make_in(dir, link)?.into_temp_path()
             }
         };
-        let replaced = self.replaces.then(|| open_long(&self.at)).flatten();
+        let replaced = self.replaces.then(|| open_large(&self.at)).flatten();
         match self.replaces {
             true => temporary.persist(&self.at),
             false => temporary.persist_noclobber(&self.at),
@@ -93,7 +93,7 @@ impl NewFile {
         // bring the replaced file back, so that file must not be truncated.
         if let Ok(dir) = File::open(dir) {
             dir.sync_all()?;
-            replaced.iter().for_each(Removed::free);
+            replaced.iter().for_each(UnlinkedFile::free);
         }
         Ok(())
     }
@@ -102,18 +102,18 @@ impl NewFile {
 /// A writer that writes a regular file back to the device as it grows. Otherwise the kernel would
 /// buffer hundreds of megabytes, then keep the device busy for longer than an election timeout.
 #[derive(Debug)]
-pub struct Steady {
+pub struct PacedWriter {
     file: File,
     pending_bytes: usize,
 }
 
-impl Steady {
-    pub fn new(file: File) -> Steady {
-        Steady { file, pending_bytes: 0 }
+impl PacedWriter {
+    pub fn new(file: File) -> PacedWriter {
+        PacedWriter { file, pending_bytes: 0 }
     }
 }
 
-impl Write for Steady {
+impl Write for PacedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.pending_bytes == STEP_BYTES {
             // A length of 0 means the whole file.
@@ -130,10 +130,12 @@ impl Write for Steady {
 }
 
 /// Opens the file that is about to be replaced, if it is large enough to be freed incrementally.
-fn open_long(at: &Path) -> Option<Removed> {
-    fs::symlink_metadata(at).ok().filter(|about| about.is_file() && about.len() >= LONG_BYTES)?;
+fn open_large(at: &Path) -> Option<UnlinkedFile> {
+    fs::symlink_metadata(at)
+        .ok()
+        .filter(|metadata| metadata.is_file() && metadata.len() >= LARGE_BYTES)?;
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32;
-    OpenOptions::new().write(true).custom_flags(flags).open(at).ok().map(Removed)
+    OpenOptions::new().write(true).custom_flags(flags).open(at).ok().map(UnlinkedFile)
 }
 
 /// Atomically writes a file, following symbolic links.
@@ -141,7 +143,7 @@ fn open_long(at: &Path) -> Option<Removed> {
 /// # Errors
 /// As [`NewFile::publish`]. Nothing is changed then.
 pub fn write_new(path: &Path, mode: u32, replaces: bool, content: &[u8]) -> io::Result<()> {
-    let at = behind_links(path).unwrap_or_else(|| path.to_owned());
+    let at = resolve_links(path).unwrap_or_else(|| path.to_owned());
     let mut new = NewFile::create(at, mode, replaces)?;
     new.file.write_all(content)?;
     new.publish()
@@ -149,7 +151,7 @@ pub fn write_new(path: &Path, mode: u32, replaces: bool, content: &[u8]) -> io::
 
 /// Follows symbolic links to the final path, which need not exist. `None` for a link in `/proc`,
 /// which refers to an open file rather than a path.
-pub fn behind_links(name: &Path) -> Option<PathBuf> {
+pub fn resolve_links(name: &Path) -> Option<PathBuf> {
     let mut at = name.to_owned();
     for _ in 0..LINKS_MAX {
         if fs::canonicalize(parent(&at)).is_ok_and(|dir| dir.starts_with("/proc")) {
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_without_nameless_files_serves_too() {
+    fn a_named_temporary_file_works_as_a_fallback() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         let new = |replaces| NewFile::create_named(path.clone(), 0o600, replaces).unwrap();
@@ -208,14 +210,14 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_file_stays_whole_for_its_readers_and_under_its_other_names() {
+    fn a_replaced_file_stays_intact_for_readers_and_hard_links() {
         let dir = tempfile::tempdir().unwrap();
         let (path, other) = (dir.path().join("x"), dir.path().join("y"));
-        let long = vec![7; LONG_BYTES as usize];
+        let long = vec![7; LARGE_BYTES as usize];
         write_new(&path, 0o600, false, &long).unwrap();
         let reader = File::open(&path).unwrap();
         write_new(&path, 0o600, true, &long).unwrap();
-        assert_eq!(reader.metadata().unwrap().len(), LONG_BYTES);
+        assert_eq!(reader.metadata().unwrap().len(), LARGE_BYTES);
         fs::hard_link(&path, &other).unwrap();
         write_new(&path, 0o600, true, &long).unwrap();
         assert!(fs::read(&other).unwrap() == long);
@@ -224,19 +226,19 @@ mod tests {
     }
 
     #[test]
-    fn a_steady_file_gets_all_bytes_and_a_step_at_most_at_once() {
+    fn a_paced_writer_writes_everything_one_step_at_a_time() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let bytes: Vec<u8> = (0..3 * STEP_BYTES + 5).map(|at| (at % 251) as u8).collect();
-        let mut steady = Steady::new(file.reopen().unwrap());
-        steady.write_all(&bytes[..9]).unwrap();
-        assert_eq!(steady.write(&bytes[9..]).unwrap(), STEP_BYTES - 9);
-        steady.write_all(&bytes[STEP_BYTES..]).unwrap();
-        assert_eq!(steady.pending_bytes, 5);
+        let mut paced = PacedWriter::new(file.reopen().unwrap());
+        paced.write_all(&bytes[..9]).unwrap();
+        assert_eq!(paced.write(&bytes[9..]).unwrap(), STEP_BYTES - 9);
+        paced.write_all(&bytes[STEP_BYTES..]).unwrap();
+        assert_eq!(paced.pending_bytes, 5);
         assert!(fs::read(file.path()).unwrap() == bytes);
     }
 
     #[test]
-    fn a_whole_file_has_the_mode_that_was_asked_for() {
+    fn a_new_file_has_the_requested_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("x");
         write_new(&path, 0o600, false, b"1").unwrap();

@@ -10,45 +10,45 @@ use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{Advice, FallocateFlags, IFlags, OFlags};
 
-use super::counted::{CountedDisk, Work};
-use super::handle::{Handle, LONG_BYTES, Removed, may_wait};
+use super::counted::{CountedDisk, IoCounters};
+use super::handle::{Handle, LARGE_BYTES, UnlinkedFile, may_defer};
 use super::map::OsMap;
 use super::process::{self, Space};
 use super::system::write_back;
-use super::{Access, BLOCK_BYTES, Blocks, Disk, Error, File, Lock, Map, Result};
+use super::{Access, AlignedBuffer, BLOCK_BYTES, Disk, Error, File, Lock, Map, Result};
 
 /// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk;
 
 /// The real file system, with or without I/O counters.
-pub(super) trait Machine: Debug + Send + Sync {
-    fn count(&self) -> Option<&Arc<Work>>;
+pub(super) trait RealDisk: Debug + Send + Sync {
+    fn counters(&self) -> Option<&Arc<IoCounters>>;
 
     /// Opens a large file before its removal, so that a background thread frees its blocks. `None`
     /// if disk space or descriptors are scarce, in which case they must be freed immediately.
-    fn open_to_free(&self, path: &Path) -> Option<Handle<Removed>> {
+    fn open_to_free(&self, path: &Path) -> Option<Handle<UnlinkedFile>> {
         let bytes = fs::metadata(path).ok()?.len();
         let free_bytes = process::space(path).ok()?.free_bytes;
-        let is_wanted = bytes >= LONG_BYTES && may_wait(bytes, free_bytes);
+        let should_defer = bytes >= LARGE_BYTES && may_defer(bytes, free_bytes);
         let open = || system_open(path, fs::OpenOptions::new().read(true).write(true)).ok();
-        is_wanted.then(open).flatten().map(|file| Handle::new(Removed(file)))
+        should_defer.then(open).flatten().map(|file| Handle::new(UnlinkedFile(file)))
     }
 }
 
-impl Machine for OsDisk {
-    fn count(&self) -> Option<&Arc<Work>> {
+impl RealDisk for OsDisk {
+    fn counters(&self) -> Option<&Arc<IoCounters>> {
         None
     }
 }
 
-impl Machine for CountedDisk {
-    fn count(&self) -> Option<&Arc<Work>> {
-        Some(self.work())
+impl RealDisk for CountedDisk {
+    fn counters(&self) -> Option<&Arc<IoCounters>> {
+        Some(self.counters())
     }
 }
 
-impl<M: Machine> Disk for M {
+impl<M: RealDisk> Disk for M {
     fn create_dir(&self, path: &Path) -> Result<()> {
         fs::DirBuilder::new()
             .recursive(true)
@@ -66,13 +66,13 @@ impl<M: Machine> Disk for M {
     }
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
-        OsFile::open(path, "open", fs::OpenOptions::new().read(true).write(true), self.count())
+        OsFile::open(path, "open", fs::OpenOptions::new().read(true).write(true), self.counters())
     }
 
     fn create(&self, path: &Path) -> Result<Arc<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
-        OsFile::open(path, "create", &mut options, self.count())
+        OsFile::open(path, "create", &mut options, self.counters())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
@@ -97,7 +97,7 @@ impl<M: Machine> Disk for M {
             Error::Io { op, path, source: Arc::new(source) }
         };
         let synced = fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(failed);
-        self.count().inspect(|work| work.step());
+        self.counters().inspect(|counters| counters.step());
         synced
     }
 
@@ -128,20 +128,20 @@ impl<M: Machine> Disk for M {
     }
 
     fn announce(&self, bytes: &dyn Fn() -> u64) {
-        self.count().inspect(|work| work.announce(bytes()));
+        self.counters().inspect(|counters| counters.announce(bytes()));
     }
 }
 
 /// The sorted UTF-8 names of the directory entries that match `filter`.
 pub(super) fn names(
     path: &Path,
-    is_wanted: impl Fn(&fs::DirEntry) -> io::Result<bool>,
+    filter: impl Fn(&fs::DirEntry) -> io::Result<bool>,
 ) -> Result<Vec<String>> {
     let fail = |e| Error::from_io("list", path, e);
     let mut names = Vec::new();
     for entry in fs::read_dir(path).map_err(fail)? {
         let entry = entry.map_err(fail)?;
-        if is_wanted(&entry).map_err(fail)? {
+        if filter(&entry).map_err(fail)? {
             names.extend(entry.file_name().into_string());
         }
     }
@@ -158,7 +158,7 @@ pub(super) struct OsFile {
     /// does not support direct I/O.
     direct: OnceLock<Option<Handle<fs::File>>>,
     /// The I/O counters, if the file was opened through a [`CountedDisk`].
-    work: Option<Arc<Work>>,
+    counters: Option<Arc<IoCounters>>,
 }
 
 impl OsFile {
@@ -166,21 +166,21 @@ impl OsFile {
         path: &Path,
         op: &'static str,
         options: &mut fs::OpenOptions,
-        work: Option<&Arc<Work>>,
+        counters: Option<&Arc<IoCounters>>,
     ) -> Result<Arc<dyn File>> {
         let file = system_open(path, options).map_err(|e| Error::from_io(op, path, e))?;
-        Ok(Arc::new(OsFile { work: work.cloned(), ..OsFile::new(file, path) }))
+        Ok(Arc::new(OsFile { counters: counters.cloned(), ..OsFile::new(file, path) }))
     }
 
     /// Wraps an open file. `path` is used in error messages.
     pub(super) fn new(file: fs::File, path: &Path) -> OsFile {
         let (file, direct) = (Handle::new(file), OnceLock::new());
-        OsFile { file, path: path.to_owned(), direct, work: None }
+        OsFile { file, path: path.to_owned(), direct, counters: None }
     }
 
     /// Counts a completed operation, and adds the operation and path to its error.
     fn done<T>(&self, op: &'static str, result: io::Result<T>) -> Result<T> {
-        self.work.iter().for_each(|work| work.step());
+        self.counters.iter().for_each(|counters| counters.step());
         result.map_err(|source| Error::from_io(op, &self.path, source))
     }
 }
@@ -188,7 +188,7 @@ impl OsFile {
 impl File for OsFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<()> {
         self.done("read", self.file.read_exact_at(buffer, offset))?;
-        self.work.iter().for_each(|work| work.read(buffer.len()));
+        self.counters.iter().for_each(|counters| counters.read(buffer.len()));
         Ok(())
     }
 
@@ -200,7 +200,7 @@ impl File for OsFile {
         self.done("sync", self.file.sync_data())
     }
 
-    fn read_no_further(&self) {
+    fn disable_readahead(&self) {
         // Ignore errors: this is only a hint.
         let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::Random);
     }
@@ -228,24 +228,27 @@ impl File for OsFile {
         self.done("sync", self.file.sync_all())
     }
 
-    fn hold(&self, bytes: u64) -> Result<()> {
+    fn reserve(&self, bytes: u64) -> Result<()> {
         let before = self.bytes()?;
-        let held = match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
+        let result = match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
             Err(rustix::io::Errno::OPNOTSUPP) => self.zero(before, bytes),
-            held => self.done("allocate", held.map_err(io::Error::from)),
+            result => self.done("allocate", result.map_err(io::Error::from)),
         };
         // On failure, release any space that was allocated.
-        held.inspect_err(|_| drop(self.cut(before)))
+        result.inspect_err(|_| drop(self.truncate(before)))
     }
 
-    fn cut(&self, bytes: u64) -> Result<()> {
+    fn truncate(&self, bytes: u64) -> Result<()> {
         let is_shorter = bytes < self.bytes()?;
         if is_shorter { self.done("truncate", self.file.set_len(bytes)) } else { Ok(()) }
     }
 
     fn write_durable(&self, offset: u64, blocks: &[u8]) -> Result<()> {
-        let is_whole = |bytes: u64| bytes.is_multiple_of(BLOCK_BYTES as u64);
-        assert!(is_whole(offset) && is_whole(blocks.len() as u64), "unaligned write at {offset}");
+        let is_aligned = |bytes: u64| bytes.is_multiple_of(BLOCK_BYTES as u64);
+        assert!(
+            is_aligned(offset) && is_aligned(blocks.len() as u64),
+            "unaligned write at {offset}"
+        );
         match self.direct.get() {
             Some(Some(direct)) if blocks.as_ptr().align_offset(BLOCK_BYTES) == 0 => {
                 self.done("write and sync", direct.write_all_at(blocks, offset))
@@ -257,7 +260,7 @@ impl File for OsFile {
         }
     }
 
-    fn forget_cache(&self) -> Result<()> {
+    fn drop_cache(&self) -> Result<()> {
         let forgotten = rustix::fs::fadvise(&*self.file, 0, None, Advice::DontNeed);
         self.done("drop the cache of", forgotten.map_err(io::Error::from))
     }
@@ -296,7 +299,7 @@ impl OsFile {
                 return Ok(false);
             }
         };
-        let mut zeros = Blocks::default();
+        let mut zeros = AlignedBuffer::default();
         zeros.extend(&vec![0; bytes.min(ALLOCATE_STEP_BYTES) as usize]);
         let zeros = zeros.padded();
         let mut offset = 0;
@@ -344,7 +347,7 @@ mod tests {
         map.read_at(0, &mut mapped);
         assert!(mapped.iter().all(|&byte| byte == 0));
         let bytes: Vec<u8> = (0..5 * BLOCK_BYTES).map(|i| (i % 251) as u8).collect();
-        let mut blocks = Blocks::default();
+        let mut blocks = AlignedBuffer::default();
         blocks.extend(&bytes);
         let (start, unaligned) = (3 * BLOCK_BYTES, [&[0][..], &bytes].concat());
         let written = if is_aligned { blocks.padded() } else { &unaligned[1..] };
@@ -356,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_seen_by_maps_and_readers_whichever_way_they_went() {
+    fn direct_and_buffered_writes_are_visible_to_maps_and_reads() {
         for access in [Access::Read, Access::ReadWrite] {
             write_and_read(access, true);
             write_and_read(access, false);

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_running_program_has_files_and_began_before_now() {
+    fn process_usage_is_plausible() {
         let Some(usage) = process_usage() else { return };
         let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap();
         assert!(

@@ -27,15 +27,19 @@ impl ReadDisk {
 
 impl Disk for ReadDisk {
     fn create_dir(&self, path: &Path) -> Result<()> {
-        refuse("create directory", path)
+        reject("create directory", path)
     }
 
     fn list(&self, path: &Path) -> Result<Vec<String>> {
-        os::names(path, |entry| Ok(fs::metadata(entry.path()).is_ok_and(|about| about.is_file())))
+        os::names(path, |entry| {
+            Ok(fs::metadata(entry.path()).is_ok_and(|metadata| metadata.is_file()))
+        })
     }
 
     fn list_dirs(&self, path: &Path) -> Result<Vec<String>> {
-        os::names(path, |entry| Ok(fs::metadata(entry.path()).is_ok_and(|about| about.is_dir())))
+        os::names(path, |entry| {
+            Ok(fs::metadata(entry.path()).is_ok_and(|metadata| metadata.is_dir()))
+        })
     }
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
@@ -48,23 +52,23 @@ impl Disk for ReadDisk {
     }
 
     fn create(&self, path: &Path) -> Result<Arc<dyn File>> {
-        refuse("create", path)
+        reject("create", path)
     }
 
     fn rename(&self, from: &Path, _: &Path) -> Result<()> {
-        refuse("rename", from)
+        reject("rename", from)
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
-        refuse("remove", path)
+        reject("remove", path)
     }
 
     fn remove_dir(&self, path: &Path) -> Result<()> {
-        refuse("remove directory", path)
+        reject("remove directory", path)
     }
 
     fn sync_dir(&self, path: &Path) -> Result<()> {
-        refuse("sync directory", path)
+        reject("sync directory", path)
     }
 
     /// Takes a shared lock, so several readers can run at once. If the lock file does not exist, no
@@ -89,7 +93,7 @@ impl Disk for ReadDisk {
     }
 }
 
-fn refuse<T>(op: &'static str, path: &Path) -> Result<T> {
+fn reject<T>(op: &'static str, path: &Path) -> Result<T> {
     Err(Error::from_io(op, path, io::Error::from(io::ErrorKind::ReadOnlyFilesystem)))
 }
 

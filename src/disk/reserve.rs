@@ -26,7 +26,7 @@ pub struct Reserve {
 #[derive(Debug)]
 struct State {
     /// The current length of the ballast file. `None` if it was never created.
-    held: Option<u64>,
+    reserved: Option<u64>,
     is_lent: bool,
 }
 
@@ -37,14 +37,14 @@ impl Reserve {
     /// # Errors
     /// Disk errors.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes_max: u64) -> Result<Reserve> {
-        let held = match disk.open(&dir.join(FILE)) {
+        let reserved = match disk.open(&dir.join(FILE)) {
             Ok(file) => Some(file.bytes()?),
             Err(error) if error.is_not_found() => None,
             Err(error) => return Err(error),
         };
-        let bytes = bytes_max.min(disk.space(dir)?.size_bytes / DISK_PART);
+        let bytes = bytes_max.min(disk.space(dir)?.size_bytes / DISK_DIVISOR);
         let (bytes, dir) = (bytes / UNIT_BYTES * UNIT_BYTES, dir.to_owned());
-        Ok(Reserve { disk, dir, bytes, state: Mutex::new(State { held, is_lent: false }) })
+        Ok(Reserve { disk, dir, bytes, state: Mutex::new(State { reserved, is_lent: false }) })
     }
 
     /// Deletes the ballast file from a directory that is no longer in use.
@@ -64,26 +64,26 @@ impl Reserve {
     }
 
     /// The number of bytes currently reserved.
-    pub fn held_bytes(&self) -> u64 {
-        self.state.lock().held.unwrap_or(0)
+    pub fn reserved_bytes(&self) -> u64 {
+        self.state.lock().reserved.unwrap_or(0)
     }
 
     /// Refills the reserve as far as possible. Returns false if it is incomplete or lent, in which
     /// case the WAL must not grow. The file is first created only if `headroom` bytes stay free.
-    pub fn restore(&self, beside: u64) -> bool {
+    pub fn restore(&self, headroom: u64) -> bool {
         let mut state = self.state.lock();
         if state.is_lent {
             return false;
         }
         let free_bytes = || self.disk.space(&self.dir).map_or(0, |space| space.free_bytes);
-        if state.held.is_none() && free_bytes() < self.bytes.saturating_add(beside) {
+        if state.reserved.is_none() && free_bytes() < self.bytes.saturating_add(headroom) {
             return true;
         }
-        while state.held.unwrap_or(0) < self.bytes {
-            let held = state.held.unwrap_or(0);
-            let more = (held + (self.bytes / STEPS).max(UNIT_BYTES)).min(self.bytes);
-            match self.open_or_create().and_then(|file| file.hold(more)) {
-                Ok(()) => state.held = Some(more),
+        while state.reserved.unwrap_or(0) < self.bytes {
+            let reserved = state.reserved.unwrap_or(0);
+            let more = (reserved + (self.bytes / STEPS).max(UNIT_BYTES)).min(self.bytes);
+            match self.open_or_create().and_then(|file| file.reserve(more)) {
+                Ok(()) => state.reserved = Some(more),
                 Err(Error::NoSpace { .. }) => return false,
                 Err(error) => {
                     tracing::debug!(%error, "cannot allocate the ballast file");
@@ -101,28 +101,31 @@ impl Reserve {
 
     /// Frees the reserve, except for what a node needs to start, until the returned guard is
     /// dropped. `None` if it is already lent.
-    pub fn lend(self: &Arc<Self>) -> Option<Lent> {
+    pub fn lend(self: &Arc<Self>) -> Option<ReserveLoan> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_lent, true) {
             return None;
         }
         self.shorten(&mut state, START_BYTES.min(self.bytes / 4 / UNIT_BYTES * UNIT_BYTES));
-        Some(Lent(Arc::clone(self)))
+        Some(ReserveLoan(Arc::clone(self)))
     }
 
     /// Frees `bytes` of the reserve. Returns false if less than `remaining_min` would be left.
-    pub fn spend(&self, bytes: u64, kept: u64) -> bool {
+    pub fn spend(&self, bytes: u64, remaining_min: u64) -> bool {
         let mut state = self.state.lock();
-        let left = state.held.and_then(|held| held.checked_sub(bytes)).filter(|&it| it >= kept);
+        let left = state
+            .reserved
+            .and_then(|reserved| reserved.checked_sub(bytes))
+            .filter(|&it| it >= remaining_min);
         left.is_some_and(|left| self.shorten(&mut state, left))
     }
 
     fn shorten(&self, state: &mut State, bytes: u64) -> bool {
         // Reopen the file, since it may have been deleted externally.
-        let cut = || self.disk.open(&self.dir.join(FILE)).and_then(|file| file.cut(bytes));
-        let is_shorter = state.held.is_some_and(|held| held > bytes) && cut().is_ok();
+        let cut = || self.disk.open(&self.dir.join(FILE)).and_then(|file| file.truncate(bytes));
+        let is_shorter = state.reserved.is_some_and(|reserved| reserved > bytes) && cut().is_ok();
         if is_shorter {
-            state.held = Some(bytes);
+            state.reserved = Some(bytes);
         }
         is_shorter
     }
@@ -138,9 +141,9 @@ impl Reserve {
 
 /// A guard that keeps the reserve's space available to the borrower until it is dropped.
 #[derive(Debug)]
-pub struct Lent(Arc<Reserve>);
+pub struct ReserveLoan(Arc<Reserve>);
 
-impl Drop for Lent {
+impl Drop for ReserveLoan {
     fn drop(&mut self) {
         self.0.state.lock().is_lent = false;
     }
@@ -148,7 +151,7 @@ impl Drop for Lent {
 
 const FILE: &str = "ballast";
 /// The reserve is at most the size of the disk divided by this.
-const DISK_PART: u64 = 16;
+const DISK_DIVISOR: u64 = 16;
 /// The reserve is refilled in this many steps, so that it also claims small amounts of free space.
 const STEPS: u64 = 8;
 const UNIT_BYTES: u64 = 4096;
@@ -168,35 +171,35 @@ mod tests {
     }
 
     #[test]
-    fn it_holds_room_until_that_is_needed() {
+    fn space_is_reserved_until_it_is_needed() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(16 << 20));
-        let own = reserve(&disk, 256 << 10);
-        assert!(own.restore(0));
-        assert_eq!((own.held_bytes(), disk.used_bytes()), (256 << 10, 256 << 10));
-        assert!(own.spend(128 << 10, 128 << 10) && !own.spend(1, 128 << 10));
-        let lent = own.lend().unwrap();
+        let ballast = reserve(&disk, 256 << 10);
+        assert!(ballast.restore(0));
+        assert_eq!((ballast.reserved_bytes(), disk.used_bytes()), (256 << 10, 256 << 10));
+        assert!(ballast.spend(128 << 10, 128 << 10) && !ballast.spend(1, 128 << 10));
+        let loan = ballast.lend().unwrap();
         assert_eq!(disk.used_bytes(), 64 << 10, "a node can start");
-        assert!(own.is_lent() && own.lend().is_none() && !own.restore(0));
-        drop(lent);
+        assert!(ballast.is_lent() && ballast.lend().is_none() && !ballast.restore(0));
+        drop(loan);
         disk.set_capacity(Some(100 << 10));
-        assert!(!own.restore(0), "only partly refilled");
-        assert_eq!(own.held_bytes(), 96 << 10);
-        drop(own);
-        let own = reserve(&disk, 256 << 10);
-        assert_eq!(own.held_bytes(), 96 << 10, "survives reopening");
+        assert!(!ballast.restore(0), "only partly refilled");
+        assert_eq!(ballast.reserved_bytes(), 96 << 10);
+        drop(ballast);
+        let ballast = reserve(&disk, 256 << 10);
+        assert_eq!(ballast.reserved_bytes(), 96 << 10, "survives reopening");
         Reserve::discard(&disk, Path::new(DIR)).unwrap();
         Reserve::discard(&disk, Path::new(DIR)).unwrap();
-        assert!(!own.spend(1, 0) && disk.used_bytes() == 0);
+        assert!(!ballast.spend(1, 0) && disk.used_bytes() == 0);
     }
 
     #[test]
-    fn a_directory_of_an_older_version_gets_one_when_there_is_room_beside_it() {
+    fn the_ballast_is_first_created_only_with_enough_headroom() {
         let disk = MemDisk::new();
         disk.set_capacity(Some(16 << 20));
-        let own = reserve(&disk, 1 << 30);
-        assert_eq!(own.bytes(), 1 << 20, "capped on a small disk");
-        assert!(own.restore(16 << 20) && own.held_bytes() == 0);
-        assert!(own.restore(15 << 20) && own.held_bytes() == 1 << 20);
+        let ballast = reserve(&disk, 1 << 30);
+        assert_eq!(ballast.bytes(), 1 << 20, "capped on a small disk");
+        assert!(ballast.restore(16 << 20) && ballast.reserved_bytes() == 0);
+        assert!(ballast.restore(15 << 20) && ballast.reserved_bytes() == 1 << 20);
     }
 }

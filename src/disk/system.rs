@@ -30,7 +30,7 @@ fn is_unsupported(error: &io::Error) -> bool {
 }
 
 /// Whether this is the only open handle to the file, in any process.
-pub(super) fn is_alone(file: &File) -> bool {
+pub(super) fn is_only_handle(file: &File) -> bool {
     // The kernel grants a write lease only if no other descriptor has the file open.
     let set = |lease: libc::c_int| {
         // SAFETY: the descriptor is open as long as `file` is borrowed, and no pointers are passed.

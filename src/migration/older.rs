@@ -67,7 +67,7 @@ pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>
     if report.base.0 > begun {
         return Err(Error::Gap { snapshot: begun, log: report.base.0 });
     }
-    match report.damages.into_iter().next() {
+    match report.corruptions.into_iter().next() {
         Some(damage) => Err(wal::Error::Corrupt(damage).into()),
         None => {
             store.skip_revisions(Revision(store.applied_index().0));

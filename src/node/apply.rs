@@ -23,7 +23,7 @@ impl Node {
                 return;
             }
         };
-        let entries = batches.iter().flat_map(Batch::lent);
+        let entries = batches.iter().flat_map(Batch::borrowed);
         let mut entries = entries.take_while(|(entry, _)| entry.index <= last).peekable();
         let mut lot = Vec::with_capacity(LOT_ENTRIES);
         let levels = self.settings.levels;

@@ -10,7 +10,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::raft::{Event, Index};
 use crate::store::{Adoption, Compacted};
-use crate::wal::Room;
+use crate::wal::DiskSpace;
 
 /// The state of snapshots and checkpoints.
 #[derive(Default)]
@@ -146,7 +146,8 @@ impl Node {
     /// Whether a checkpoint is needed because it would free space on a full disk, or because the
     /// last one is corrupt or failed. Retries back off exponentially.
     fn is_wanted_again(&self) -> bool {
-        let is_full = self.room != Room::Ample && self.log.is_freed_by(self.store.applied_index());
+        let is_full =
+            self.room != DiskSpace::Available && self.log.is_freed_by(self.store.applied_index());
         let is_wanted = self.snapshots.is_suspect || is_full || self.snapshots.failures > 0;
         self.snapshots.pause_ticks == 0 && is_wanted
     }
@@ -292,7 +293,7 @@ impl Node {
     /// On a full disk, purges the log up to the newest snapshot instead of the previous one.
     pub(super) fn spare_disk(&mut self, output: &mut Output) {
         let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_suspect);
-        if let (Room::Reserve | Room::None, Some(newest)) = (self.room, newest) {
+        if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.room, newest) {
             self.cut_log(newest.index, output);
         }
     }

@@ -54,7 +54,7 @@ impl Node {
         let committed = self.raft.hard_state().commit_index;
         if committed > self.told.log {
             self.told.log = committed;
-            self.log.note_committed(committed);
+            self.log.save_commit_hint(committed);
         }
     }
 }

@@ -76,7 +76,7 @@ pub enum Error {
     )]
     Damaged {
         /// The first corruption found.
-        damage: wal::Damage,
+        damage: wal::Corruption,
         /// The data directory.
         dir: PathBuf,
     },

@@ -14,7 +14,7 @@
 
 use super::{Node, Output};
 use crate::raft::{Event, NodeId, RoleKind, Term};
-use crate::wal::Room;
+use crate::wal::DiskSpace;
 
 /// The state that rate-limits leadership transfers caused by a full disk.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl Node {
             }
             self.handing_on.last = None;
         }
-        if !leads || self.room == Room::Ample {
+        if !leads || self.room == DiskSpace::Available {
             return;
         }
         let is_new = now_ms < self.handing_on.led.1 + ANSWERS_MS;

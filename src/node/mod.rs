@@ -68,7 +68,7 @@ use crate::raft::{
     self, Contact, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
 };
 use crate::store::{Reader, Store};
-use crate::wal::{self, Batch, BatchBuilder, Entry, Log, Ordinal, Room};
+use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
 use checkpoints::Snapshots;
 use commit_index::Told;
 use divergence::StateComparison;
@@ -109,7 +109,7 @@ pub struct Node {
     lessor: Lessor,
     /// Keep-alives that must be proposed to the log in the next turn.
     renewals: Vec<(Asker, LeaseId)>,
-    room: Room,
+    room: DiskSpace,
     outcomes: Outcomes,
     handing_on: HandingOn,
     told: Told,
@@ -274,7 +274,7 @@ impl Node {
     }
 
     fn on_persisted(&mut self, persisted: crate::wal::Persisted, output: &mut Output) {
-        self.room = persisted.room;
+        self.room = persisted.space;
         self.log.on_persisted(persisted);
         self.spare_disk(output);
         let ordinal = self.log.persisted();
@@ -330,7 +330,7 @@ impl Node {
         // Entries that cannot be read here may be readable on another node.
         let batches = log.read(first, last, FETCH_BYTES_MAX).ok()?;
         let mut whole = BatchBuilder::new(first);
-        for (meta, body) in batches.iter().flat_map(Batch::lent) {
+        for (meta, body) in batches.iter().flat_map(Batch::borrowed) {
             whole.push(meta.term, meta.kind, body);
         }
         Some(whole.finish())

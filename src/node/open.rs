@@ -116,11 +116,11 @@ pub(super) fn check_age(options: &OpenOptions, data: DataId) -> Result<(), Error
 /// be corrupt, the whole WAL is read.
 fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
     match open_log(&options, options.identity, covered)? {
-        wal::Opening::Damaged(damaged) => repair::begin(*damaged, options, Vec::new()),
-        wal::Opening::Whole(opened) if is_blank(&opened.recovered) => {
+        wal::OpenOutcome::Corrupt(damaged) => repair::begin(*damaged, options, Vec::new()),
+        wal::OpenOutcome::Intact(opened) if is_blank(&opened.recovered) => {
             Err(Error::Empty(options.dir))
         }
-        wal::Opening::Whole(opened) => {
+        wal::OpenOutcome::Intact(opened) => {
             let found = load_newest(&options)?;
             if covered > Index(0) && self::covered(&found).0 < covered {
                 drop(opened);
@@ -186,10 +186,10 @@ pub(super) fn covers(
 /// Builds a node from an intact WAL and the snapshot that precedes it.
 fn ready(
     mut options: OpenOptions,
-    opened: wal::Opened,
+    opened: wal::OpenedLog,
     found: snapshot::Recovery,
 ) -> Result<Opened, Error> {
-    let wal::Opened { mut log, mut writer, mut recovered } = opened;
+    let wal::OpenedLog { mut log, mut writer, mut recovered } = opened;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let mut notes = std::mem::take(&mut recovered.notes);
     notes.extend(found.damaged.iter().map(ToString::to_string));
@@ -292,7 +292,7 @@ fn assemble(
         raised: (Term(0), Level::FIRST),
         snapshots,
         comparison: StateComparison::default(),
-        room: wal::Room::Ample,
+        room: wal::DiskSpace::Available,
         outcomes: Outcomes::default(),
         handing_on: HandingOn::default(),
     }
@@ -348,7 +348,7 @@ pub(super) fn open_log(
     options: &OpenOptions,
     identity: wal::Identity,
     covered: Index,
-) -> Result<wal::Opening, Error> {
+) -> Result<wal::OpenOutcome, Error> {
     let dir = options.dir.join("wal");
     Ok(wal::open_above(Arc::clone(&options.disk), &dir, identity, options.log, covered)?)
 }
@@ -383,7 +383,7 @@ pub(super) fn snapshot_membership(
 fn memberships(
     dir: &Path,
     log: &wal::Log,
-    recovered: &wal::Recovered,
+    recovered: &wal::RecoveredState,
 ) -> Result<BTreeMap<Index, Payload>, Error> {
     let entries = recovered.entries.iter().filter(|entry| entry.kind == EntryKind::Membership);
     let payload = |entry: &wal::EntryMeta| {

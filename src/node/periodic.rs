@@ -13,7 +13,7 @@ use super::Node;
 use super::checkpoints::COMPACT_BYTES_MIN;
 use super::log_time::{CLOCK_EVERY_MS, IDLE_CLOCK_EVERY_MS};
 use crate::raft::RoleKind;
-use crate::wal::Room;
+use crate::wal::DiskSpace;
 
 impl Node {
     /// Whether elapsed time has made an expiry due that needs a log entry. An idle cluster writes
@@ -21,7 +21,7 @@ impl Node {
     pub(super) fn is_upkeep_due(&self) -> bool {
         let elapsed = self.log_time.elapsed();
         let leads = self.raft.role() == RoleKind::Leader;
-        if !leads || elapsed < CLOCK_EVERY_MS || self.room == Room::None {
+        if !leads || elapsed < CLOCK_EVERY_MS || self.room == DiskSpace::Exhausted {
             return false;
         }
         // A full store does not wait for the idle interval, since any expiry frees space.

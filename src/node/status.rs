@@ -4,7 +4,7 @@
 use super::{Node, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
 use crate::raft::{NodeId, RoleKind};
-use crate::wal::Room;
+use crate::wal::DiskSpace;
 
 /// The status of a node that has applied nothing and does not vote.
 pub(super) fn blank(settings: &Settings, id: NodeId) -> Status {
@@ -51,9 +51,9 @@ impl Node {
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
             dead_bytes: self.store.dead_bytes(),
-            is_disk_full: self.room != Room::Ample,
+            is_disk_full: self.room != DiskSpace::Available,
             is_store_full: self.is_store_full(),
-            waits_for_room: self.room == Room::None,
+            waits_for_room: self.room == DiskSpace::Exhausted,
         }
     }
 
@@ -88,7 +88,7 @@ impl Node {
         status.store_bytes = self.store.bytes() + self.store.side_bytes();
         status.oldest_revision = self.store.oldest().0;
         status.state_hash = self.store.state_hash();
-        status.is_disk_full = self.room != Room::Ample;
+        status.is_disk_full = self.room != DiskSpace::Available;
         let followers = self.raft.followers().into_iter();
         status.peers.clear();
         status.peers.extend(followers.map(|(id, match_index, alive)| PeerStatus {

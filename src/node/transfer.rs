@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use super::{ReceivedSnapshot, SnapshotAt, check_membership};
-use crate::disk::{self, Full};
+use crate::disk::{self, SpaceLimit};
 use crate::proto::peer::SnapshotHeader;
 use crate::proto::{self, Malformed};
 use crate::raft::{DataId, Index, NodeId};
@@ -41,7 +41,8 @@ impl Transfer {
         let has_room = || header.bytes - incoming.bytes() <= dir.room_bytes();
         // Files from an interrupted transfer could be reused, but are removed if space is short.
         if !has_room() && !dir.remove_unused().map(|()| has_room())? {
-            let (op, path, full) = ("receive a snapshot in", dir.path().to_owned(), Full::Disk);
+            let (op, path, full) =
+                ("receive a snapshot in", dir.path().to_owned(), SpaceLimit::Disk);
             return Err(disk::Error::NoSpace { op, path, full }.into());
         }
         Ok(Transfer { header, incoming })

@@ -33,7 +33,7 @@ pub fn decode_message(bytes: &Bytes) -> Result<(Message, Option<Batch>), Malform
 /// [`Malformed`] if a membership entry does not hold a membership.
 pub(super) fn metas(batch: &Batch) -> Result<Vec<EntryMeta>, Malformed> {
     let mut metas = Vec::with_capacity(batch.len());
-    for (entry, body) in batch.lent() {
+    for (entry, body) in batch.borrowed() {
         let payload = payload(entry.kind, body)?;
         metas.push(EntryMeta { term: entry.term, bytes: entry.body_bytes, payload });
     }

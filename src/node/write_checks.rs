@@ -13,7 +13,7 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::raft::RoleKind;
 use crate::store::Range;
-use crate::wal::Room;
+use crate::wal::DiskSpace;
 
 /// An upper bound on what writes may add to the store. Even a short append copies the whole value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -178,11 +178,11 @@ impl Node {
     fn find_room(&mut self, Need { growth, adds }: Need) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
         let leads_on = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
-        let is_full = self.room != Room::Ample && leads_on;
-        if is_full && self.handing_on.is_due && (adds || self.room == Room::None) {
+        let is_full = self.room != DiskSpace::Available && leads_on;
+        if is_full && self.handing_on.is_due && (adds || self.room == DiskSpace::Exhausted) {
             return Err(Refusal::BUSY);
         }
-        if is_full && self.room == Room::None {
+        if is_full && self.room == DiskSpace::Exhausted {
             return Err(Refusal::NoSpace);
         }
         if !adds {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
 
-use crate::disk::{CountedDisk, Work};
+use crate::disk::{CountedDisk, IoCounters};
 use crate::lock::Mutex;
 use crate::metrics::Counter;
 use crate::node::run::clock_ns;
@@ -71,7 +71,7 @@ struct State {
     since_ms: u64,
     /// The applied index before the replay, and the last index to replay.
     replay: (u64, u64),
-    disk: Arc<Work>,
+    disk: Arc<IoCounters>,
     /// The disk operation count at the last poll, and the time at which it last changed.
     seen: (u64, u64),
 }
@@ -168,7 +168,7 @@ impl Activity {
         let last = match self.phase() {
             Phase::Reading | Phase::Repairing | Phase::Stopping => {
                 let mut state = self.state.lock();
-                let steps = state.disk.steps();
+                let steps = state.disk.operations();
                 if state.seen.0 != steps {
                     state.seen = (steps, now);
                 }
@@ -198,7 +198,7 @@ impl Activity {
     /// Enters [`Phase::Reading`], and returns a disk whose operations count as progress.
     pub(super) fn read(&self) -> CountedDisk {
         let disk = CountedDisk::default();
-        self.state.lock().disk = Arc::clone(disk.work());
+        self.state.lock().disk = Arc::clone(disk.counters());
         self.enter(Phase::Reading);
         disk
     }

@@ -89,7 +89,7 @@ impl Error {
     pub fn is_lost(&self) -> bool {
         match self {
             Error::Corrupt { .. } => true,
-            Error::Disk(error) => error.is_lost() || error.is_not_found(),
+            Error::Disk(error) => error.is_data_loss() || error.is_not_found(),
             Error::Reserve { .. }
             | Error::ArenaTooSmall { .. }
             | Error::Lacking { .. }

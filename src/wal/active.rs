@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use super::format::Codec;
-use super::next_segment::Blank;
-use super::scan::Tail;
-use super::{LogIo, Ordinal, Place};
-use crate::disk::{self, BLOCK_BYTES, Blocks, File, Map};
+use super::next_segment::BlankSegment;
+use super::scan::TailRecord;
+use super::{EntryLocation, LogIo, Ordinal};
+use crate::disk::{self, AlignedBuffer, BLOCK_BYTES, File, Map};
 use crate::raft::{HardState, Index, Term};
 
 /// The WAL segment that is being appended to.
 #[derive(Debug)]
-pub(super) struct Active {
+pub(super) struct ActiveSegment {
     pub(super) seq: u32,
     pub(super) bytes: u64,
     pub(super) codec: Codec,
@@ -21,38 +21,44 @@ pub(super) struct Active {
     pub(super) end: usize,
     pub(super) buffer: Vec<u8>,
     /// The bytes already written to the disk block that contains offset `end`.
-    pub(super) blocks: Blocks,
+    pub(super) blocks: AlignedBuffer,
 }
 
 /// WAL writer state for records that are not yet durable.
 #[derive(Debug, Default)]
-pub(super) struct Undone {
+pub(super) struct Unsynced {
     /// The log state as of the last fsync.
-    pub(super) synced: State,
+    pub(super) synced: LogState,
     /// Records whose write failed on a full disk. They are carried over to the next segment.
-    pub(super) carried: Vec<Tail>,
+    pub(super) carried: Vec<TailRecord>,
     /// The ordinal of the last encoded record.
-    pub(super) taken: Ordinal,
+    pub(super) encoded: Ordinal,
     /// The on-disk entry locations of each batch not yet reported as durable.
-    pub(super) located: Vec<(Ordinal, Vec<Place>)>,
+    pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
     /// A pending purge of entries below this index. It is deferred if the mark cannot be written.
     pub(super) purge_below: Option<Index>,
 }
 
 /// The state repeated at the start of each segment, and the `body_crc` of the last record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct State {
+pub(super) struct LogState {
     pub(super) hard: HardState,
     pub(super) snapshot: Option<(Index, Term)>,
     pub(super) last: (Index, Term),
     pub(super) crc: u32,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Wraps a segment written up to offset `end`. `blocks` holds its last, partial block.
-    pub(super) fn new(seq: u32, codec: Codec, blank: Blank, end: usize, blocks: Blocks) -> Active {
-        let Blank { file, map, bytes, .. } = blank;
-        Active { seq, bytes, codec, file, map, end, buffer: Vec::new(), blocks }
+    pub(super) fn new(
+        seq: u32,
+        codec: Codec,
+        blank: BlankSegment,
+        end: usize,
+        blocks: AlignedBuffer,
+    ) -> ActiveSegment {
+        let BlankSegment { file, map, bytes, .. } = blank;
+        ActiveSegment { seq, bytes, codec, file, map, end, buffer: Vec::new(), blocks }
     }
 
     /// Whether `bytes` more bytes fit in the segment.
@@ -71,7 +77,7 @@ impl Active {
                 let first = self.end / BLOCK_BYTES * BLOCK_BYTES;
                 // The padding is harmless: the file is already zeroed past `end`.
                 self.file.write_durable(first as u64, self.blocks.padded())?;
-                self.blocks.keep_last(BUFFER_BYTES_KEPT);
+                self.blocks.keep_last(BUFFER_BYTES_RETAINED);
             }
             LogIo::Map if self.map.write_at(self.end, &self.buffer) => {
                 self.map.sync(self.end, self.buffer.len())?;
@@ -83,21 +89,22 @@ impl Active {
         }
         self.end += self.buffer.len();
         self.buffer.clear();
-        self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+        self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
         Ok(())
     }
 
     /// Removes and decodes the buffered records, so they can be rewritten to another segment.
-    pub(super) fn take_unwritten(&mut self) -> Vec<Tail> {
+    pub(super) fn take_unwritten(&mut self) -> Vec<TailRecord> {
         let (mut records, mut offset) = (Vec::new(), self.end);
         let buffer = std::mem::take(&mut self.buffer);
         let mut rest = &buffer[..];
         while let Some((header, after)) = rest.split_first_chunk() {
-            let head = self.codec.head(offset as u64, header).expect("encoded for this offset");
+            let head =
+                self.codec.decode_header(offset as u64, header).expect("encoded for this offset");
             let (body, next) = after.split_at(head.record_bytes() - header.len());
-            let body = self.codec.plain(body, head.body_bytes as usize);
-            let place = Place { segment: self.seq, offset: offset as u32 };
-            records.push(Tail { head, place, body });
+            let body = self.codec.unmask(body, head.body_bytes as usize);
+            let location = EntryLocation { segment: self.seq, offset: offset as u32 };
+            records.push(TailRecord { head, location, body });
             offset += head.record_bytes();
             rest = next;
         }
@@ -106,4 +113,4 @@ impl Active {
 }
 
 /// The encoding buffer shrinks to this after a large batch.
-pub(super) const BUFFER_BYTES_KEPT: usize = 4 << 20;
+pub(super) const BUFFER_BYTES_RETAINED: usize = 4 << 20;

@@ -122,24 +122,24 @@ impl Batch {
 
     /// The entries in order; bodies share the batch's buffer.
     pub fn entries(&self) -> impl ExactSizeIterator<Item = Entry> + '_ {
-        self.lent().map(|(EntryMeta { index, term, kind, .. }, body)| {
+        self.borrowed().map(|(EntryMeta { index, term, kind, .. }, body)| {
             let body = self.buffer.slice_ref(body);
             Entry { index, term, kind, body }
         })
     }
 
     /// Iterates over the entries with borrowed bodies, which avoids reference count updates.
-    pub fn lent(&self) -> impl ExactSizeIterator<Item = (EntryMeta, &[u8])> + '_ {
-        self.range.clone().map(|place| {
-            let meta = self.meta(place);
-            let end = self.start(place + 1);
+    pub fn borrowed(&self) -> impl ExactSizeIterator<Item = (EntryMeta, &[u8])> + '_ {
+        self.range.clone().map(|position| {
+            let meta = self.meta(position);
+            let end = self.start(position + 1);
             (meta, &self.buffer[end - meta.body_bytes as usize..end])
         })
     }
 
     /// The entries without their bodies.
     pub fn metas(&self) -> impl ExactSizeIterator<Item = EntryMeta> + '_ {
-        self.range.clone().map(|place| self.meta(place))
+        self.range.clone().map(|position| self.meta(position))
     }
 
     /// The sub-batch that starts at `index`.
@@ -180,15 +180,15 @@ impl Batch {
         self.start(self.range.end) - self.start(self.range.start)
     }
 
-    fn start(&self, place: usize) -> usize {
-        if place == 0 { 0 } else { self.ends[place - 1] as usize }
+    fn start(&self, position: usize) -> usize {
+        if position == 0 { 0 } else { self.ends[position - 1] as usize }
     }
 
-    fn meta(&self, place: usize) -> EntryMeta {
+    fn meta(&self, position: usize) -> EntryMeta {
         let (term, kind, body) =
-            split_header(&self.buffer[self.start(place)..]).expect("validated on construction");
+            split_header(&self.buffer[self.start(position)..]).expect("validated on construction");
         EntryMeta {
-            index: self.first.plus((place - self.range.start) as u64),
+            index: self.first.plus((position - self.range.start) as u64),
             term: Term(term),
             kind: EntryKind::from_u8(kind).expect("validated on construction"),
             body_bytes: body as u32,

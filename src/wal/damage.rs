@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 /// A location in the WAL where the disk returned different bytes than were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// The corrupt file.
     pub path: PathBuf,
     /// The byte offset of the corruption in the file.
@@ -14,13 +14,13 @@ pub struct Damage {
     pub reason: String,
 }
 
-impl Damage {
-    pub(super) fn new(path: &Path, offset: usize, reason: impl Into<String>) -> Damage {
-        Damage { path: path.to_owned(), offset: offset as u64, reason: reason.into() }
+impl Corruption {
+    pub(super) fn new(path: &Path, offset: usize, reason: impl Into<String>) -> Corruption {
+        Corruption { path: path.to_owned(), offset: offset as u64, reason: reason.into() }
     }
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} is corrupt at offset {}: {}", self.path.display(), self.offset, self.reason)
     }

@@ -63,7 +63,7 @@ impl Kind {
 
 /// A record's header, without the checksums that only the codec needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct RecordHeader {
     pub(super) kind: Kind,
     pub(super) flags: u8,
     pub(super) body_bytes: u32,
@@ -75,7 +75,7 @@ pub(super) struct Head {
     pub(super) body_crc: u32,
 }
 
-impl Head {
+impl RecordHeader {
     /// The size of the record on disk, including header and padding.
     pub(super) fn record_bytes(&self) -> usize {
         record_bytes(self.body_bytes as usize)
@@ -111,7 +111,7 @@ impl Codec {
         &self,
         out: &mut Vec<u8>,
         offset: u64,
-        mut head: Head,
+        mut head: RecordHeader,
         body: &[u8],
     ) -> u32 {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "unaligned record at {offset}");
@@ -138,14 +138,18 @@ impl Codec {
     }
 
     /// Decodes the record header read from file offset `offset`. `None` if it is invalid.
-    pub(super) fn head(&self, offset: u64, header: &[u8; BLOCK_BYTES]) -> Option<Head> {
+    pub(super) fn decode_header(
+        &self,
+        offset: u64,
+        header: &[u8; BLOCK_BYTES],
+    ) -> Option<RecordHeader> {
         if header[0..2] != MAGIC.to_le_bytes() {
             return None;
         }
         if crc(self.seed(offset), &[&header[..48], &header[52..]]) != u32_at(header, 48) {
             return None;
         }
-        Some(Head {
+        Some(RecordHeader {
             kind: Kind::from_u8(header[2])?,
             flags: header[3],
             body_bytes: u32_at(header, 4),
@@ -159,7 +163,7 @@ impl Codec {
     }
 
     /// Whether the masked, padded body of the record at `offset` matches its header's checksum.
-    pub(super) fn body_is_valid(&self, offset: u64, head: &Head, masked: &[u8]) -> bool {
+    pub(super) fn body_is_valid(&self, offset: u64, head: &RecordHeader, masked: &[u8]) -> bool {
         crc(self.seed(offset + BLOCK_BYTES as u64), &[masked]) == head.body_crc
     }
 
@@ -171,7 +175,7 @@ impl Codec {
     }
 
     /// The first `bytes` of a masked body, unmasked.
-    pub(super) fn plain(&self, masked: &[u8], bytes: usize) -> Vec<u8> {
+    pub(super) fn unmask(&self, masked: &[u8], bytes: usize) -> Vec<u8> {
         let mut body = masked[..bytes].to_vec();
         self.mask(&mut body);
         body
@@ -191,7 +195,7 @@ pub(super) fn encode_vote(hard: HardState) -> [u8; HARD_BYTES] {
 }
 
 /// Decodes a `Hard` record. `None` if its body has the wrong length.
-pub(super) fn decode_hard(head: &Head, body: &[u8]) -> Option<HardState> {
+pub(super) fn decode_hard(head: &RecordHeader, body: &[u8]) -> Option<HardState> {
     let vote = u64::from_le_bytes(body.try_into().ok()?);
     let voted_for = (vote != 0).then_some(NodeId(vote));
     Some(HardState { term: head.term, voted_for, commit_index: head.index })

@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::damage::Damage;
+use super::damage::Corruption;
 use super::format::{BLOCK_BYTES, Kind};
-use super::loaded::{Found, Segment, Unread};
+use super::loaded::{Segment, SegmentFile, UnreadSegment};
 use super::mark::{Mark, MarkFile};
 use super::replay::Slot;
 use super::scan::Scan;
-use super::segment::{Header, SEGMENT_HEADER_BYTES, SegmentHeader, parse_name, segment_path};
-use super::{EntryMeta, Error, Gap, Home, Identity};
+use super::segment::{
+    DecodedHeader, SEGMENT_HEADER_BYTES, SegmentHeader, parse_name, segment_path,
+};
+use super::{EntryMeta, Error, Gap, Identity, LogDir};
 use crate::disk::Disk;
 use crate::raft::{EntryKind, HardState, Index, Term};
 
@@ -35,15 +37,15 @@ pub enum Item {
         ordinal: u64,
         /// The highest ordinal that was durable when this record was written.
         durable: u64,
-        what: What,
+        content: RecordContent,
     },
     /// A run of invalid bytes, or a segment file without a valid header.
-    Damage(Damage),
+    Corruption(Corruption),
 }
 
 /// The content of a record.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum RecordContent {
     /// A Raft log entry.
     Entry {
         index: Index,
@@ -70,11 +72,11 @@ pub struct Report {
     pub hard_state: HardState,
     /// A description of the torn, never acknowledged write at the end of the WAL, if there is one.
     pub torn: Option<String>,
-    pub damages: Vec<Damage>,
+    pub corruptions: Vec<Corruption>,
     /// The ranges of entries lost to corruption.
     pub gaps: Vec<Gap>,
     /// Whether data beyond `gaps` was lost: the mark file, or the start or end of the WAL.
-    pub has_unnamed_loss: bool,
+    pub has_unknown_loss: bool,
 }
 
 /// Visits all segments, records and corrupt ranges of the WAL in order.
@@ -87,13 +89,15 @@ pub fn dump(disk: &dyn Disk, dir: &Path, visit: &mut dyn FnMut(Item)) -> Result<
     seqs.sort_unstable();
     for seq in seqs {
         let path = segment_path(dir, seq);
-        match Unread::open(disk, path.clone())? {
-            Found::Segment(segment) => {
+        match UnreadSegment::open(disk, path.clone())? {
+            SegmentFile::Segment(segment) => {
                 segment.check_version(false)?;
                 dump_segment(&segment.read(Vec::new())?, visit);
             }
-            Found::Headless(reason) => visit(Item::Damage(Damage::new(&path, 0, reason))),
-            Found::Missing => {}
+            SegmentFile::BadHeader(reason) => {
+                visit(Item::Corruption(Corruption::new(&path, 0, reason)))
+            }
+            SegmentFile::Missing => {}
         }
     }
     Ok(())
@@ -110,29 +114,29 @@ fn dump_segment(segment: &Segment, visit: &mut dyn FnMut(Item)) {
     let mut offset = SEGMENT_HEADER_BYTES;
     while offset < segment.bytes.len() && !segment.is_blank_from(offset) {
         let Some((head, masked)) = segment.record(offset) else {
-            let next = segment.heads_after(offset + BLOCK_BYTES, 0).next();
+            let next = segment.headers_after(offset + BLOCK_BYTES, 0).next();
             let end = next.map_or(segment.bytes.len(), |(next, _)| next);
             let reason = format!("no valid record up to offset {end}");
-            visit(Item::Damage(Damage::new(&segment.path, offset, reason)));
+            visit(Item::Corruption(Corruption::new(&segment.path, offset, reason)));
             offset = end;
             continue;
         };
-        let body = segment.codec.plain(masked, head.body_bytes as usize);
+        let body = segment.codec.unmask(masked, head.body_bytes as usize);
         let (index, term) = (head.index, head.term);
-        let what = match (head.kind, EntryKind::from_u8(head.flags)) {
-            (Kind::Entry, Some(kind)) => What::Entry { index, term, kind, body },
-            (Kind::Entry, None) => What::Other("entry of unknown kind", index, term),
+        let content = match (head.kind, EntryKind::from_u8(head.flags)) {
+            (Kind::Entry, Some(kind)) => RecordContent::Entry { index, term, kind, body },
+            (Kind::Entry, None) => RecordContent::Other("entry of unknown kind", index, term),
             (Kind::Hard, _) => match super::format::decode_hard(&head, &body) {
-                Some(hard) => What::Hard(hard),
-                None => What::Other("hard state of wrong length", index, term),
+                Some(hard) => RecordContent::Hard(hard),
+                None => RecordContent::Other("hard state of wrong length", index, term),
             },
-            (Kind::Truncate, _) => What::Other("truncate from", index, term),
-            (Kind::SnapMark, _) => What::Other("snapshot at", index, term),
-            (Kind::Reset, _) => What::Other("reset to", index, term),
-            (Kind::Position, _) => What::Other("position", index, term),
+            (Kind::Truncate, _) => RecordContent::Other("truncate from", index, term),
+            (Kind::SnapMark, _) => RecordContent::Other("snapshot at", index, term),
+            (Kind::Reset, _) => RecordContent::Other("reset to", index, term),
+            (Kind::Position, _) => RecordContent::Other("position", index, term),
         };
         let (ordinal, durable) = (head.ordinal, head.durable);
-        visit(Item::Record { offset: offset as u64, ordinal, durable, what });
+        visit(Item::Record { offset: offset as u64, ordinal, durable, content });
         offset += head.record_bytes();
     }
 }
@@ -156,20 +160,20 @@ pub fn read<E: From<Error>>(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     covered: Option<(Index, Term)>,
-    mut take: impl FnMut(&Report, EntryMeta, &[u8]) -> Result<(), E>,
+    mut visit: impl FnMut(&Report, EntryMeta, &[u8]) -> Result<(), E>,
 ) -> Result<Report, E> {
     let _lock = disk.lock(&dir.join("LOCK")).map_err(Error::from)?;
     let (report, scan) = examine(disk, dir, covered)?;
     let lost = report.gaps.first().map_or(report.last.next(), |gap| gap.first);
     let mut body = Vec::new();
     for slot in &scan.replay.slots {
-        let Slot::Whole(meta, place) = slot else { break };
+        let Slot::Intact(meta, location) = slot else { break };
         if meta.index >= lost {
             break;
         }
-        let segment = &scan.segments[&place.segment];
-        segment.read_entry(place.offset, meta.index, usize::MAX, &mut body)?;
-        take(&report, *meta, &body)?;
+        let segment = &scan.segments[&location.segment];
+        segment.read_entry(location.offset, meta.index, usize::MAX, &mut body)?;
+        visit(&report, *meta, &body)?;
     }
     Ok(report)
 }
@@ -182,26 +186,27 @@ fn examine(
     let names = disk.list(dir)?;
     let identity = identity(&**disk, dir)?;
     let mark = MarkFile::open(&**disk, dir)?;
-    let known = mark.as_ref().map_or_else(|| Mark::of_all(identity, &names), |mark| *mark.mark());
-    let present = names.iter().filter_map(|name| parse_name(name)).max().unwrap_or(0);
-    let last_seq = if present == known.last_seq + 1 { present } else { known.last_seq };
-    let home = Home { disk: Arc::clone(disk), dir: dir.to_owned(), identity };
-    let mut scan = Scan::new(home, known);
+    let known =
+        mark.as_ref().map_or_else(|| Mark::from_listing(identity, &names), |mark| *mark.mark());
+    let highest = names.iter().filter_map(|name| parse_name(name)).max().unwrap_or(0);
+    let last_seq = if highest == known.last_seq + 1 { highest } else { known.last_seq };
+    let log_dir = LogDir { disk: Arc::clone(disk), dir: dir.to_owned(), identity };
+    let mut scan = Scan::new(log_dir, known);
     scan.is_read_only = true;
     scan.run(known.first_seq, last_seq)?;
     scan.apply_tail();
-    covered.into_iter().for_each(|at| scan.replay.forget(at));
-    let Scan { replay, damages, torn, .. } = &mut scan;
+    covered.into_iter().for_each(|at| scan.replay.discard_through(at));
+    let Scan { replay, corruptions, torn, .. } = &mut scan;
     let commit_index = replay.committed(mark.as_ref().and_then(MarkFile::committed));
-    let is_damaged = !damages.is_empty();
+    let is_corrupt = !corruptions.is_empty();
     let report = Report {
         identity,
         base: replay.base,
         last: replay.last_index(),
         hard_state: HardState { commit_index, ..replay.hard },
         torn: torn.take(),
-        damages: std::mem::take(damages),
-        has_unnamed_loss: is_damaged
+        corruptions: std::mem::take(corruptions),
+        has_unknown_loss: is_corrupt
             && (mark.is_none() || replay.has_lost_end() || replay.is_baseless),
         gaps: replay.gaps.clone(),
     };
@@ -213,19 +218,19 @@ fn examine(
 ///
 /// # Errors
 /// If the directory cannot be listed. An error for a single segment is reported in its line.
-pub fn heads(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Error> {
+pub fn segment_headers(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, Error> {
     let segments = disk.list(dir)?.into_iter().filter(|name| parse_name(name).is_some());
     let head = |name: &String| {
         let mut block = vec![0; SEGMENT_HEADER_BYTES];
         let read = disk.open(&dir.join(name)).and_then(|file| file.read_at(0, &mut block));
         match (read, SegmentHeader::decode(&block)) {
             (Err(error), _) => error.to_string(),
-            (Ok(()), Header::Good(header) | Header::Older(header)) => format!(
+            (Ok(()), DecodedHeader::Good(header) | DecodedHeader::Older(header)) => format!(
                 "incarnation {}, first record {}, {} bytes",
                 header.incarnation, header.first_ordinal, header.bytes
             ),
-            (Ok(()), Header::Bad) => "no valid header".to_owned(),
-            (Ok(()), Header::Version(version)) => format!("version {version}"),
+            (Ok(()), DecodedHeader::Bad) => "no valid header".to_owned(),
+            (Ok(()), DecodedHeader::Version(version)) => format!("version {version}"),
         }
     };
     Ok(segments.map(|name| format!("{name}: {}", head(&name))).collect())
@@ -240,7 +245,7 @@ pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<Identity, Error> {
         return Ok(mark.mark().identity);
     }
     for seq in disk.list(dir)?.iter().filter_map(|name| parse_name(name)) {
-        if let Found::Segment(segment) = Unread::open(disk, segment_path(dir, seq))? {
+        if let SegmentFile::Segment(segment) = UnreadSegment::open(disk, segment_path(dir, seq))? {
             return Ok(segment.header.identity);
         }
     }

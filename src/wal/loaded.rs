@@ -4,14 +4,16 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::format::{BLOCK_BYTES, Codec, Head, Kind, SECTOR_BYTES};
-use super::segment::{Header, OLDER_VERSION, OPENING_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::format::{BLOCK_BYTES, Codec, Kind, RecordHeader, SECTOR_BYTES};
+use super::segment::{
+    DecodedHeader, OLDER_VERSION, PREAMBLE_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader,
+};
 use super::{Error, SegmentMap};
 use crate::disk::{Access, Disk, File};
 use crate::raft::Index;
 
 /// An open segment file with a valid header, whose records have not been read yet.
-pub(super) struct Unread {
+pub(super) struct UnreadSegment {
     pub(super) path: PathBuf,
     pub(super) header: SegmentHeader,
     /// Whether the segment uses the previous format version.
@@ -32,47 +34,55 @@ pub(super) struct Segment {
 }
 
 /// The result of opening a segment file.
-pub(super) enum Found {
-    Segment(Unread),
+pub(super) enum SegmentFile {
+    Segment(UnreadSegment),
     /// There is no such file.
     Missing,
     /// No valid header: both copies are corrupt, or the file is not a segment.
-    Headless(&'static str),
+    BadHeader(&'static str),
 }
 
-impl Unread {
+impl UnreadSegment {
     /// Opens a segment file, evicts it from the page cache, and reads its header.
     ///
     /// # Errors
     /// Disk errors other than unreadable sectors; [`Error::Version`].
-    pub(super) fn open(disk: &dyn Disk, path: PathBuf) -> Result<Found, Error> {
+    pub(super) fn open(disk: &dyn Disk, path: PathBuf) -> Result<SegmentFile, Error> {
         let file = match disk.open(&path) {
             Ok(file) => file,
-            Err(error) if error.is_not_found() => return Ok(Found::Missing),
+            Err(error) if error.is_not_found() => return Ok(SegmentFile::Missing),
             Err(error) => return Err(error.into()),
         };
         // Unsynced writes of an earlier process either become durable here or are never seen. An
         // fsync error can be ignored, because recovery trusts only what it reads from the device.
         let _ = file.sync();
-        file.forget_cache()?;
+        file.drop_cache()?;
         let length = file.bytes()?;
         if length < SEGMENT_HEADER_BYTES as u64 {
-            return Ok(Found::Headless("the file is shorter than a segment header"));
+            return Ok(SegmentFile::BadHeader("the file is shorter than a segment header"));
         }
         if length > u64::from(u32::MAX) {
-            return Ok(Found::Headless("the file exceeds the maximum segment size"));
+            return Ok(SegmentFile::BadHeader("the file exceeds the maximum segment size"));
         }
         let (bytes, _) = read(&*file, SEGMENT_HEADER_BYTES, Vec::new())?;
         let (header, is_older) = match SegmentHeader::decode(&bytes) {
-            Header::Good(header) => (header, false),
-            Header::Older(header) => (header, true),
-            Header::Bad => return Ok(Found::Headless("both copies of the header are corrupt")),
-            Header::Version(version) => return Err(Error::Version { path, version }),
+            DecodedHeader::Good(header) => (header, false),
+            DecodedHeader::Older(header) => (header, true),
+            DecodedHeader::Bad => {
+                return Ok(SegmentFile::BadHeader("both copies of the header are corrupt"));
+            }
+            DecodedHeader::Version(version) => return Err(Error::Version { path, version }),
         };
         if header.bytes > u64::from(u32::MAX) {
-            return Ok(Found::Headless("the header has an invalid segment length"));
+            return Ok(SegmentFile::BadHeader("the header has an invalid segment length"));
         }
-        Ok(Found::Segment(Unread { path, header, is_older, file, length: length as usize }))
+        Ok(SegmentFile::Segment(UnreadSegment {
+            path,
+            header,
+            is_older,
+            file,
+            length: length as usize,
+        }))
     }
 
     /// Rejects a segment in the previous format version, unless it is only being read.
@@ -92,13 +102,13 @@ impl Unread {
     /// # Errors
     /// Disk errors other than unreadable sectors.
     pub(super) fn position(&self) -> Result<Option<Index>, Error> {
-        let length = self.length.min(SEGMENT_HEADER_BYTES + OPENING_BYTES);
+        let length = self.length.min(SEGMENT_HEADER_BYTES + PREAMBLE_BYTES);
         let (bytes, has_unreadable) = read(&*self.file, length, Vec::new())?;
         let (path, header) = (self.path.clone(), self.header);
         let codec = Codec::new(header.salt);
-        let opening = Segment { path, header, codec, bytes, has_unreadable };
+        let preamble = Segment { path, header, codec, bytes, has_unreadable };
         let mut offset = SEGMENT_HEADER_BYTES;
-        while let Some((head, _)) = opening.record(offset) {
+        while let Some((head, _)) = preamble.record(offset) {
             if head.kind == Kind::Position {
                 return Ok(Some(head.index));
             }
@@ -112,7 +122,7 @@ impl Unread {
     /// # Errors
     /// Disk errors other than unreadable sectors.
     pub(super) fn read(self, memory: Vec<u8>) -> Result<Segment, Error> {
-        let Unread { path, header, file, length, .. } = self;
+        let UnreadSegment { path, header, file, length, .. } = self;
         let (mut bytes, has_unreadable) = read(&*file, length, memory)?;
         // The missing end of a truncated file is treated as never written. Any durable records it
         // held are still reported as missing.
@@ -122,12 +132,12 @@ impl Unread {
     }
 
     /// Whether the segment is large enough to be worth reading on a separate thread.
-    pub(super) fn is_long(&self) -> bool {
-        self.length >= LONG_BYTES
+    pub(super) fn is_large(&self) -> bool {
+        self.length >= LARGE_BYTES
     }
 
     /// Memory-maps the segment for later entry reads.
-    pub(super) fn shared(&self) -> Result<SegmentMap, Error> {
+    pub(super) fn map(&self) -> Result<SegmentMap, Error> {
         let map = self.file.map(Access::Read)?;
         let (seq, path) = (self.header.seq, self.path.as_path().into());
         Ok(SegmentMap { seq, path, codec: Codec::new(self.header.salt), map })
@@ -136,32 +146,32 @@ impl Unread {
 
 impl Segment {
     /// The header and masked body of the record at `offset`, if both are valid.
-    pub(super) fn record(&self, offset: usize) -> Option<(Head, &[u8])> {
-        let head = self.head(offset)?;
+    pub(super) fn record(&self, offset: usize) -> Option<(RecordHeader, &[u8])> {
+        let head = self.record_header(offset)?;
         let masked = self.body(offset, &head)?;
         Some((head, masked))
     }
 
     /// The masked body of the record at `offset`, if it matches the checksum in `head`.
-    pub(super) fn body(&self, offset: usize, head: &Head) -> Option<&[u8]> {
+    pub(super) fn body(&self, offset: usize, head: &RecordHeader) -> Option<&[u8]> {
         let masked = self.bytes.get(offset + BLOCK_BYTES..offset + head.record_bytes())?;
         self.codec.body_is_valid(offset as u64, head, masked).then_some(masked)
     }
 
     /// The header of the record at `offset`, whether its body is valid or not.
-    pub(super) fn head(&self, offset: usize) -> Option<Head> {
+    pub(super) fn record_header(&self, offset: usize) -> Option<RecordHeader> {
         let header = self.bytes.get(offset..offset + BLOCK_BYTES)?;
-        self.codec.head(offset as u64, header.try_into().expect("the range has 64 bytes"))
+        self.codec.decode_header(offset as u64, header.try_into().expect("the range has 64 bytes"))
     }
 
     /// The offsets and headers of the records at or after `offset` with an ordinal above `ordinal`.
-    pub(super) fn heads_after(
+    pub(super) fn headers_after(
         &self,
         offset: usize,
         ordinal: u64,
-    ) -> impl Iterator<Item = (usize, Head)> + '_ {
+    ) -> impl Iterator<Item = (usize, RecordHeader)> + '_ {
         let offsets = (offset..self.bytes.len()).step_by(BLOCK_BYTES);
-        let heads = offsets.filter_map(|offset| Some((offset, self.head(offset)?)));
+        let heads = offsets.filter_map(|offset| Some((offset, self.record_header(offset)?)));
         heads.filter(move |(_, head)| head.ordinal > ordinal)
     }
 
@@ -182,7 +192,7 @@ impl Segment {
         if is_zero(offset..offset + 8) || is_zero(offset + 8..offset + BLOCK_BYTES) {
             return true;
         }
-        let Some(head) = self.head(offset) else { return false };
+        let Some(head) = self.record_header(offset) else { return false };
         let end = (offset + head.record_bytes()).min(self.bytes.len());
         let mut sectors = (offset / SECTOR_BYTES * SECTOR_BYTES..end).step_by(SECTOR_BYTES);
         sectors.any(|sector| is_zero(sector.max(offset)..(sector + SECTOR_BYTES).min(end)))
@@ -197,17 +207,17 @@ fn read(file: &dyn File, length: usize, mut bytes: Vec<u8>) -> Result<(Vec<u8>, 
     }
     bytes.resize(length, 0);
     let mut has_unreadable = false;
-    for (place, step) in bytes.chunks_mut(STEP_BYTES).enumerate() {
-        match file.read_at((place * STEP_BYTES) as u64, step) {
+    for (chunk, step) in bytes.chunks_mut(STEP_BYTES).enumerate() {
+        match file.read_at((chunk * STEP_BYTES) as u64, step) {
             Ok(()) => continue,
-            Err(error) if !error.is_lost() => return Err(error.into()),
+            Err(error) if !error.is_data_loss() => return Err(error.into()),
             Err(_) => {}
         }
         for (page, part) in step.chunks_mut(PAGE_BYTES).enumerate() {
-            let offset = place * STEP_BYTES + page * PAGE_BYTES;
+            let offset = chunk * STEP_BYTES + page * PAGE_BYTES;
             match file.read_at(offset as u64, part) {
                 Ok(()) => {}
-                Err(error) if error.is_lost() => {
+                Err(error) if error.is_data_loss() => {
                     part.fill(UNREADABLE);
                     has_unreadable = true;
                 }
@@ -221,5 +231,5 @@ fn read(file: &dyn File, length: usize, mut bytes: Vec<u8>) -> Result<(Vec<u8>, 
 /// The fill byte for unreadable pages, which then look neither valid nor unwritten.
 const UNREADABLE: u8 = 0xEE;
 const STEP_BYTES: usize = 1 << 20;
-const LONG_BYTES: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
 const PAGE_BYTES: usize = 4096;

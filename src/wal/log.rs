@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::terms::Terms;
-use super::{Batch, BatchBuilder, Entry, Error, Ordinal, Persisted, Place, Record, SegmentMap};
+use super::{
+    Batch, BatchBuilder, Entry, EntryLocation, Error, Ordinal, Persisted, Record, SegmentMap,
+};
 use crate::raft::{HardState, Index, Term};
 
 /// The size limit for caching durable entries, which serves followers that are nearly caught up.
@@ -20,7 +22,7 @@ pub struct Log {
     terms: Terms,
     snapshot: Index,
     /// The on-disk locations of the durable entries, starting at `first_index`.
-    places: VecDeque<Place>,
+    locations: VecDeque<EntryLocation>,
     segments: BTreeMap<u32, SegmentMap>,
     resident: VecDeque<Resident>,
     resident_bytes: usize,
@@ -42,13 +44,13 @@ impl Log {
     pub(super) fn new(
         terms: Terms,
         snapshot: Index,
-        places: VecDeque<Place>,
+        locations: VecDeque<EntryLocation>,
         segments: BTreeMap<u32, SegmentMap>,
     ) -> Log {
         Log {
             terms,
             snapshot,
-            places,
+            locations,
             segments,
             resident: VecDeque::new(),
             resident_bytes: 0,
@@ -96,7 +98,7 @@ impl Log {
             self.last_index()
         );
         let keep = (from.0 - self.first_index().0) as usize;
-        self.places.truncate(keep);
+        self.locations.truncate(keep);
         while let Some(last) = self.resident.pop_back_if(|last| last.batch.last_index() >= from) {
             self.resident_bytes -= last.batch.byte_len();
             if last.batch.first_index() < from {
@@ -115,7 +117,7 @@ impl Log {
     pub fn reset(&mut self, index: Index, term: Term) -> Ordinal {
         self.terms = Terms::new((index, term));
         self.snapshot = self.snapshot.max(index);
-        self.places.clear();
+        self.locations.clear();
         self.resident.clear();
         self.resident_bytes = 0;
         self.push(Record::Reset { index, term })
@@ -130,13 +132,13 @@ impl Log {
     /// Removes the entries before `below` that are durable and covered by a snapshot. Only entire
     /// segments are deleted from disk, so some purged entries may reappear after a restart.
     pub fn purge(&mut self, below: Index) {
-        let durable = self.first_index().plus(self.places.len() as u64);
+        let durable = self.first_index().plus(self.locations.len() as u64);
         let below = below.min(self.snapshot.next()).min(durable);
         if below <= self.first_index() {
             return;
         }
-        self.places.drain(..(below.0 - self.first_index().0) as usize);
-        self.terms.forget(below.previous());
+        self.locations.drain(..(below.0 - self.first_index().0) as usize);
+        self.terms.discard_through(below.previous());
         while self.resident.front().is_some_and(|front| front.batch.last_index() < below) {
             self.drop_front();
         }
@@ -147,7 +149,7 @@ impl Log {
     ///
     /// # Panics
     /// If the log does not contain `index`.
-    pub fn note_committed(&mut self, index: Index) {
+    pub fn save_commit_hint(&mut self, index: Index) {
         let term = self.terms.term(index).expect("committed entries are in the log");
         self.push(Record::Committed { index, term });
     }
@@ -155,7 +157,7 @@ impl Log {
     /// Whether a snapshot at `index` would allow at least one segment to be deleted.
     pub fn is_freed_by(&self, index: Index) -> bool {
         let next = index.next().0.checked_sub(self.first_index().0);
-        let kept = next.and_then(|next| self.places.get(next as usize));
+        let kept = next.and_then(|next| self.locations.get(next as usize));
         let oldest = self.segments.keys().next();
         self.segments.len() > 1 && kept.is_none_or(|kept| Some(&kept.segment) > oldest)
     }
@@ -171,19 +173,19 @@ impl Log {
         self.persisted = report.durable;
         self.segments.extend(report.opened.into_iter().map(|segment| (segment.seq, segment)));
         self.segments.retain(|seq, _| *seq >= report.first_segment);
-        for located in report.located {
+        for located in report.locations {
             // Skip batches that were dropped by a truncation or reset in the meantime.
-            let Ok(at) = self.resident.binary_search_by_key(&located.0, |found| found.ordinal)
+            let Ok(at) = self.resident.binary_search_by_key(&located.0, |cached| cached.ordinal)
             else {
                 continue;
             };
-            let found = &mut self.resident[at];
-            found.is_persisted = true;
+            let cached = &mut self.resident[at];
+            cached.is_persisted = true;
             // A purge never goes past the durable entries, so `locations` always ends right before
             // this batch's first entry.
-            self.places.extend(located.1.into_iter().take(found.batch.len()));
-            let end = self.terms.base().0.plus(self.places.len() as u64);
-            assert_eq!(end, found.batch.last_index(), "locations must end at the batch's end");
+            self.locations.extend(located.1.into_iter().take(cached.batch.len()));
+            let end = self.terms.base().0.plus(self.locations.len() as u64);
+            assert_eq!(end, cached.batch.last_index(), "locations must end at the batch's end");
         }
         while self.resident_bytes > MEMORY_BYTES
             && self.resident.front().is_some_and(|front| front.is_persisted)
@@ -199,7 +201,7 @@ impl Log {
 
     /// The last index that is durable.
     pub fn persisted_index(&self) -> Index {
-        self.base().0.plus(self.places.len() as u64)
+        self.base().0.plus(self.locations.len() as u64)
     }
 
     /// The index and term that precede the first entry.
@@ -229,8 +231,8 @@ impl Log {
 
     /// The size of the entries that are not yet durable.
     pub fn unpersisted_bytes(&self) -> usize {
-        let waiting = self.resident.iter().rev().take_while(|found| !found.is_persisted);
-        waiting.map(|found| found.batch.byte_len()).sum()
+        let waiting = self.resident.iter().rev().take_while(|cached| !cached.is_persisted);
+        waiting.map(|cached| cached.batch.byte_len()).sum()
     }
 
     /// Reads entries from `first..=last`, up to `bytes_max` bytes but at least one entry. Recent
@@ -262,27 +264,27 @@ impl Log {
             let stop = last.min(memory_first.previous());
             let batch = self.read_disk(first, stop, bytes_max)?;
             left = left.saturating_sub(batch.byte_len());
-            let is_cut = batch.last_index() < stop;
+            let is_partial = batch.last_index() < stop;
             batches.push(batch);
-            if is_cut {
+            if is_partial {
                 return Ok(batches);
             }
         }
-        let skip = self.resident.partition_point(|found| found.batch.last_index() < first);
-        for found in self.resident.iter().skip(skip) {
-            if found.batch.first_index() > last {
+        let skip = self.resident.partition_point(|cached| cached.batch.last_index() < first);
+        for cached in self.resident.iter().skip(skip) {
+            if cached.batch.first_index() > last {
                 break;
             }
-            let from = first.max(found.batch.first_index());
-            let wanted = found.batch.slice(from, last.min(found.batch.last_index()));
+            let from = first.max(cached.batch.first_index());
+            let wanted = cached.batch.slice(from, last.min(cached.batch.last_index()));
             let part = wanted.take_bytes(left);
             if part.byte_len() > left && !batches.is_empty() {
                 break;
             }
             left = left.saturating_sub(part.byte_len());
-            let is_cut = part.len() < wanted.len();
+            let is_partial = part.len() < wanted.len();
             batches.push(part);
-            if is_cut {
+            if is_partial {
                 break;
             }
         }
@@ -307,12 +309,14 @@ impl Log {
         let mut body = Vec::new();
         let mut next = first;
         while next <= last {
-            let place = self.places[(next.0 - self.first_index().0) as usize];
+            let location = self.locations[(next.0 - self.first_index().0) as usize];
             let bytes_left = bytes_max.saturating_sub(builder.byte_len());
             let limit = if builder.is_empty() { usize::MAX } else { bytes_left };
-            let segment =
-                self.segments.get(&place.segment).expect("a segment outlives the locations in it");
-            let read = segment.read_entry(place.offset, next, limit, &mut body)?;
+            let segment = self
+                .segments
+                .get(&location.segment)
+                .expect("a segment outlives the locations in it");
+            let read = segment.read_entry(location.offset, next, limit, &mut body)?;
             let Some((term, kind)) = read else { break };
             builder.push(term, kind, &body);
             next = next.next();

@@ -38,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::format::{crc, u32_at, u64_at};
-use super::segment::{Extent, parse_name};
+use super::segment::{SegmentInfo, parse_name};
 use super::{Error, Identity};
 use crate::disk::{self, Disk, File};
 use crate::raft::{DataId, HardState, Index, NodeId, Term};
@@ -47,9 +47,9 @@ const MAGIC: &[u8; 8] = b"QCWALMRK";
 const VERSION: u16 = 2;
 const SLOT_BYTES: usize = 4096;
 const CRC_OFFSET: usize = SLOT_BYTES - 4;
-const NOTE_MAGIC: &[u8; 8] = b"QCCOMMIT";
-const NOTE_OFFSET: u64 = 2 * SLOT_BYTES as u64;
-pub(super) const NOTE_BYTES: usize = 28;
+const HINT_MAGIC: &[u8; 8] = b"QCCOMMIT";
+const HINT_OFFSET: u64 = 2 * SLOT_BYTES as u64;
+pub(super) const HINT_BYTES: usize = 28;
 
 /// The content of one slot of the mark file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Mark {
     }
 
     /// A substitute for a lost mark that requires all segments in the directory listing `names`.
-    pub(super) fn of_all(identity: Identity, names: &[String]) -> Mark {
+    pub(super) fn from_listing(identity: Identity, names: &[String]) -> Mark {
         let seqs: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
         Mark {
             first_seq: seqs.iter().min().copied().unwrap_or(1),
@@ -90,12 +90,16 @@ impl Mark {
     }
 
     /// Whether this mark was inferred by [`Mark::from_listing`], or belongs to an empty WAL.
-    pub(super) fn is_guess(&self) -> bool {
+    pub(super) fn is_inferred(&self) -> bool {
         self.incarnation == 0
     }
 
     /// Rebuilds the lost mark of an otherwise intact WAL.
-    pub(super) fn of_log(identity: Identity, hard: HardState, extents: &VecDeque<Extent>) -> Mark {
+    pub(super) fn from_log(
+        identity: Identity,
+        hard: HardState,
+        extents: &VecDeque<SegmentInfo>,
+    ) -> Mark {
         Mark {
             first_seq: extents.front().map_or(1, |first| first.seq),
             last_seq: extents.back().map_or(0, |last| last.seq),
@@ -106,7 +110,7 @@ impl Mark {
     }
 
     /// The file offset of the slot that this generation uses.
-    fn place(&self) -> usize {
+    fn slot_offset(&self) -> usize {
         (self.generation % 2) as usize * SLOT_BYTES
     }
 
@@ -170,7 +174,7 @@ pub(super) struct MarkFile {
     /// The commit hint: the index and term of the latest entry recorded as committed.
     committed: Option<(Index, Term)>,
     /// Whether the commit hint may not be durable yet.
-    has_new_note: bool,
+    is_hint_dirty: bool,
 }
 
 impl MarkFile {
@@ -186,31 +190,31 @@ impl MarkFile {
         };
         // As with segments, trust only what is read from the device, not the page cache.
         let _ = file.sync();
-        file.forget_cache()?;
+        file.drop_cache()?;
         let mut marks = Vec::new();
         for slot in 0..2 {
             let mut bytes = vec![0; SLOT_BYTES];
             match file.read_at(slot * SLOT_BYTES as u64, &mut bytes) {
                 Ok(()) => marks.extend(Mark::decode(&bytes)),
-                Err(error) if error.is_lost() => {}
+                Err(error) if error.is_data_loss() => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        let mut note = [0; NOTE_BYTES];
-        let committed = match file.read_at(NOTE_OFFSET, &mut note) {
-            Ok(()) => decode_note(&note),
-            Err(error) if error.is_lost() => None,
+        let mut hint = [0; HINT_BYTES];
+        let committed = match file.read_at(HINT_OFFSET, &mut hint) {
+            Ok(()) => decode_hint(&hint),
+            Err(error) if error.is_data_loss() => None,
             Err(error) => return Err(error.into()),
         };
         let newest = marks.into_iter().max_by_key(|mark| mark.generation);
         let file = Some(file);
-        Ok(newest.map(|mark| MarkFile { file, mark, committed, has_new_note: false }))
+        Ok(newest.map(|mark| MarkFile { file, mark, committed, is_hint_dirty: false }))
     }
 
     /// Creates the mark file for a new WAL, or for a WAL whose mark file was lost.
     pub(super) fn create(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<MarkFile, Error> {
-        let file = Some(make(disk, dir, &mark, None)?);
-        Ok(MarkFile { file, mark, committed: None, has_new_note: false })
+        let file = Some(replace_file(disk, dir, &mark, None)?);
+        Ok(MarkFile { file, mark, committed: None, is_hint_dirty: false })
     }
 
     pub(super) fn mark(&self) -> &Mark {
@@ -223,9 +227,9 @@ impl MarkFile {
     }
 
     /// Writes the commit hint, without fsync.
-    pub(super) fn note_committed(&mut self, at: (Index, Term)) -> Result<(), Error> {
-        (self.committed, self.has_new_note) = (Some(at), true);
-        match self.file.as_ref().map_or(Ok(()), |file| write_note(&**file, at)) {
+    pub(super) fn save_commit_hint(&mut self, at: (Index, Term)) -> Result<(), Error> {
+        (self.committed, self.is_hint_dirty) = (Some(at), true);
+        match self.file.as_ref().map_or(Ok(()), |file| write_hint(&**file, at)) {
             // The commit hint is rewritten at the next fsync.
             Err(disk::Error::NoSpace { .. }) => Ok(()),
             written => Ok(written?),
@@ -244,52 +248,54 @@ impl MarkFile {
         let mut mark = self.mark;
         change(&mut mark);
         if mark == self.mark {
-            if self.has_new_note {
+            if self.is_hint_dirty {
                 if let (Some(file), Some(at)) = (&self.file, self.committed) {
-                    match write_note(&**file, at) {
+                    match write_hint(&**file, at) {
                         Err(disk::Error::NoSpace { .. }) => return Ok(true),
                         written => written?,
                     }
                 }
                 let synced = match self.file.take() {
                     Some(file) => file.sync().map(|()| file),
-                    None => make(disk, dir, &mark, self.committed),
+                    None => replace_file(disk, dir, &mark, self.committed),
                 };
                 match synced {
                     // The next update retries with a new file.
                     Err(disk::Error::NoSpace { .. }) => {}
-                    synced => (self.file, self.has_new_note) = (Some(synced?), false),
+                    synced => (self.file, self.is_hint_dirty) = (Some(synced?), false),
                 }
             }
             return Ok(true);
         }
         mark.generation += 1;
         // Rewrite the commit hint, since its earlier write may have failed on a full disk.
-        let (note, mut is_noted) = (self.committed.filter(|_| self.has_new_note), true);
+        let (hint, mut is_hint_written) = (self.committed.filter(|_| self.is_hint_dirty), true);
         let overwritten = self.file.take().map(|file| {
-            file.write_at(mark.place() as u64, &mark.encode())?;
-            match note.map_or(Ok(()), |at| write_note(&*file, at)) {
-                Err(disk::Error::NoSpace { .. }) => is_noted = false,
+            file.write_at(mark.slot_offset() as u64, &mark.encode())?;
+            match hint.map_or(Ok(()), |at| write_hint(&*file, at)) {
+                Err(disk::Error::NoSpace { .. }) => is_hint_written = false,
                 written => written?,
             }
             file.sync()?;
             Ok(file)
         });
         let written = match overwritten {
-            None | Some(Err(disk::Error::NoSpace { .. })) => make(disk, dir, &mark, self.committed),
+            None | Some(Err(disk::Error::NoSpace { .. })) => {
+                replace_file(disk, dir, &mark, self.committed)
+            }
             Some(written) => written,
         };
         match written {
             Err(disk::Error::NoSpace { .. }) => return Ok(false),
             written => (self.file, self.mark) = (Some(written?), mark),
         }
-        self.has_new_note = !is_noted;
+        self.is_hint_dirty = !is_hint_written;
         Ok(true)
     }
 }
 
 /// Atomically replaces the mark file with a new one that holds `mark` and the commit hint.
-fn make(
+fn replace_file(
     disk: &dyn Disk,
     dir: &Path,
     mark: &Mark,
@@ -298,33 +304,33 @@ fn make(
     let temporary = dir.join("wal.mark.tmp");
     let file = disk.create(&temporary)?;
     let mut slots = vec![0; 2 * SLOT_BYTES];
-    let place = mark.place();
-    slots[place..place + SLOT_BYTES].copy_from_slice(&mark.encode());
+    let offset = mark.slot_offset();
+    slots[offset..offset + SLOT_BYTES].copy_from_slice(&mark.encode());
     file.write_at(0, &slots)?;
-    committed.map_or(Ok(()), |at| write_note(&*file, at))?;
+    committed.map_or(Ok(()), |at| write_hint(&*file, at))?;
     file.sync()?;
     disk.rename(&temporary, &mark_path(dir))?;
     disk.sync_dir(dir)?;
     Ok(file)
 }
 
-fn write_note(file: &dyn File, at: (Index, Term)) -> disk::Result<()> {
-    file.write_at(NOTE_OFFSET, &encode_note(at))
+fn write_hint(file: &dyn File, at: (Index, Term)) -> disk::Result<()> {
+    file.write_at(HINT_OFFSET, &encode_hint(at))
 }
 
-pub(super) fn encode_note((index, term): (Index, Term)) -> [u8; NOTE_BYTES] {
-    let mut note = [0; NOTE_BYTES];
-    note[0..8].copy_from_slice(NOTE_MAGIC);
-    note[8..16].copy_from_slice(&index.0.to_le_bytes());
-    note[16..24].copy_from_slice(&term.0.to_le_bytes());
-    let sum = crc(0, &[&note[..24]]);
-    note[24..].copy_from_slice(&sum.to_le_bytes());
-    note
+pub(super) fn encode_hint((index, term): (Index, Term)) -> [u8; HINT_BYTES] {
+    let mut hint = [0; HINT_BYTES];
+    hint[0..8].copy_from_slice(HINT_MAGIC);
+    hint[8..16].copy_from_slice(&index.0.to_le_bytes());
+    hint[16..24].copy_from_slice(&term.0.to_le_bytes());
+    let sum = crc(0, &[&hint[..24]]);
+    hint[24..].copy_from_slice(&sum.to_le_bytes());
+    hint
 }
 
-fn decode_note(note: &[u8; NOTE_BYTES]) -> Option<(Index, Term)> {
-    let is_whole = note[0..8] == *NOTE_MAGIC && crc(0, &[&note[..24]]) == u32_at(note, 24);
-    is_whole.then(|| (Index(u64_at(note, 8)), Term(u64_at(note, 16))))
+fn decode_hint(hint: &[u8; HINT_BYTES]) -> Option<(Index, Term)> {
+    let is_valid = hint[0..8] == *HINT_MAGIC && crc(0, &[&hint[..24]]) == u32_at(hint, 24);
+    is_valid.then(|| (Index(u64_at(hint, 8)), Term(u64_at(hint, 16))))
 }
 
 pub(super) fn mark_path(dir: &Path) -> PathBuf {

@@ -72,13 +72,13 @@ use std::sync::Arc;
 pub use batch::{
     BODY_BYTES_MAX, Batch, BatchBuilder, ENTRY_HEADER_BYTES, Entry, EntryMeta, Malformed,
 };
-pub use damage::Damage;
-pub use inspect::{Item, Report, What, dump, heads, identity, read, verify};
+pub use damage::Corruption;
+pub use inspect::{Item, RecordContent, Report, dump, identity, read, segment_headers, verify};
 pub use log::{Log, MEMORY_BYTES};
-pub use recovery::{Opening, open, open_above};
-pub use repair::{Damaged, NotWanted};
+pub use recovery::{OpenOutcome, open, open_above};
+pub use repair::{CorruptLog, UnexpectedEntries};
 pub use replay::Gap;
-pub use writer::{Persisted, Room, Writer};
+pub use writer::{DiskSpace, Persisted, Writer};
 
 use crate::disk::{self, Disk};
 use crate::raft::{DataId, EntryKind, HardState, Index, NodeId, Term};
@@ -107,7 +107,7 @@ impl Identity {
 
 /// The directory of a WAL, with its disk and its owner.
 #[derive(Clone, Debug)]
-struct Home {
+struct LogDir {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     identity: Identity,
@@ -136,7 +136,7 @@ pub struct Options {
     pub salt_seed: u64,
     /// How many entries to recover even though a snapshot covers them, so that lagging followers
     /// can catch up from the log.
-    pub entries_kept: u64,
+    pub entries_retained: u64,
 }
 
 impl Options {
@@ -148,12 +148,18 @@ impl Options {
             aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut seed);
         let salt_seed = u64::from_le_bytes(seed);
         let (segment_bytes, prepare_on_thread) = (SEGMENT_BYTES, true);
-        Options { segment_bytes, io, prepare_on_thread, salt_seed, entries_kept: ENTRIES_KEPT }
+        Options {
+            segment_bytes,
+            io,
+            prepare_on_thread,
+            salt_seed,
+            entries_retained: ENTRIES_RETAINED,
+        }
     }
 }
 
 /// The number of entries by which a healthy follower may briefly lag.
-const ENTRIES_KEPT: u64 = 4096;
+const ENTRIES_RETAINED: u64 = 4096;
 /// The default segment size.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 /// The minimum segment size: enough for the header, the preamble and a few small entries.
@@ -207,18 +213,18 @@ pub enum Record {
 
 /// The two halves of an open WAL, and the recovered state.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedLog {
     /// The half used by the node thread.
     pub log: Log,
     /// The half used by the sync thread.
     pub writer: Writer,
     /// The state from which Raft is initialized.
-    pub recovered: Recovered,
+    pub recovered: RecoveredState,
 }
 
 /// The state recovered from the WAL. All of it is durable.
 #[derive(Clone, Debug)]
-pub struct Recovered {
+pub struct RecoveredState {
     /// Whether the directory is new.
     pub is_new: bool,
     /// Term, vote and the commit hint.
@@ -245,7 +251,7 @@ pub enum Error {
         /// The file that the operation failed on.
         path: PathBuf,
         /// The exhausted resource.
-        full: disk::Full,
+        full: disk::SpaceLimit,
     },
     /// Another process has the directory open.
     #[error(
@@ -258,7 +264,7 @@ pub enum Error {
     },
     /// Data that this node wrote, and may have acknowledged, is missing or corrupt.
     #[error("{0}. Nothing was changed")]
-    Corrupt(Damage),
+    Corrupt(Corruption),
     /// The WAL was written in an unsupported format version.
     #[error("{} {}", path.display(), version_text(*version))]
     Version { path: PathBuf, version: u16 },
@@ -324,7 +330,7 @@ fn version_text(version: u16) -> String {
 
 /// The segment and byte offset at which a record is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct EntryLocation {
     segment: u32,
     offset: u32,
 }
@@ -351,16 +357,16 @@ impl SegmentMap {
         limit: usize,
         body: &mut Vec<u8>,
     ) -> Result<Option<(Term, EntryKind)>, Error> {
-        let place = offset as usize;
-        let corrupt = |reason: &str| Error::Corrupt(Damage::new(&self.path, place, reason));
+        let start = offset as usize;
+        let corrupt = |reason: &str| Error::Corrupt(Corruption::new(&self.path, start, reason));
         let mut header = [0; format::BLOCK_BYTES];
-        self.map.read_at(place, &mut header);
-        let head = self.codec.head(offset.into(), &header);
+        self.map.read_at(start, &mut header);
+        let head = self.codec.decode_header(offset.into(), &header);
         let head = head.ok_or_else(|| corrupt("invalid record header"))?;
         let body_bytes = head.body_bytes as usize;
         let is_expected = head.kind == format::Kind::Entry
             && head.index == index
-            && place + head.record_bytes() <= self.map.bytes();
+            && start + head.record_bytes() <= self.map.bytes();
         let kind = EntryKind::from_u8(head.flags).filter(|_| is_expected);
         let kind = kind.ok_or_else(|| corrupt("the record is not the expected entry"))?;
         if body_bytes + ENTRY_HEADER_BYTES > limit {
@@ -368,7 +374,7 @@ impl SegmentMap {
         }
         body.clear();
         body.resize(head.record_bytes() - format::BLOCK_BYTES, 0);
-        self.map.read_at(place + format::BLOCK_BYTES, body);
+        self.map.read_at(start + format::BLOCK_BYTES, body);
         if !self.codec.body_is_valid(offset.into(), &head, body) {
             return Err(corrupt("checksum mismatch in the entry body"));
         }

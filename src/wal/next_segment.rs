@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::segment::{self, TEMPORARY};
-use super::{Error, Home, LogIo};
+use super::{Error, LogDir, LogIo};
 use crate::disk::{Access, File, Map, Reserve};
 
 /// A zeroed, synced segment file that still has a temporary name.
 #[derive(Debug)]
-pub(super) struct Blank {
+pub(super) struct BlankSegment {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) map: Arc<dyn Map>,
@@ -20,32 +20,32 @@ pub(super) struct Blank {
 
 /// The parameters of a segment to preallocate.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
-    pub(super) home: Home,
+pub(super) struct SegmentSpec {
+    pub(super) log_dir: LogDir,
     pub(super) seq: u32,
     pub(super) bytes: u64,
     pub(super) io: LogIo,
 }
 
-impl Plan {
+impl SegmentSpec {
     /// Creates and zeroes the segment file. On failure the file is removed.
-    pub(super) fn carry_out(&self) -> Result<Blank, Error> {
-        let path = segment::path(&self.home.dir, self.seq, TEMPORARY);
-        self.make(&path).inspect_err(|_| {
+    pub(super) fn preallocate(&self) -> Result<BlankSegment, Error> {
+        let path = segment::path(&self.log_dir.dir, self.seq, TEMPORARY);
+        self.create(&path).inspect_err(|_| {
             // Best effort: recovery also removes temporary files.
-            let _ = self.home.disk.remove(&path);
+            let _ = self.log_dir.disk.remove(&path);
         })
     }
 
-    fn make(&self, path: &Path) -> Result<Blank, Error> {
-        let file = self.home.disk.create(path)?;
+    fn create(&self, path: &Path) -> Result<BlankSegment, Error> {
+        let file = self.log_dir.disk.create(path)?;
         let access = match self.io {
             LogIo::Write => Access::Read,
             LogIo::Map => Access::ReadWrite,
         };
         file.allocate(self.bytes, access)?;
         let map = file.map(access)?;
-        Ok(Blank { path: path.to_owned(), file, map, bytes: self.bytes })
+        Ok(BlankSegment { path: path.to_owned(), file, map, bytes: self.bytes })
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) enum NextSegment {
     Idle,
     /// A thread is preallocating the segment. The flag is set if the previous attempt failed.
     Working(Worker, bool),
-    Ready(Blank),
+    Ready(BlankSegment),
     /// The disk was full. A later attempt may succeed.
     Failed,
 }
@@ -65,23 +65,23 @@ impl NextSegment {
     /// Starts preallocation, in the background if `on_thread`. `is_retry` means the last attempt
     /// failed. The disk reserve is refilled first, or the WAL could fill the disk permanently.
     pub(super) fn start(
-        plan: Plan,
+        spec: SegmentSpec,
         reserve: Arc<Reserve>,
         on_thread: bool,
-        again: bool,
+        is_retry: bool,
     ) -> NextSegment {
-        let prepare = move || match reserve.restore(plan.bytes) {
-            true => plan.carry_out().map(Some),
+        let prepare = move || match reserve.restore(spec.bytes) {
+            true => spec.preallocate().map(Some),
             false => Ok(None),
         };
         if on_thread {
             let thread = std::thread::Builder::new().name("wal-ahead".into());
             let copy = prepare.clone();
             if let Ok(handle) = thread.spawn(copy) {
-                return NextSegment::Working(Worker(Some(handle)), again);
+                return NextSegment::Working(Worker(Some(handle)), is_retry);
             }
         }
-        NextSegment::done(prepare())
+        NextSegment::from_outcome(prepare())
     }
 
     /// Collects the result if the preallocation thread has finished. Does not block.
@@ -98,12 +98,12 @@ impl NextSegment {
     }
 
     /// Whether preallocation failed and no retry is in progress.
-    pub(super) fn is_given_up(&self) -> bool {
+    pub(super) fn needs_retry(&self) -> bool {
         matches!(self, NextSegment::Failed)
     }
 
     /// Waits for preallocation, and takes the segment if it succeeded. The state becomes `Idle`.
-    pub(super) fn take(&mut self) -> Option<Blank> {
+    pub(super) fn take(&mut self) -> Option<BlankSegment> {
         self.wait();
         match std::mem::replace(self, NextSegment::Idle) {
             NextSegment::Ready(blank) => Some(blank),
@@ -115,13 +115,13 @@ impl NextSegment {
         let NextSegment::Working(Worker(handle), _) = self else { return };
         let Some(handle) = handle.take() else { return };
         match handle.join() {
-            Ok(done) => *self = NextSegment::done(done),
+            Ok(done) => *self = NextSegment::from_outcome(done),
             Err(panic) => std::panic::resume_unwind(panic),
         }
     }
 
     /// A preallocation error is not fatal: rotation retries and reports its own error.
-    fn done(outcome: Result<Option<Blank>, Error>) -> NextSegment {
+    fn from_outcome(outcome: Result<Option<BlankSegment>, Error>) -> NextSegment {
         match outcome {
             Ok(Some(blank)) => NextSegment::Ready(blank),
             Ok(None) | Err(Error::NoSpace { .. }) => NextSegment::Failed,
@@ -135,7 +135,7 @@ impl NextSegment {
 
 /// The preallocation thread, which is joined on drop.
 #[derive(Debug)]
-pub(super) struct Worker(Option<JoinHandle<Result<Option<Blank>, Error>>>);
+pub(super) struct Worker(Option<JoinHandle<Result<Option<BlankSegment>, Error>>>);
 
 impl Drop for Worker {
     fn drop(&mut self) {

@@ -1,7 +1,7 @@
 //! Deletes WAL segments that are no longer needed.
 
 use super::Error;
-use super::segment::{Extent, TORN, path, segment_path};
+use super::segment::{SegmentInfo, TORN, path, segment_path};
 use super::writer::Writer;
 use crate::raft::Index;
 
@@ -10,30 +10,31 @@ impl Writer {
     /// entries are below the purge index and covered by a durable snapshot. The mark is updated
     /// first, so a crash leaves only files that the next recovery deletes.
     pub(super) fn purge(&mut self) -> Result<(), Error> {
-        let Some(below) = self.undone.purge_below else { return Ok(()) };
+        let Some(below) = self.unsynced.purge_below else { return Ok(()) };
         let covered = self.snapshot.map_or(Index(0), |snapshot| snapshot.0.next());
         let below = below.min(covered);
         // A reset that is still waiting for disk space is not durable.
-        let dead_before = if self.undone.carried.is_empty() { self.dead_before } else { 0 };
+        let obsolete_before =
+            if self.unsynced.carried.is_empty() { self.obsolete_before } else { 0 };
         let others = self.segments.len().saturating_sub(1);
-        let is_needless = |it: &&Extent| it.seq < dead_before || it.index_max < below;
-        let count = self.segments.iter().take(others).take_while(is_needless).count();
-        let removed: Vec<Extent> = self.segments.drain(..count).collect();
+        let is_obsolete = |it: &&SegmentInfo| it.seq < obsolete_before || it.index_max < below;
+        let count = self.segments.iter().take(others).take_while(is_obsolete).count();
+        let removed: Vec<SegmentInfo> = self.segments.drain(..count).collect();
         if count > 0 && !self.sync_mark()? {
             removed.into_iter().rev().for_each(|extent| self.segments.push_front(extent));
             return Ok(());
         }
-        self.undone.purge_below =
-            self.undone.purge_below.filter(|_| !self.undone.carried.is_empty());
-        for Extent { seq, .. } in &removed {
-            self.home.disk.remove(&segment_path(&self.home.dir, *seq))?;
-            match self.home.disk.remove(&path(&self.home.dir, *seq, TORN)) {
+        self.unsynced.purge_below =
+            self.unsynced.purge_below.filter(|_| !self.unsynced.carried.is_empty());
+        for SegmentInfo { seq, .. } in &removed {
+            self.log_dir.disk.remove(&segment_path(&self.log_dir.dir, *seq))?;
+            match self.log_dir.disk.remove(&path(&self.log_dir.dir, *seq, TORN)) {
                 Err(e) if !e.is_not_found() => return Err(e.into()),
                 Ok(()) | Err(_) => {}
             }
         }
         if count > 0 {
-            self.home.disk.sync_dir(&self.home.dir)?;
+            self.log_dir.disk.sync_dir(&self.log_dir.dir)?;
         }
         Ok(())
     }

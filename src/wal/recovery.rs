@@ -13,20 +13,20 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::active::Undone;
-use super::damage::Damage;
+use super::active::Unsynced;
+use super::damage::Corruption;
 use super::format::Kind;
-use super::loaded::{self, Unread};
+use super::loaded::{self, UnreadSegment};
 use super::log::Log;
 use super::mark::{Mark, MarkFile, mark_path};
 use super::next_segment::NextSegment;
-use super::repair::Damaged;
+use super::repair::CorruptLog;
 use super::scan::Scan;
-use super::segment::{self, MENDING, STRAY, parse, parse_name, segment_path};
+use super::segment::{self, REPAIR_SUFFIX, STRAY, parse, parse_name, segment_path};
 use super::skip::Skip;
-use super::writer::{Room, Writer};
+use super::writer::{DiskSpace, Writer};
 use super::{
-    Error, Home, Identity, Opened, Options, Ordinal, Recovered, SEGMENT_BYTES_MAX,
+    Error, Identity, LogDir, OpenedLog, Options, Ordinal, RecoveredState, SEGMENT_BYTES_MAX,
     SEGMENT_BYTES_MIN,
 };
 use crate::disk::{BLOCK_BYTES, Disk, Lock, Reserve};
@@ -34,11 +34,11 @@ use crate::raft::{HardState, Index};
 
 /// The result of opening a WAL directory.
 #[derive(Debug)]
-pub enum Opening {
+pub enum OpenOutcome {
     /// The WAL is intact or new.
-    Whole(Box<Opened>),
+    Intact(Box<OpenedLog>),
     /// The WAL has missing or corrupt records. Nothing was changed.
-    Damaged(Box<Damaged>),
+    Corrupt(Box<CorruptLog>),
 }
 
 /// Opens and recovers the WAL in `dir`, creating the directory if needed. All returned state is
@@ -55,7 +55,7 @@ pub fn open(
     dir: &Path,
     identity: Identity,
     options: Options,
-) -> Result<Opening, Error> {
+) -> Result<OpenOutcome, Error> {
     open_above(disk, dir, identity, options, Index(0))
 }
 
@@ -73,7 +73,7 @@ pub fn open_above(
     identity: Identity,
     options: Options,
     covered: Index,
-) -> Result<Opening, Error> {
+) -> Result<OpenOutcome, Error> {
     let segment_bytes = options.segment_bytes;
     assert!((SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment_bytes), "{segment_bytes}");
     assert!(segment_bytes.is_multiple_of(4096), "{segment_bytes}");
@@ -84,41 +84,42 @@ pub fn open_above(
     for name in names.iter().filter(|name| name.ends_with(".tmp")) {
         disk.remove(&dir.join(name))?;
     }
-    let home = Home { disk, dir: dir.to_owned(), identity };
-    let mark = open_mark(&home, &names)?;
-    let known = mark.as_ref().map_or_else(|| Mark::of_all(identity, &names), |mark| *mark.mark());
-    finish_mending(&home, &known, &names)?;
-    let (last_seq, stray) = last_segment(&home, &known)?;
-    let covered = Index(covered.0.saturating_sub(options.entries_kept));
-    let skip = Skip::find(&home, &known, last_seq, &names, covered)?;
-    let walk = |skip| walk(&home, known, last_seq, skip);
+    let log_dir = LogDir { disk, dir: dir.to_owned(), identity };
+    let mark = open_mark(&log_dir, &names)?;
+    let known =
+        mark.as_ref().map_or_else(|| Mark::from_listing(identity, &names), |mark| *mark.mark());
+    finish_repair(&log_dir, &known, &names)?;
+    let (last_seq, stray) = last_segment(&log_dir, &known)?;
+    let covered = Index(covered.0.saturating_sub(options.entries_retained));
+    let skip = Skip::find(&log_dir, &known, last_seq, &names, covered)?;
+    let walk = |skip| scan_segments(&log_dir, known, last_seq, skip);
     let mut scan = walk(skip)?;
-    if !scan.damages.is_empty() {
+    if !scan.corruptions.is_empty() {
         scan = walk(Skip::nothing(&known))?;
     }
-    if scan.damages.is_empty() {
-        let opened = begin(home, options, lock, mark, scan, stray)?;
-        return Ok(Opening::Whole(Box::new(opened)));
+    if scan.corruptions.is_empty() {
+        let opened = open_writer(log_dir, options, lock, mark, scan, stray)?;
+        return Ok(OpenOutcome::Intact(Box::new(opened)));
     }
     scan.apply_tail();
-    let damaged = Damaged::new(home, options, (mark, last_seq), scan, lock);
-    Ok(Opening::Damaged(Box::new(damaged)))
+    let corrupt = CorruptLog::new(log_dir, options, (mark, last_seq), scan, lock);
+    Ok(OpenOutcome::Corrupt(Box::new(corrupt)))
 }
 
 /// Scans the segments that are not skipped, and checks the hard state against the mark.
-fn walk(home: &Home, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Error> {
-    let (Home { disk, dir, .. }, first_seq) = (home, skip.first_seq);
+fn scan_segments(log_dir: &LogDir, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Error> {
+    let (LogDir { disk, dir, .. }, first_seq) = (log_dir, skip.first_seq);
     // Ignore open errors here: the scan reports them.
     let length = |seq| disk.open(&segment_path(dir, seq))?.bytes();
     disk.announce(&|| (first_seq..=last_seq).filter_map(|seq| length(seq).ok()).sum());
-    let mut scan = Scan::new(home.clone(), Mark { first_seq, ..mark });
+    let mut scan = Scan::new(log_dir.clone(), Mark { first_seq, ..mark });
     scan.run(first_seq, last_seq)?;
     let hard = last_hard(&scan);
     let has_other_vote = mark.voted_for.is_some_and(|_| mark.voted_for != hard.voted_for);
     let is_behind = mark.term > hard.term || (mark.term == hard.term && has_other_vote);
-    if is_behind && scan.damages.is_empty() {
+    if is_behind && scan.corruptions.is_empty() {
         let reason = "the WAL is missing a term or vote recorded in the mark file";
-        scan.damages.push(Damage::new(&mark_path(dir), 0, reason));
+        scan.corruptions.push(Corruption::new(&mark_path(dir), 0, reason));
         scan.replay.lose(1);
     }
     skip.extents.into_iter().rev().for_each(|extent| scan.extents.push_front(extent));
@@ -126,38 +127,39 @@ fn walk(home: &Home, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Erro
 }
 
 /// Opens an intact WAL for writing, in a new segment.
-fn begin(
-    home: Home,
+fn open_writer(
+    log_dir: LogDir,
     options: Options,
     lock: Box<dyn Lock>,
     mark: Option<MarkFile>,
     mut scan: Scan,
     stray: Option<String>,
-) -> Result<Opened, Error> {
-    let (Home { disk, dir, identity }, hard) = (&home, last_hard(&scan));
+) -> Result<OpenedLog, Error> {
+    let (LogDir { disk, dir, identity }, hard) = (&log_dir, last_hard(&scan));
     let is_new = scan.segments.is_empty();
     let mut notes: Vec<String> = stray.into_iter().chain(scan.torn.take()).collect();
-    notes.extend(mark.is_none().then(|| lost_mark(dir)));
-    let new_mark = || MarkFile::create(&**disk, dir, Mark::of_log(*identity, hard, &scan.extents));
+    notes.extend(mark.is_none().then(|| lost_mark_message(dir)));
+    let new_mark =
+        || MarkFile::create(&**disk, dir, Mark::from_log(*identity, hard, &scan.extents));
     let mark = mark.map_or_else(new_mark, Ok)?;
-    cut_unused(&**disk, &scan);
+    truncate_unused(&**disk, &scan);
     scan.drop_empty_last();
     let reserve = Arc::new(Reserve::open(Arc::clone(disk), dir, options.segment_bytes)?);
     let Scan { mut replay, segments, extents, ordinal, crc, tail, incarnation, .. } = scan;
     let next_seq = extents.back().map_or(mark.mark().first_seq, |last| last.seq + 1);
     replay.hard.commit_index = replay.committed(mark.committed());
     let mut writer = Writer {
-        home: home.clone(),
+        log_dir: log_dir.clone(),
         options,
         incarnation: incarnation + 1,
         mark,
         reserve,
         next_seq,
-        is_mending: false,
+        is_repairing: false,
         active: None,
-        ahead: NextSegment::Idle,
+        next_segment: NextSegment::Idle,
         segments: extents,
-        dead_before: replay.dead_before,
+        obsolete_before: replay.obsolete_before,
         last_ordinal: ordinal,
         last_crc: crc.expect("the last CRC of an intact WAL is known"),
         durable: ordinal,
@@ -165,31 +167,31 @@ fn begin(
         snapshot: replay.snapshot,
         last: replay.terms().last(),
         opened: Vec::new(),
-        done: Ordinal(0),
-        undone: Undone::default(),
+        persisted: Ordinal(0),
+        unsynced: Unsynced::default(),
         backlog: VecDeque::new(),
         partial: Vec::new(),
-        reported: (Room::Ample, 0),
+        reported: (DiskSpace::Available, 0),
         failure: None,
         _lock: lock,
     };
-    for (record, place) in writer.begin(tail, hard)? {
-        let offset = record.place.offset as usize;
-        let path = segment_path(dir, record.place.segment);
-        let fits = replay.apply(&record.head, &record.body, place);
-        fits.map_err(|reason| Error::Corrupt(Damage::new(&path, offset, reason)))?;
+    for (record, location) in writer.start(tail, hard)? {
+        let offset = record.location.offset as usize;
+        let path = segment_path(dir, record.location.segment);
+        let fits = replay.apply(&record.head, &record.body, location);
+        fits.map_err(|reason| Error::Corrupt(Corruption::new(&path, offset, reason)))?;
     }
     let hard = HardState { commit_index: replay.committed(writer.mark.committed()), ..hard };
     let terms = replay.terms();
     (writer.last, writer.hard) = (terms.last(), hard);
-    (writer.snapshot, writer.dead_before) = (replay.snapshot, replay.dead_before);
-    writer.settle();
-    let entries = replay.whole().map(|(meta, _)| meta).collect();
-    let places = replay.whole().map(|(_, place)| place).collect();
+    (writer.snapshot, writer.obsolete_before) = (replay.snapshot, replay.obsolete_before);
+    writer.mark_durable();
+    let entries = replay.entries().map(|(meta, _)| meta).collect();
+    let locations = replay.entries().map(|(_, location)| location).collect();
     let snapshot = replay.snapshot.map_or(Index(0), |snapshot| snapshot.0);
-    let mut log = Log::new(terms, snapshot, places, segments);
+    let mut log = Log::new(terms, snapshot, locations, segments);
     log.on_persisted(writer.report());
-    let recovered = Recovered {
+    let recovered = RecoveredState {
         is_new,
         hard_state: hard,
         base: log.base(),
@@ -197,21 +199,21 @@ fn begin(
         entries,
         notes,
     };
-    Ok(Opened { log, writer, recovered })
+    Ok(OpenedLog { log, writer, recovered })
 }
 
-fn lost_mark(dir: &Path) -> String {
+fn lost_mark_message(dir: &Path) -> String {
     let path = mark_path(dir);
     let path = path.display();
     format!("{path} was missing or corrupt and has been rebuilt from the WAL, which is intact")
 }
 
 /// Truncates the unused end of the last segment, which is never appended to again.
-fn cut_unused(disk: &dyn Disk, scan: &Scan) {
+fn truncate_unused(disk: &dyn Disk, scan: &Scan) {
     if let Some((path, used)) = &scan.unused {
         let used = used.next_multiple_of(BLOCK_BYTES as u64);
         // Best effort: otherwise the space is freed when the segment is purged.
-        let _ = disk.open(path).and_then(|file| file.cut(used));
+        let _ = disk.open(path).and_then(|file| file.truncate(used));
     }
 }
 
@@ -224,13 +226,14 @@ fn last_hard(scan: &Scan) -> HardState {
 }
 
 /// Opens the mark file, or creates it if the directory has no WAL. `None` if it was lost.
-fn open_mark(home: &Home, names: &[String]) -> Result<Option<MarkFile>, Error> {
-    let Home { disk, dir, identity } = home;
+fn open_mark(log_dir: &LogDir, names: &[String]) -> Result<Option<MarkFile>, Error> {
+    let LogDir { disk, dir, identity } = log_dir;
     if let Some(mark) = MarkFile::open(&**disk, dir)? {
         identity.check(&mark_path(dir), mark.mark().identity)?;
         return Ok(Some(mark));
     }
-    let is_ours = |name: &String| parse_name(name).is_some() || parse(name, MENDING).is_some();
+    let is_ours =
+        |name: &String| parse_name(name).is_some() || parse(name, REPAIR_SUFFIX).is_some();
     if names.iter().any(is_ours) {
         return Ok(None);
     }
@@ -242,12 +245,12 @@ fn open_mark(home: &Home, names: &[String]) -> Result<Option<MarkFile>, Error> {
 
 /// Cleans up after an interrupted repair or purge. Repaired segments in the mark's range get their
 /// final names, and other repaired segments are deleted, as are all segments before that range.
-fn finish_mending(home: &Home, mark: &Mark, names: &[String]) -> Result<(), Error> {
-    let Home { disk, dir, .. } = home;
+fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), Error> {
+    let LogDir { disk, dir, .. } = log_dir;
     let mut is_changed = false;
-    for seq in names.iter().filter_map(|name| parse(name, MENDING)) {
-        let path = segment::path(dir, seq, MENDING);
-        if mark.is_guess() {
+    for seq in names.iter().filter_map(|name| parse(name, REPAIR_SUFFIX)) {
+        let path = segment::path(dir, seq, REPAIR_SUFFIX);
+        if mark.is_inferred() {
             // Without the mark it is unknown whether the repair was completed.
             continue;
         }
@@ -271,17 +274,17 @@ fn finish_mending(home: &Home, mark: &Mark, names: &[String]) -> Result<(), Erro
 
 /// Finds the last segment. One segment past the mark's range may exist, without acknowledged
 /// records. Any other or invalid file past the range is moved aside, and a message is returned.
-fn last_segment(home: &Home, mark: &Mark) -> Result<(u32, Option<String>), Error> {
-    let Home { disk, dir, identity } = home;
+fn last_segment(log_dir: &LogDir, mark: &Mark) -> Result<(u32, Option<String>), Error> {
+    let LogDir { disk, dir, identity } = log_dir;
     let seqs: Vec<u32> = disk.list(dir)?.iter().filter_map(|name| parse_name(name)).collect();
     let mut stray = None;
     let mut last = mark.last_seq;
     for seq in seqs.into_iter().filter(|seq| *seq > mark.last_seq) {
         let path = segment_path(dir, seq);
-        let is_sound = seq == mark.last_seq.saturating_add(1)
-            && matches!(Unread::open(&**disk, path.clone())?, loaded::Found::Segment(segment)
+        let is_valid = seq == mark.last_seq.saturating_add(1)
+            && matches!(UnreadSegment::open(&**disk, path.clone())?, loaded::SegmentFile::Segment(segment)
                 if segment.header.seq == seq && segment.header.identity == *identity);
-        if is_sound {
+        if is_valid {
             last = seq;
             continue;
         }

@@ -11,29 +11,29 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::active::Undone;
-use super::damage::Damage;
+use super::active::Unsynced;
+use super::damage::Corruption;
 use super::mark::{Mark, MarkFile};
 use super::next_segment::NextSegment;
 use super::replay::{Gap, Replay, Slot};
 use super::scan::Scan;
-use super::segment::{self, DAMAGED, Extent, parse_name};
-use super::writer::{Room, Writer};
-use super::{Batch, BatchBuilder, Error, Home, Options, Ordinal, Record, SegmentMap};
-use crate::disk::{Full, Lock, Reserve};
+use super::segment::{self, CORRUPT_SUFFIX, SegmentInfo, parse_name};
+use super::writer::{DiskSpace, Writer};
+use super::{Batch, BatchBuilder, Error, LogDir, Options, Ordinal, Record, SegmentMap};
+use crate::disk::{Lock, Reserve, SpaceLimit};
 use crate::raft::{HardState, Index, Term};
 
 /// A corrupt WAL. The directory stays locked while this value exists, and its segments are not
 /// modified until [`CorruptLog::repair`].
 #[derive(Debug)]
-pub struct Damaged {
-    home: Home,
+pub struct CorruptLog {
+    log_dir: LogDir,
     options: Options,
     mark: Option<MarkFile>,
     replay: Replay,
     segments: BTreeMap<u32, SegmentMap>,
     supplied: BTreeMap<Index, Batch>,
-    damages: Vec<Damage>,
+    corruptions: Vec<Corruption>,
     incarnation: u64,
     last_ordinal: u64,
     last_seq: u32,
@@ -43,17 +43,17 @@ pub struct Damaged {
 /// The error for supplied entries that do not match a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the supplied entries are not the missing ones")]
-pub struct NotWanted;
+pub struct UnexpectedEntries;
 
-impl Damaged {
+impl CorruptLog {
     pub(super) fn new(
-        home: Home,
+        log_dir: LogDir,
         options: Options,
         (mark, last_seq): (Option<MarkFile>, u32),
         scan: Scan,
         lock: Box<dyn Lock>,
-    ) -> Damaged {
-        let Scan { mut replay, segments, damages, incarnation, ordinal, durable, .. } = scan;
+    ) -> CorruptLog {
+        let Scan { mut replay, segments, corruptions, incarnation, ordinal, durable, .. } = scan;
         let known = mark.as_ref().map(|mark| *mark.mark());
         let hard = replay.hard;
         // The mark has the latest term and vote: it is written whenever they change, before any
@@ -66,14 +66,14 @@ impl Damaged {
             replay.hard = HardState { term: mark.term, voted_for, ..hard };
         }
         let last_ordinal = ordinal.max(durable);
-        Damaged {
-            home,
+        CorruptLog {
+            log_dir,
             options,
             mark,
             replay,
             segments,
             supplied: BTreeMap::new(),
-            damages,
+            corruptions,
             incarnation,
             last_ordinal,
             last_seq,
@@ -82,29 +82,31 @@ impl Damaged {
     }
 
     /// All corruption found, in log order. Never empty.
-    pub fn damages(&self) -> &[Damage] {
-        &self.damages
+    pub fn corruptions(&self) -> &[Corruption] {
+        &self.corruptions
     }
 
     /// The first corruption, as an error.
     pub fn error(&self) -> Error {
-        let first = self.damages.first().cloned();
-        Error::Corrupt(first.unwrap_or_else(|| Damage::new(&self.home.dir, 0, "unknown cause")))
+        let first = self.corruptions.first().cloned();
+        Error::Corrupt(
+            first.unwrap_or_else(|| Corruption::new(&self.log_dir.dir, 0, "unknown cause")),
+        )
     }
 
     /// Discards the entries and gaps up to `at`, which a valid snapshot covers.
-    pub fn forget(&mut self, at: (Index, Term)) {
-        self.replay.forget(at);
+    pub fn discard_through(&mut self, at: (Index, Term)) {
+        self.replay.discard_through(at);
     }
 
     /// Whether it is known exactly which entries are missing. If not, there is no way to know which
     /// entries this node acknowledged or how it voted.
-    pub fn is_mendable(&self) -> bool {
+    pub fn is_repairable(&self) -> bool {
         self.mark.is_some() && !self.replay.has_lost_end() && !self.replay.is_baseless
     }
 
     /// The missing entries, in ascending order. Empty if the repair needs no entries from peers.
-    pub fn wanted(&self) -> &[Gap] {
+    pub fn missing(&self) -> &[Gap] {
         &self.replay.gaps
     }
 
@@ -114,16 +116,17 @@ impl Damaged {
     ///
     /// # Errors
     /// Disk errors.
-    pub fn give_up(&mut self) -> Result<Option<Index>, Error> {
+    pub fn salvage(&mut self) -> Result<Option<Index>, Error> {
         if self.replay.is_baseless {
             return Ok(None);
         }
         if self.mark.is_none() {
-            let extents = self.segments.keys().map(|seq| Extent { seq: *seq, index_max: Index(0) });
-            let mark = Mark::of_log(self.home.identity, self.replay.hard, &extents.collect());
-            self.mark = Some(MarkFile::create(&*self.home.disk, &self.home.dir, mark)?);
+            let extents =
+                self.segments.keys().map(|seq| SegmentInfo { seq: *seq, index_max: Index(0) });
+            let mark = Mark::from_log(self.log_dir.identity, self.replay.hard, &extents.collect());
+            self.mark = Some(MarkFile::create(&*self.log_dir.disk, &self.log_dir.dir, mark)?);
         }
-        self.replay.give_up();
+        self.replay.salvage();
         Ok(Some(self.replay.last_index()))
     }
 
@@ -131,20 +134,21 @@ impl Damaged {
     ///
     /// # Errors
     /// [`UnexpectedEntries`] if the batch does not match a gap.
-    pub fn supply(&mut self, batch: Batch) -> Result<(), NotWanted> {
+    pub fn supply(&mut self, batch: Batch) -> Result<(), UnexpectedEntries> {
         let (first, last) = (batch.first_index(), batch.last_index());
-        let place = self.replay.gaps.iter().position(|gap| gap.first == first).ok_or(NotWanted)?;
-        let gap = &mut self.replay.gaps[place];
+        let position =
+            self.replay.gaps.iter().position(|gap| gap.first == first).ok_or(UnexpectedEntries)?;
+        let gap = &mut self.replay.gaps[position];
         if last > gap.last {
-            return Err(NotWanted);
+            return Err(UnexpectedEntries);
         }
         let anchor = gap.anchor;
         if batch.metas().any(|meta| meta.index == anchor.0 && meta.term != anchor.1) {
-            return Err(NotWanted);
+            return Err(UnexpectedEntries);
         }
         gap.first = last.next();
         if gap.first > gap.last {
-            self.replay.gaps.remove(place);
+            self.replay.gaps.remove(position);
         }
         self.supplied.insert(first, batch);
         Ok(())
@@ -159,20 +163,20 @@ impl Damaged {
         bytes_max: usize,
     ) -> Option<Batch> {
         let term = match self.slot(anchor.0)? {
-            Slot::Whole(meta, _) => Some(meta.term),
+            Slot::Intact(meta, _) => Some(meta.term),
             Slot::Lost(term) => term,
         };
-        let is_sure =
+        let is_trusted =
             |index| !self.replay.gaps.iter().any(|gap| gap.first <= index && index <= gap.last);
         let is_ours = term == Some(anchor.1)
-            && (is_sure(anchor.0) || self.replay.gaps.iter().any(|gap| gap.anchor == anchor));
-        if !is_ours || !is_sure(first) {
+            && (is_trusted(anchor.0) || self.replay.gaps.iter().any(|gap| gap.anchor == anchor));
+        if !is_ours || !is_trusted(first) {
             return None;
         }
         let mut builder = BatchBuilder::new(first);
         let mut index = first;
         while index <= last
-            && is_sure(index)
+            && is_trusted(index)
             && (builder.is_empty() || builder.byte_len() < bytes_max)
         {
             let Ok(()) = self.copy(index, &mut builder) else { break };
@@ -189,13 +193,13 @@ impl Damaged {
     ///
     /// # Panics
     /// If entries are still missing, or if it is unknown which ones are lost.
-    pub fn mend(mut self) -> Result<(), Error> {
-        assert!(self.replay.gaps.is_empty() && self.is_mendable(), "{:?}", self.replay.gaps);
+    pub fn repair(mut self) -> Result<(), Error> {
+        assert!(self.replay.gaps.is_empty() && self.is_repairable(), "{:?}", self.replay.gaps);
         let mark = self.mark.take().expect("a WAL without a mark is not repairable");
         let last = self.replay.last_index();
         self.replay.hard.commit_index = self.replay.hard.commit_index.min(last);
         let mut writer = self.writer(mark)?;
-        writer.begin(Vec::new(), self.replay.hard)?;
+        writer.start(Vec::new(), self.replay.hard)?;
         let mut index = self.replay.base.0.next();
         let mut ordinal = Ordinal(0);
         while index <= last {
@@ -206,34 +210,45 @@ impl Damaged {
             }
             ordinal.0 += 1;
             let persisted = writer.write_all(vec![(ordinal, Record::Entries(builder.finish()))])?;
-            if persisted.room == Room::None {
-                return Err(Error::NoSpace { op: "repair", path: self.home.dir, full: Full::Disk });
+            if persisted.space == DiskSpace::Exhausted {
+                return Err(Error::NoSpace {
+                    op: "repair",
+                    path: self.log_dir.dir,
+                    full: SpaceLimit::Disk,
+                });
             }
         }
         if !writer.write_mark()? {
-            return Err(Error::NoSpace { op: "repair", path: self.home.dir, full: Full::Disk });
+            return Err(Error::NoSpace {
+                op: "repair",
+                path: self.log_dir.dir,
+                full: SpaceLimit::Disk,
+            });
         }
-        self.keep_damaged()
+        self.quarantine_corrupt()
     }
 
     /// Creates a writer for the repaired segments, which are stored next to the existing ones.
     fn writer(&mut self, mark: MarkFile) -> Result<Writer, Error> {
         // The writer holds the directory lock during the repair.
         let lock = std::mem::replace(&mut self.lock, Box::new(()));
-        let reserve =
-            Reserve::open(Arc::clone(&self.home.disk), &self.home.dir, self.options.segment_bytes)?;
+        let reserve = Reserve::open(
+            Arc::clone(&self.log_dir.disk),
+            &self.log_dir.dir,
+            self.options.segment_bytes,
+        )?;
         Ok(Writer {
-            home: self.home.clone(),
+            log_dir: self.log_dir.clone(),
             options: Options { prepare_on_thread: false, ..self.options },
             incarnation: self.incarnation + 1,
             mark,
             reserve: Arc::new(reserve),
             next_seq: self.last_seq + 1,
-            is_mending: true,
+            is_repairing: true,
             active: None,
-            ahead: NextSegment::Idle,
+            next_segment: NextSegment::Idle,
             segments: VecDeque::new(),
-            dead_before: 0,
+            obsolete_before: 0,
             last_ordinal: self.last_ordinal,
             last_crc: 0,
             durable: self.last_ordinal,
@@ -241,39 +256,48 @@ impl Damaged {
             snapshot: self.replay.snapshot,
             last: self.replay.base,
             opened: Vec::new(),
-            done: Ordinal(0),
-            undone: Undone::default(),
+            persisted: Ordinal(0),
+            unsynced: Unsynced::default(),
             backlog: VecDeque::new(),
             partial: Vec::new(),
-            reported: (Room::Ample, 0),
+            reported: (DiskSpace::Available, 0),
             failure: None,
             _lock: lock,
         })
     }
 
     /// Renames the corrupt segments for inspection, and deletes those kept by an earlier repair.
-    fn keep_damaged(&self) -> Result<(), Error> {
-        for name in
-            self.home.disk.list(&self.home.dir)?.iter().filter(|name| name.ends_with(DAMAGED))
+    fn quarantine_corrupt(&self) -> Result<(), Error> {
+        for name in self
+            .log_dir
+            .disk
+            .list(&self.log_dir.dir)?
+            .iter()
+            .filter(|name| name.ends_with(CORRUPT_SUFFIX))
         {
-            self.home.disk.remove(&self.home.dir.join(name))?;
+            self.log_dir.disk.remove(&self.log_dir.dir.join(name))?;
         }
-        let mut paths: Vec<&PathBuf> = self.damages.iter().map(|damage| &damage.path).collect();
+        let mut paths: Vec<&PathBuf> =
+            self.corruptions.iter().map(|corruption| &corruption.path).collect();
         paths.dedup();
         for path in paths {
             let name = path.file_name().and_then(|name| name.to_str());
             let Some(seq) = name.and_then(parse_name) else { continue };
-            match self.home.disk.rename(path, &segment::path(&self.home.dir, seq, DAMAGED)) {
+            match self
+                .log_dir
+                .disk
+                .rename(path, &segment::path(&self.log_dir.dir, seq, CORRUPT_SUFFIX))
+            {
                 Err(error) if !error.is_not_found() => return Err(error.into()),
                 Ok(()) | Err(_) => {}
             }
         }
-        Ok(self.home.disk.sync_dir(&self.home.dir)?)
+        Ok(self.log_dir.disk.sync_dir(&self.log_dir.dir)?)
     }
 
     fn slot(&self, index: Index) -> Option<Slot> {
-        let place = index.0.checked_sub(self.replay.base.0.0 + 1)?;
-        self.replay.slots.get(place as usize).copied()
+        let position = index.0.checked_sub(self.replay.base.0.0 + 1)?;
+        self.replay.slots.get(position as usize).copied()
     }
 
     /// Copies the entry at `index` into `builder`, from the supplied entries or from disk.
@@ -282,14 +306,15 @@ impl Damaged {
         if let Some((first, batch)) = supplied
             && index <= batch.last_index()
         {
-            let (meta, body) = batch.lent().nth((index.0 - first.0) as usize).expect("in range");
+            let (meta, body) =
+                batch.borrowed().nth((index.0 - first.0) as usize).expect("in range");
             builder.push(meta.term, meta.kind, body);
             return Ok(());
         }
-        let Some(Slot::Whole(_, place)) = self.slot(index) else { return Err(self.error()) };
-        let Some(segment) = self.segments.get(&place.segment) else { return Err(self.error()) };
+        let Some(Slot::Intact(_, location)) = self.slot(index) else { return Err(self.error()) };
+        let Some(segment) = self.segments.get(&location.segment) else { return Err(self.error()) };
         let mut body = Vec::new();
-        let read = segment.read_entry(place.offset, index, usize::MAX, &mut body)?;
+        let read = segment.read_entry(location.offset, index, usize::MAX, &mut body)?;
         let (term, kind) = read.expect("the read has no size limit");
         builder.push(term, kind, &body);
         Ok(())

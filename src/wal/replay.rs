@@ -8,9 +8,9 @@
 
 use std::collections::VecDeque;
 
-use super::format::{Head, Kind, decode_hard};
+use super::format::{Kind, RecordHeader, decode_hard};
 use super::terms::Terms;
-use super::{EntryMeta, Place};
+use super::{EntryLocation, EntryMeta};
 use crate::raft::{EntryKind, HardState, Index, Term};
 
 /// The log state after the records replayed so far.
@@ -24,21 +24,21 @@ pub(super) struct Replay {
     /// The ranges of missing entries, ascending and disjoint.
     pub(super) gaps: Vec<Gap>,
     /// Segments with a lower sequence number were made obsolete by a reset.
-    pub(super) dead_before: u32,
+    pub(super) obsolete_before: u32,
     /// Whether records before the base were lost. Only a snapshot that covers the base can
     /// compensate for that.
     pub(super) is_baseless: bool,
     /// Whether a `Position` record was seen. Until then the start of the log is unknown.
-    is_placed: bool,
+    has_position: bool,
     /// The number of records lost since the last known log position.
-    pending: u64,
+    lost_records: u64,
 }
 
 /// What recovery knows about the entry at one index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
     /// The entry is intact.
-    Whole(EntryMeta, Place),
+    Intact(EntryMeta, EntryLocation),
     /// The entry is lost, but its term may be known.
     Lost(Option<Term>),
 }
@@ -61,32 +61,32 @@ impl Replay {
 
     /// The highest index known to be committed. `hint` is the mark file's commit hint: a log that
     /// contains that entry matches the committed log up to it (Raft 5.3).
-    pub(super) fn committed(&self, noted: Option<(Index, Term)>) -> Index {
+    pub(super) fn committed(&self, hint: Option<(Index, Term)>) -> Index {
         let has_it = |at: &(Index, Term)| match at.0.0.checked_sub(self.base.0.0) {
             Some(0) => at.1 == self.base.1,
-            Some(place) => matches!(
-                self.slots.get(place as usize - 1),
-                Some(Slot::Whole(meta, _)) if meta.term == at.1
+            Some(position) => matches!(
+                self.slots.get(position as usize - 1),
+                Some(Slot::Intact(meta, _)) if meta.term == at.1
             ),
             None => false,
         };
-        let noted = noted.filter(has_it).map_or(Index(0), |at| at.0);
+        let hint = hint.filter(has_it).map_or(Index(0), |at| at.0);
         // After a salvage, the log may end before an index that was committed.
-        self.hard.commit_index.max(noted).min(self.last_index())
+        self.hard.commit_index.max(hint).min(self.last_index())
     }
 
     /// Whether records were lost after the last known log position.
     pub(super) fn has_lost_end(&self) -> bool {
-        self.pending > 0
+        self.lost_records > 0
     }
 
     /// The entries and their on-disk locations, for a log without gaps.
     ///
     /// # Panics
     /// If entries are lost.
-    pub(super) fn whole(&self) -> impl Iterator<Item = (EntryMeta, Place)> + '_ {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (EntryMeta, EntryLocation)> + '_ {
         self.slots.iter().map(|slot| match slot {
-            Slot::Whole(meta, place) => (*meta, *place),
+            Slot::Intact(meta, location) => (*meta, *location),
             Slot::Lost(_) => unreachable!("a log with gaps is never opened"),
         })
     }
@@ -97,13 +97,13 @@ impl Replay {
     /// If entries are lost.
     pub(super) fn terms(&self) -> Terms {
         let mut terms = Terms::new(self.base);
-        self.whole().for_each(|(meta, _)| terms.push(meta.term));
+        self.entries().for_each(|(meta, _)| terms.push(meta.term));
         terms
     }
 
     /// Registers lost records whose content is unknown.
     pub(super) fn lose(&mut self, records: u64) {
-        self.pending += records;
+        self.lost_records += records;
     }
 
     /// Applies the next record, which has valid checksums.
@@ -112,17 +112,17 @@ impl Replay {
     /// A description of how the record contradicts the preceding ones.
     pub(super) fn apply(
         &mut self,
-        head: &Head,
+        head: &RecordHeader,
         body: &[u8],
-        place: Place,
+        location: EntryLocation,
     ) -> Result<(), &'static str> {
         match head.kind {
             Kind::Entry => {
-                self.land_before(head.index)?;
+                self.prepare_append(head.index)?;
                 let kind = EntryKind::from_u8(head.flags).ok_or("unknown entry kind")?;
                 let (index, term) = (head.index, head.term);
                 let meta = EntryMeta { index, term, kind, body_bytes: head.body_bytes };
-                self.slots.push_back(Slot::Whole(meta, place));
+                self.slots.push_back(Slot::Intact(meta, location));
                 self.anchor((index, term));
             }
             Kind::Hard => {
@@ -130,24 +130,24 @@ impl Replay {
             }
             Kind::Truncate => {
                 let before = head.index.0.checked_sub(1).ok_or("truncation at index 0")?;
-                self.land_at((Index(before), head.term))?;
+                self.set_end((Index(before), head.term))?;
             }
             Kind::SnapMark => self.snapshot = self.snapshot.max(Some((head.index, head.term))),
             Kind::Reset => {
                 let at = (head.index, head.term);
                 self.restart(at, false);
                 self.snapshot = self.snapshot.max(Some(at));
-                self.dead_before = place.segment;
+                self.obsolete_before = location.segment;
             }
-            Kind::Position if self.is_placed => {
+            Kind::Position if self.has_position => {
                 let at = (head.index, head.term);
-                if self.pending == 0 && self.last_place() != (at.0, Some(at.1)) {
+                if self.lost_records == 0 && self.last_position() != (at.0, Some(at.1)) {
                     return Err("the segment does not continue the previous one");
                 }
-                self.land_at(at)?;
+                self.set_end(at)?;
             }
             Kind::Position => {
-                let is_baseless = self.pending > 0;
+                let is_baseless = self.lost_records > 0;
                 self.restart((head.index, head.term), is_baseless);
             }
         }
@@ -158,31 +158,31 @@ impl Replay {
     ///
     /// # Errors
     /// As [`Replay::apply`].
-    pub(super) fn apply_bodiless(&mut self, head: &Head) -> Result<(), &'static str> {
+    pub(super) fn apply_header_only(&mut self, head: &RecordHeader) -> Result<(), &'static str> {
         if head.kind != Kind::Entry {
             // The only other record with a body is the hard state, which the mark duplicates.
             self.lose(1);
             return Ok(());
         }
-        self.land_before(head.index)?;
+        self.prepare_append(head.index)?;
         self.slots.push_back(Slot::Lost(Some(head.term)));
         self.anchor((head.index, head.term));
         Ok(())
     }
 
     /// Discards the entries and gaps up to `index`, which a snapshot covers.
-    pub(super) fn forget(&mut self, (index, term): (Index, Term)) {
+    pub(super) fn discard_through(&mut self, (index, term): (Index, Term)) {
         if index < self.base.0 {
             return;
         }
-        let is_other = |slot: &Slot| matches!(slot, Slot::Whole(meta, _) if meta.term != term);
+        let is_other = |slot: &Slot| matches!(slot, Slot::Intact(meta, _) if meta.term != term);
         let slot =
             index.0.checked_sub(self.base.0.0 + 1).and_then(|at| self.slots.get(at as usize));
         if index >= self.last_index() || slot.is_some_and(is_other) {
             // Records lost at the end still count as lost: they may be newer than the snapshot.
-            let pending = self.pending;
+            let pending = self.lost_records;
             self.restart((index, term), false);
-            self.pending = pending;
+            self.lost_records = pending;
             return;
         }
         self.slots.drain(..(index.0 - self.base.0.0) as usize);
@@ -195,18 +195,18 @@ impl Replay {
     }
 
     /// Drops everything from the first loss on.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn salvage(&mut self) {
         if let Some(gap) = self.gaps.first() {
             self.slots.truncate((gap.first.0 - self.base.0.0 - 1) as usize);
         }
         self.gaps.clear();
-        self.pending = 0;
+        self.lost_records = 0;
     }
 
     /// Index and, if known, term of the last entry.
-    pub(super) fn last_place(&self) -> (Index, Option<Term>) {
+    pub(super) fn last_position(&self) -> (Index, Option<Term>) {
         let term = match self.slots.back() {
-            Some(Slot::Whole(meta, _)) => Some(meta.term),
+            Some(Slot::Intact(meta, _)) => Some(meta.term),
             Some(Slot::Lost(term)) => *term,
             None => Some(self.base.1),
         };
@@ -214,10 +214,10 @@ impl Replay {
     }
 
     /// Prepares to append entry `index`. After lost records, this determines the missing entries.
-    fn land_before(&mut self, index: Index) -> Result<(), &'static str> {
+    fn prepare_append(&mut self, index: Index) -> Result<(), &'static str> {
         let before = index.0.checked_sub(1).map(Index).ok_or("entry with index 0")?;
-        if self.pending == 0 {
-            let follows = self.is_placed && before == self.last_index();
+        if self.lost_records == 0 {
+            let follows = self.has_position && before == self.last_index();
             return follows.then_some(()).ok_or("non-consecutive entry index");
         }
         self.fill_up_to(before);
@@ -225,28 +225,28 @@ impl Replay {
     }
 
     /// Makes `at` the end of the log. It is either in the log or given by a record after a loss.
-    fn land_at(&mut self, at: (Index, Term)) -> Result<(), &'static str> {
+    fn set_end(&mut self, at: (Index, Term)) -> Result<(), &'static str> {
         let (index, term) = at;
-        if self.pending == 0 {
+        if self.lost_records == 0 {
             if index > self.last_index() {
                 return Err("truncation past the last entry");
             }
             self.truncate(at);
             return Ok(());
         }
-        if self.is_placed && index <= self.last_index() {
+        if self.has_position && index <= self.last_index() {
             self.truncate(at);
             // The local log contains `at`, above all gaps, so the loss affected no earlier entry.
-            let is_ours = self.last_place() == (index, Some(term));
+            let is_ours = self.last_position() == (index, Some(term));
             if is_ours && self.gaps.last().is_none_or(|gap| gap.anchor.0 <= index) {
-                self.pending = 0;
+                self.lost_records = 0;
                 return Ok(());
             }
         }
-        if matches!(self.slots.back(), Some(Slot::Whole(meta, _)) if meta.index == index) {
+        if matches!(self.slots.back(), Some(Slot::Intact(meta, _)) if meta.index == index) {
             // The local entry at this index differs, so a truncation was lost, even if too few
             // records appear to be missing for that.
-            self.pending = self.pending.max(2);
+            self.lost_records = self.lost_records.max(2);
         }
         self.fill_up_to(index);
         match self.slots.back_mut() {
@@ -261,14 +261,14 @@ impl Replay {
     fn fill_up_to(&mut self, index: Index) {
         let last = self.last_index();
         let missing = index.0.saturating_sub(last.0);
-        if !self.is_placed || missing > self.pending {
+        if !self.has_position || missing > self.lost_records {
             // Either the start of the log or a reset was lost.
             self.restart((index, Term(0)), true);
             return;
         }
         // A lost truncation implies at least two extra records: itself and a replaced entry.
-        let is_sure = index >= last && self.pending <= missing + 1;
-        let first = if is_sure { last.next() } else { self.base.0.next() };
+        let is_trusted = index >= last && self.lost_records <= missing + 1;
+        let first = if is_trusted { last.next() } else { self.base.0.next() };
         self.slots.resize((index.0 - self.base.0.0) as usize, Slot::Lost(None));
         self.gaps.retain(|gap| gap.first < first);
         if first <= index {
@@ -281,7 +281,7 @@ impl Replay {
     fn anchor(&mut self, at: (Index, Term)) {
         let is_lost = matches!(self.slots.back(), Some(Slot::Lost(_)));
         match self.gaps.last_mut() {
-            Some(gap) if self.pending > 0 && gap.anchor.1 == Term(0) => {
+            Some(gap) if self.lost_records > 0 && gap.anchor.1 == Term(0) => {
                 gap.anchor = at;
                 gap.last = if is_lost { at.0 } else { at.0.previous() };
             }
@@ -291,7 +291,7 @@ impl Replay {
             }
             Some(_) | None => {}
         }
-        self.pending = 0;
+        self.lost_records = 0;
     }
 
     /// Drops the entries after `at`. If `at` is before the base, it becomes the new base.
@@ -313,9 +313,9 @@ impl Replay {
 
     fn restart(&mut self, base: (Index, Term), is_baseless: bool) {
         self.base = base;
-        (self.is_placed, self.is_baseless) = (true, is_baseless);
+        (self.has_position, self.is_baseless) = (true, is_baseless);
         self.slots.clear();
         self.gaps.clear();
-        self.pending = 0;
+        self.lost_records = 0;
     }
 }

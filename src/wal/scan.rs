@@ -22,30 +22,30 @@ use std::collections::{BTreeMap, VecDeque};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
-use super::damage::Damage;
-use super::format::{BLOCK_BYTES, Head, Kind};
-use super::loaded::{Found, Segment, Unread};
+use super::damage::Corruption;
+use super::format::{BLOCK_BYTES, Kind, RecordHeader};
+use super::loaded::{Segment, SegmentFile, UnreadSegment};
 use super::mark::Mark;
 use super::replay::Replay;
-use super::segment::{self, Extent, SEGMENT_HEADER_BYTES, SegmentHeader, TORN, segment_path};
-use super::{Error, Home, Place, SegmentMap};
+use super::segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, TORN, segment_path};
+use super::{EntryLocation, Error, LogDir, SegmentMap};
 use crate::raft::Index;
 
 /// A valid record that is not known to be durable, and must be rewritten to a new segment.
 #[derive(Debug)]
-pub(super) struct Tail {
-    pub(super) head: Head,
-    pub(super) place: Place,
+pub(super) struct TailRecord {
+    pub(super) head: RecordHeader,
+    pub(super) location: EntryLocation,
     pub(super) body: Vec<u8>,
 }
 
 /// The state of the recovery scan over all segments.
 pub(super) struct Scan {
-    home: Home,
+    log_dir: LogDir,
     mark: Mark,
     pub(super) replay: Replay,
     pub(super) segments: BTreeMap<u32, SegmentMap>,
-    pub(super) extents: VecDeque<Extent>,
+    pub(super) extents: VecDeque<SegmentInfo>,
     /// Ordinal and `body_crc` of the last record in `replay`; the CRC is not known after a loss.
     pub(super) ordinal: u64,
     pub(super) crc: Option<u32>,
@@ -55,13 +55,13 @@ pub(super) struct Scan {
     pub(super) torn: Option<String>,
     /// If set, the scan writes nothing, not even the copy of a torn tail.
     pub(super) is_read_only: bool,
-    pub(super) damages: Vec<Damage>,
+    pub(super) corruptions: Vec<Corruption>,
     /// The trailing records not known to be durable, in order. They are not yet in `replay`.
-    pub(super) tail: Vec<Tail>,
+    pub(super) tail: Vec<TailRecord>,
     /// Whether corrupt bytes follow the records in `tail`.
     suspect: bool,
     /// The previous segment's buffer, reused because faulting in new pages costs more than reading.
-    memory: Vec<u8>,
+    buffer: Vec<u8>,
     /// The path of the last segment, and the offset at which its never-written end starts.
     pub(super) unused: Option<(PathBuf, u64)>,
     /// The ordinal and CRC that precede the last segment, if it holds only its preamble.
@@ -69,9 +69,9 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) fn new(home: Home, mark: Mark) -> Scan {
+    pub(super) fn new(log_dir: LogDir, mark: Mark) -> Scan {
         Scan {
-            home,
+            log_dir,
             mark,
             replay: Replay::default(),
             segments: BTreeMap::new(),
@@ -82,10 +82,10 @@ impl Scan {
             incarnation: mark.incarnation,
             torn: None,
             is_read_only: false,
-            damages: Vec::new(),
+            corruptions: Vec::new(),
             tail: Vec::new(),
             suspect: false,
-            memory: Vec::new(),
+            buffer: Vec::new(),
             unused: None,
             empty_last: None,
         }
@@ -103,9 +103,9 @@ impl Scan {
         for seq in first_seq..=last_seq {
             let next = if seq < last_seq { self.open(seq + 1)? } else { None };
             let end = next.as_ref().map(|next| next.header.first_ordinal - 1);
-            let memory = std::mem::take(&mut self.memory);
+            let memory = std::mem::take(&mut self.buffer);
             segment = match next {
-                Some(next) if next.is_long() => {
+                Some(next) if next.is_large() => {
                     // Read the next segment in the background while scanning the current one.
                     Some(std::thread::scope(|scope| {
                         let reading = scope.spawn(|| next.read(memory));
@@ -121,9 +121,9 @@ impl Scan {
         }
         if self.ordinal < self.durable {
             self.lose_up_to(self.durable);
-            if self.damages.is_empty() {
-                self.damages.push(Damage::new(
-                    &self.home.dir,
+            if self.corruptions.is_empty() {
+                self.corruptions.push(Corruption::new(
+                    &self.log_dir.dir,
                     0,
                     "acknowledged records are missing",
                 ));
@@ -149,11 +149,11 @@ impl Scan {
         };
         self.enter(&segment.header, &segment.path);
         match end {
-            _ if is_last => self.walk_last(&segment)?,
+            _ if is_last => self.scan_last(&segment)?,
             // If the next segment is missing, accept all valid records of this one.
-            end => self.walk(&segment, end.unwrap_or(u64::MAX)),
+            end => self.scan_segment(&segment, end.unwrap_or(u64::MAX)),
         }
-        self.memory = segment.bytes;
+        self.buffer = segment.bytes;
         Ok(())
     }
 
@@ -169,28 +169,29 @@ impl Scan {
     }
 
     /// Opens a segment. If it is missing or has a bad header, records that and returns `None`.
-    fn open(&mut self, seq: u32) -> Result<Option<Unread>, Error> {
-        let path = segment_path(&self.home.dir, seq);
-        let lost = match Unread::open(&*self.home.disk, path.clone())? {
-            Found::Segment(segment) if segment.header.seq != seq => {
+    fn open(&mut self, seq: u32) -> Result<Option<UnreadSegment>, Error> {
+        let path = segment_path(&self.log_dir.dir, seq);
+        let lost = match UnreadSegment::open(&*self.log_dir.disk, path.clone())? {
+            SegmentFile::Segment(segment) if segment.header.seq != seq => {
                 format!("the header belongs to segment {:x}", segment.header.seq)
             }
-            Found::Segment(segment) => {
-                self.home.identity.check(&path, segment.header.identity)?;
+            SegmentFile::Segment(segment) => {
+                self.log_dir.identity.check(&path, segment.header.identity)?;
                 segment.check_version(self.is_read_only)?;
-                let shared = segment.shared()?;
+                let shared = segment.map()?;
                 self.segments.insert(seq, shared);
-                self.extents.push_back(Extent { seq, index_max: Index(0) });
+                self.extents.push_back(SegmentInfo { seq, index_max: Index(0) });
                 // A segment is renamed only after its initial and all earlier records are durable.
                 let header = &segment.header;
-                self.durable = self.durable.max(header.first_ordinal - 1).max(header.born_ordinal);
+                self.durable =
+                    self.durable.max(header.first_ordinal - 1).max(header.initial_ordinal);
                 self.incarnation = self.incarnation.max(header.incarnation);
                 return Ok(Some(segment));
             }
-            Found::Missing => "the segment is missing".to_owned(),
-            Found::Headless(reason) => reason.to_owned(),
+            SegmentFile::Missing => "the segment is missing".to_owned(),
+            SegmentFile::BadHeader(reason) => reason.to_owned(),
         };
-        self.damages.push(Damage::new(&path, 0, lost));
+        self.corruptions.push(Corruption::new(&path, 0, lost));
         Ok(None)
     }
 
@@ -210,21 +211,21 @@ impl Scan {
         }
         if before < self.ordinal || self.crc.is_some_and(|crc| crc != header.prev_crc) {
             let reason = "the segment does not continue the previous one";
-            self.damages.push(Damage::new(path, 0, reason));
+            self.corruptions.push(Corruption::new(path, 0, reason));
             self.replay.lose(2);
         }
         (self.ordinal, self.crc) = (before, Some(header.prev_crc));
     }
 
     /// Scans a segment other than the last, up to the record with ordinal `end`.
-    fn walk(&mut self, segment: &Segment, end: u64) {
+    fn scan_segment(&mut self, segment: &Segment, end: u64) {
         let mut offset = SEGMENT_HEADER_BYTES;
         while self.ordinal < end {
             offset = match self.step(segment, offset) {
                 Some(next) => next,
                 // Without the next segment's header, only the zeros show where the records end.
                 None if end == u64::MAX && segment.is_blank_from(offset) => return,
-                None => match self.pass(segment, offset, end) {
+                None => match self.skip_corrupt(segment, offset, end) {
                     Some(next) => next,
                     None => return,
                 },
@@ -233,30 +234,31 @@ impl Scan {
     }
 
     /// Scans the last segment and classifies its tail.
-    fn walk_last(&mut self, segment: &Segment) -> Result<(), Error> {
-        let heads = segment.heads_after(SEGMENT_HEADER_BYTES, self.ordinal);
+    fn scan_last(&mut self, segment: &Segment) -> Result<(), Error> {
+        let heads = segment.headers_after(SEGMENT_HEADER_BYTES, self.ordinal);
         let attested = heads.map(|(_, head)| head.durable).max().unwrap_or(0);
         self.durable = self.durable.max(attested);
-        let (start, damages) = ((self.ordinal, self.crc), self.damages.len());
+        let (start, corruptions) = ((self.ordinal, self.crc), self.corruptions.len());
         let mut offset = SEGMENT_HEADER_BYTES;
-        let mut is_opening = true;
+        let mut is_preamble = true;
         while self.ordinal < self.durable {
             let next = self.step(segment, offset);
-            let is_repeated =
-                |head: Head| matches!(head.kind, Kind::Hard | Kind::SnapMark | Kind::Position);
-            is_opening &= segment.head(offset).is_none_or(is_repeated);
-            let next = next.or_else(|| self.pass(segment, offset, self.durable));
+            let is_repeated = |head: RecordHeader| {
+                matches!(head.kind, Kind::Hard | Kind::SnapMark | Kind::Position)
+            };
+            is_preamble &= segment.record_header(offset).is_none_or(is_repeated);
+            let next = next.or_else(|| self.skip_corrupt(segment, offset, self.durable));
             let Some(next) = next else { return Ok(()) };
             offset = next;
         }
         offset = self.take_tail(segment, offset);
-        self.judge_end(segment, offset)?;
+        self.classify_end(segment, offset)?;
         // Replace the segment only if the new preamble has at least as many records. Otherwise the
         // ordinals would fall behind the mark.
-        let is_whole = self.torn.is_none() && self.damages.len() == damages;
+        let is_intact = self.torn.is_none() && self.corruptions.len() == corruptions;
         let repeated = 2 + u64::from(self.replay.snapshot.is_some());
-        let is_empty = self.tail.is_empty() && is_opening && self.ordinal - start.0 <= repeated;
-        self.empty_last = (is_whole && is_empty).then_some(start);
+        let is_empty = self.tail.is_empty() && is_preamble && self.ordinal - start.0 <= repeated;
+        self.empty_last = (is_intact && is_empty).then_some(start);
         Ok(())
     }
 
@@ -267,9 +269,9 @@ impl Scan {
             && head.ordinal == ordinal + 1
             && crc.is_none_or(|crc| crc == head.prev_crc)
         {
-            let body = segment.codec.plain(masked, head.body_bytes as usize);
-            let place = Place { segment: segment.header.seq, offset: offset as u32 };
-            self.tail.push(Tail { head, place, body });
+            let body = segment.codec.unmask(masked, head.body_bytes as usize);
+            let location = EntryLocation { segment: segment.header.seq, offset: offset as u32 };
+            self.tail.push(TailRecord { head, location, body });
             (ordinal, crc) = (head.ordinal, Some(head.body_crc));
             offset += head.record_bytes();
         }
@@ -278,10 +280,10 @@ impl Scan {
 
     /// Replays the tail records at their original locations, for a WAL that is only being read.
     pub(super) fn apply_tail(&mut self) {
-        for Tail { head, place, body } in std::mem::take(&mut self.tail) {
-            if let Err(reason) = self.replay.apply(&head, &body, place) {
-                let path = segment_path(&self.home.dir, place.segment);
-                self.damages.push(Damage::new(&path, place.offset as usize, reason));
+        for TailRecord { head, location, body } in std::mem::take(&mut self.tail) {
+            if let Err(reason) = self.replay.apply(&head, &body, location) {
+                let path = segment_path(&self.log_dir.dir, location.segment);
+                self.corruptions.push(Corruption::new(&path, location.offset as usize, reason));
                 self.replay.lose(2);
             }
             self.ordinal = head.ordinal;
@@ -293,32 +295,32 @@ impl Scan {
 
     /// Replays the record at `offset` if it is the expected one, and returns the offset after it.
     fn step(&mut self, segment: &Segment, offset: usize) -> Option<usize> {
-        let head = segment.head(offset)?;
+        let head = segment.record_header(offset)?;
         let follows = self.crc.is_none_or(|crc| crc == head.prev_crc);
         if head.ordinal != self.ordinal + 1 || !follows {
             return None;
         }
-        let place = Place { segment: segment.header.seq, offset: offset as u32 };
+        let location = EntryLocation { segment: segment.header.seq, offset: offset as u32 };
         let applied = match segment.body(offset, &head) {
             Some(masked) => {
                 // Replay needs only hard state bodies, so entry bodies are not copied.
                 let wanted = if head.kind == Kind::Hard { head.body_bytes as usize } else { 0 };
-                self.replay.apply(&head, &segment.codec.plain(masked, wanted), place)
+                self.replay.apply(&head, &segment.codec.unmask(masked, wanted), location)
             }
             None => {
                 let reason = format!("checksum mismatch in the body of record {}", head.ordinal);
-                self.damages.push(Damage::new(&segment.path, offset, reason));
-                self.replay.apply_bodiless(&head)
+                self.corruptions.push(Corruption::new(&segment.path, offset, reason));
+                self.replay.apply_header_only(&head)
             }
         };
         if let Err(reason) = applied {
-            self.damages.push(Damage::new(&segment.path, offset, reason));
+            self.corruptions.push(Corruption::new(&segment.path, offset, reason));
             // No known loss explains the inconsistency, so distrust the earlier entries too.
             self.replay.lose(2);
         }
         self.durable = self.durable.max(head.durable);
         if head.kind == Kind::Entry
-            && let Some(extent) = self.extents.iter_mut().rev().find(|e| e.seq == place.segment)
+            && let Some(extent) = self.extents.iter_mut().rev().find(|e| e.seq == location.segment)
         {
             extent.index_max = extent.index_max.max(head.index);
         }
@@ -328,9 +330,9 @@ impl Scan {
 
     /// Records and skips the corruption at `offset`. Returns the offset of the next valid record
     /// header with an ordinal of at most `end`, if any.
-    fn pass(&mut self, segment: &Segment, offset: usize, end: u64) -> Option<usize> {
+    fn skip_corrupt(&mut self, segment: &Segment, offset: usize, end: u64) -> Option<usize> {
         let next = segment
-            .heads_after(offset + BLOCK_BYTES, self.ordinal + 1)
+            .headers_after(offset + BLOCK_BYTES, self.ordinal + 1)
             .find(|(_, head)| head.ordinal <= end);
         let last = next.map_or(end, |(_, head)| head.ordinal - 1);
         let (first, end_is_known) = (self.ordinal + 1, last < u64::MAX);
@@ -339,9 +341,9 @@ impl Scan {
             true => format!("record {first} is missing or corrupt"),
             false => format!("records {first} to {last} are missing or corrupt"),
         };
-        self.damages.push(Damage::new(&segment.path, offset, reason));
+        self.corruptions.push(Corruption::new(&segment.path, offset, reason));
         self.lose_up_to(last);
-        next.map(|(place, _)| place)
+        next.map(|(found, _)| found)
     }
 
     fn lose_up_to(&mut self, last: u64) {
@@ -353,37 +355,37 @@ impl Scan {
 
     /// Classifies the end of the last segment according to the table in the module docs. All
     /// records known to be durable precede `offset`.
-    fn judge_end(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
+    fn classify_end(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
         let expected = self.tail.last().map_or(self.ordinal, |last| last.head.ordinal) + 1;
         if offset >= segment.bytes.len() || segment.is_blank_from(offset) {
             self.unused = Some((segment.path.clone(), offset as u64));
             return Ok(());
         }
-        let is_out_of_order = segment.heads_after(offset, expected).next().is_some();
+        let is_out_of_order = segment.headers_after(offset, expected).next().is_some();
         if !is_out_of_order && !segment.is_torn(offset) {
             let reason = format!(
                 "record {expected} is corrupt in a way that a crash cannot explain, and may have \
                  been acknowledged"
             );
-            self.damages.push(Damage::new(&segment.path, offset, reason));
+            self.corruptions.push(Corruption::new(&segment.path, offset, reason));
             self.suspect = true;
             return Ok(());
         }
-        self.cut(segment, offset)
+        self.save_torn(segment, offset)
     }
 
     /// Saves a copy of the torn bytes that start at `offset`, and records a message about them.
-    fn cut(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
+    fn save_torn(&mut self, segment: &Segment, offset: usize) -> Result<(), Error> {
         let rest = &segment.bytes[offset..];
         let length = rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let copy = segment::path(&self.home.dir, segment.header.seq, TORN);
+        let copy = segment::path(&self.log_dir.dir, segment.header.seq, TORN);
         let mut torn = format!(
             "{} ends with a torn write ({length} bytes at offset {offset}) that was never \
              acknowledged; it was ignored",
             segment.path.display(),
         );
         if !self.is_read_only {
-            let file = self.home.disk.create(&copy)?;
+            let file = self.log_dir.disk.create(&copy)?;
             file.write_at(0, &rest[..length])?;
             file.sync()?;
             torn += &format!(" and saved to {}", copy.display());

@@ -30,7 +30,7 @@ use crate::raft::{DataId, Index, NodeId};
 /// The size of a segment's header block, and so the offset of its first record.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 4096;
 /// The maximum size of a segment's preamble: its `Hard`, `SnapMark` and `Position` records.
-pub(super) const OPENING_BYTES: usize = 4 * BLOCK_BYTES;
+pub(super) const PREAMBLE_BYTES: usize = 4 * BLOCK_BYTES;
 
 const MAGIC: &[u8; 8] = b"QCWALSEG";
 const VERSION: u16 = 2;
@@ -41,7 +41,7 @@ const CRC_OFFSET: usize = COPY_BYTES - 4;
 
 /// A segment's sequence number and the highest entry index it contains.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Extent {
+pub(super) struct SegmentInfo {
     pub(super) seq: u32,
     pub(super) index_max: Index,
 }
@@ -56,11 +56,11 @@ pub(super) struct SegmentHeader {
     pub(super) salt: u64,
     pub(super) bytes: u64,
     /// The last ordinal that was durable when the segment was given its final name.
-    pub(super) born_ordinal: u64,
+    pub(super) initial_ordinal: u64,
 }
 
 /// The result of decoding the first 4 KiB of a segment file.
-pub(super) enum Header {
+pub(super) enum DecodedHeader {
     Good(SegmentHeader),
     /// The header is missing, or both copies are corrupt.
     Bad,
@@ -84,7 +84,7 @@ impl SegmentHeader {
         copy[56..64].copy_from_slice(&self.first_ordinal.to_le_bytes());
         copy[64..72].copy_from_slice(&self.salt.to_le_bytes());
         copy[72..80].copy_from_slice(&self.bytes.to_le_bytes());
-        copy[80..88].copy_from_slice(&self.born_ordinal.to_le_bytes());
+        copy[80..88].copy_from_slice(&self.initial_ordinal.to_le_bytes());
         copy[88..96].copy_from_slice(&self.identity.data.0.to_le_bytes());
         let sum = crc(0, &[&copy[..CRC_OFFSET]]);
         copy[CRC_OFFSET..].copy_from_slice(&sum.to_le_bytes());
@@ -92,18 +92,20 @@ impl SegmentHeader {
     }
 
     /// Decodes the first 4 KiB of a file. One valid copy is enough.
-    pub(super) fn decode(block: &[u8]) -> Header {
+    pub(super) fn decode(block: &[u8]) -> DecodedHeader {
         let is_valid = |copy: &&[u8]| {
             copy[0..8] == *MAGIC && crc(0, &[&copy[..CRC_OFFSET]]) == u32_at(copy, CRC_OFFSET)
         };
-        let Some(copy) = block.chunks_exact(COPY_BYTES).find(is_valid) else { return Header::Bad };
+        let Some(copy) = block.chunks_exact(COPY_BYTES).find(is_valid) else {
+            return DecodedHeader::Bad;
+        };
         let version = u16::from_le_bytes([copy[8], copy[9]]);
         if version != VERSION && version != OLDER_VERSION {
-            return Header::Version(version);
+            return DecodedHeader::Version(version);
         }
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&copy[16..32]);
-        let Ok(seq) = u32::try_from(u64_at(copy, 48)) else { return Header::Bad };
+        let Ok(seq) = u32::try_from(u64_at(copy, 48)) else { return DecodedHeader::Bad };
         let header = SegmentHeader {
             prev_crc: u32_at(copy, 12),
             identity: Identity {
@@ -116,13 +118,13 @@ impl SegmentHeader {
             first_ordinal: u64_at(copy, 56),
             salt: u64_at(copy, 64),
             bytes: u64_at(copy, 72),
-            born_ordinal: u64_at(copy, 80),
+            initial_ordinal: u64_at(copy, 80),
         };
         let is_possible = header.bytes > SEGMENT_HEADER_BYTES as u64 && header.first_ordinal > 0;
         match is_possible {
-            true if version == OLDER_VERSION => Header::Older(header),
-            true => Header::Good(header),
-            false => Header::Bad,
+            true if version == OLDER_VERSION => DecodedHeader::Older(header),
+            true => DecodedHeader::Good(header),
+            false => DecodedHeader::Bad,
         }
     }
 }
@@ -132,11 +134,11 @@ pub(super) const SEGMENT: &str = ".wal";
 /// File suffix of a segment that is being preallocated.
 pub(super) const TEMPORARY: &str = ".tmp";
 /// File suffix of a repaired segment before the switch to the repaired WAL.
-pub(super) const MENDING: &str = ".mend";
+pub(super) const REPAIR_SUFFIX: &str = ".mend";
 /// File suffix of a file that was named like a segment but does not belong to this WAL.
 pub(super) const STRAY: &str = ".stray";
 /// File suffix of a corrupt segment that is kept for inspection.
-pub(super) const DAMAGED: &str = ".damaged";
+pub(super) const CORRUPT_SUFFIX: &str = ".damaged";
 /// File suffix of the saved copy of a segment's torn tail.
 pub(super) const TORN: &str = ".torn";
 
@@ -145,8 +147,8 @@ pub(super) fn segment_path(dir: &Path, seq: u32) -> PathBuf {
 }
 
 /// The path of the file with this sequence number and suffix.
-pub(super) fn path(dir: &Path, seq: u32, ending: &str) -> PathBuf {
-    dir.join(format!("{seq:016x}{ending}"))
+pub(super) fn path(dir: &Path, seq: u32, suffix: &str) -> PathBuf {
+    dir.join(format!("{seq:016x}{suffix}"))
 }
 
 /// Parses the sequence number from a segment's file name.
@@ -155,7 +157,7 @@ pub(super) fn parse_name(name: &str) -> Option<u32> {
 }
 
 /// Parses the sequence number from a file name with this suffix.
-pub(super) fn parse(name: &str, ending: &str) -> Option<u32> {
-    let digits = name.strip_suffix(ending).filter(|digits| digits.len() == 16)?;
+pub(super) fn parse(name: &str, suffix: &str) -> Option<u32> {
+    let digits = name.strip_suffix(suffix).filter(|digits| digits.len() == 16)?;
     u32::from_str_radix(digits, 16).ok()
 }

@@ -5,10 +5,10 @@
 //! verifying the snapshot. Skipped segments stay on disk, and are scanned after all if the snapshot
 //! or a later segment turns out to be corrupt.
 
-use super::loaded::{Found, Unread};
+use super::loaded::{SegmentFile, UnreadSegment};
 use super::mark::Mark;
-use super::segment::{Extent, parse_name, segment_path};
-use super::{Error, Home};
+use super::segment::{SegmentInfo, parse_name, segment_path};
+use super::{Error, LogDir};
 use crate::raft::Index;
 
 /// The segments that recovery does not scan.
@@ -16,7 +16,7 @@ pub(super) struct Skip {
     /// The first segment that is not skipped.
     pub(super) first_seq: u32,
     /// The skipped segments, oldest first.
-    pub(super) extents: Vec<Extent>,
+    pub(super) extents: Vec<SegmentInfo>,
 }
 
 impl Skip {
@@ -29,21 +29,22 @@ impl Skip {
     /// # Errors
     /// Disk errors; [`Error::Version`].
     pub(super) fn find(
-        home: &Home,
+        log_dir: &LogDir,
         mark: &Mark,
         last_seq: u32,
         names: &[String],
         covered: Index,
     ) -> Result<Skip, Error> {
-        if mark.is_guess() || covered == Index(0) {
+        if mark.is_inferred() || covered == Index(0) {
             return Ok(Skip::nothing(mark));
         }
         for seq in (mark.first_seq.saturating_add(1)..=last_seq).rev() {
-            let Found::Segment(segment) = Unread::open(&*home.disk, segment_path(&home.dir, seq))?
+            let SegmentFile::Segment(segment) =
+                UnreadSegment::open(&*log_dir.disk, segment_path(&log_dir.dir, seq))?
             else {
                 break;
             };
-            if segment.header.seq != seq || segment.header.identity != home.identity {
+            if segment.header.seq != seq || segment.header.identity != log_dir.identity {
                 break;
             }
             match segment.position()? {
@@ -53,7 +54,8 @@ impl Skip {
                     if !before.clone().all(is_there) {
                         break;
                     }
-                    let extents = before.map(|seq| Extent { seq, index_max: position }).collect();
+                    let extents =
+                        before.map(|seq| SegmentInfo { seq, index_max: position }).collect();
                     return Ok(Skip { first_seq: seq, extents });
                 }
                 Some(_) => {}

@@ -60,7 +60,7 @@ impl Terms {
     }
 
     /// Moves the base forward to `index`, which is in the log.
-    pub(super) fn forget(&mut self, index: Index) {
+    pub(super) fn discard_through(&mut self, index: Index) {
         let Some(term) = self.term(index) else { return };
         self.base = (index, term);
         while self.runs.get(1).is_some_and(|run| run.0 <= index.next()) {

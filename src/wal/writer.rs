@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::active::{Active, Undone};
-use super::format::{Head, Kind, encode_vote, record_bytes};
+use super::active::{ActiveSegment, Unsynced};
+use super::format::{Kind, RecordHeader, encode_vote, record_bytes};
 use super::mark::MarkFile;
 use super::next_segment::NextSegment;
-use super::segment::Extent;
-use super::{Batch, Error, Home, Options, Ordinal, Place, Record, SegmentMap};
+use super::segment::SegmentInfo;
+use super::{Batch, EntryLocation, Error, LogDir, Options, Ordinal, Record, SegmentMap};
 use crate::disk::{Lock, Reserve};
 use crate::raft::{HardState, Index, Term};
 
@@ -18,9 +18,9 @@ pub struct Persisted {
     /// All records up to this ordinal are durable.
     pub durable: Ordinal,
     /// Whether the disk has space for more records.
-    pub room: Room,
+    pub space: DiskSpace,
     /// The on-disk locations of the entries of each newly durable batch.
-    pub(super) located: Vec<(Ordinal, Vec<Place>)>,
+    pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
     pub(super) opened: Vec<SegmentMap>,
     /// The oldest remaining segment. Earlier segments have been deleted.
     pub(super) first_segment: u32,
@@ -28,16 +28,16 @@ pub struct Persisted {
 
 /// How much disk space the WAL has for further records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Room {
+pub enum DiskSpace {
     /// The next segment is ready or being preallocated.
     #[default]
-    Ample,
+    Available,
     /// The disk is too full to preallocate the next segment. Only the rest of the active segment
     /// remains, so writes that add data must be rejected.
-    Reserve,
+    Low,
     /// The active segment is full too. Records are queued in order, and [`Writer::idle`] writes
     /// them once space is available. This is not a failure, and nothing is lost.
-    None,
+    Exhausted,
 }
 
 /// Writes WAL records to disk from a single thread, and holds the directory lock.
@@ -47,7 +47,7 @@ pub enum Room {
 /// `carried` and written first to the next segment.
 #[derive(Debug)]
 pub struct Writer {
-    pub(super) home: Home,
+    pub(super) log_dir: LogDir,
     pub(super) options: Options,
     pub(super) incarnation: u64,
     pub(super) mark: MarkFile,
@@ -56,14 +56,14 @@ pub struct Writer {
     pub(super) next_seq: u32,
     /// Whether this writer is producing a repaired WAL that is not in use yet. See
     /// [`super::CorruptLog::repair`].
-    pub(super) is_mending: bool,
+    pub(super) is_repairing: bool,
     /// The segment being written. `None` only until [`super::open`] creates the first one.
-    pub(super) active: Option<Active>,
-    pub(super) ahead: NextSegment,
+    pub(super) active: Option<ActiveSegment>,
+    pub(super) next_segment: NextSegment,
     /// All segments, oldest first; the last is the active one.
-    pub(super) segments: VecDeque<Extent>,
+    pub(super) segments: VecDeque<SegmentInfo>,
     /// Segments with a lower sequence number were made obsolete by a reset.
-    pub(super) dead_before: u32,
+    pub(super) obsolete_before: u32,
     /// The on-disk ordinal and `body_crc` of the last encoded record.
     pub(super) last_ordinal: u64,
     pub(super) last_crc: u32,
@@ -75,14 +75,14 @@ pub struct Writer {
     pub(super) last: (Index, Term),
     pub(super) opened: Vec<SegmentMap>,
     /// The ordinal of the last durable [`Record`].
-    pub(super) done: Ordinal,
-    pub(super) undone: Undone,
+    pub(super) persisted: Ordinal,
+    pub(super) unsynced: Unsynced,
     /// Records that are waiting for disk space.
     pub(super) backlog: VecDeque<(Ordinal, Record)>,
     /// The locations of the entries already encoded from the first batch in `backlog`.
-    pub(super) partial: Vec<Place>,
+    pub(super) partial: Vec<EntryLocation>,
     /// The disk space state and first segment in the last report.
-    pub(super) reported: (Room, u32),
+    pub(super) reported: (DiskSpace, u32),
     pub(super) failure: Option<Error>,
     pub(super) _lock: Box<dyn Lock>,
 }
@@ -109,18 +109,19 @@ impl Writer {
     pub fn idle(&mut self) -> Result<Option<Persisted>, Error> {
         self.latched(|writer| {
             writer.sync_mark()?;
-            writer.ahead.poll();
-            if writer.ahead.is_given_up() {
+            writer.next_segment.poll();
+            if writer.next_segment.needs_retry() {
                 writer.prepare_next();
             }
-            if !writer.waits() && writer.undone.purge_below.is_none() {
-                let is_news = writer.room() != writer.reported.0;
-                return Ok(is_news.then(|| writer.report()));
+            if !writer.is_blocked() && writer.unsynced.purge_below.is_none() {
+                let has_changed = writer.space() != writer.reported.0;
+                return Ok(has_changed.then(|| writer.report()));
             }
-            let before = (writer.done, writer.reported);
+            let before = (writer.persisted, writer.reported);
             let report = writer.write_all(Vec::new())?;
-            let is_news = !report.opened.is_empty() || before != (writer.done, writer.reported);
-            Ok(is_news.then_some(report))
+            let has_changed =
+                !report.opened.is_empty() || before != (writer.persisted, writer.reported);
+            Ok(has_changed.then_some(report))
         })
     }
 
@@ -130,18 +131,18 @@ impl Writer {
     }
 
     /// Whether the disk has space for more records.
-    pub(super) fn room(&mut self) -> Room {
-        self.ahead.poll();
-        match self.ahead.has_failed() {
-            _ if self.waits() => Room::None,
-            true => Room::Reserve,
-            false => Room::Ample,
+    pub(super) fn space(&mut self) -> DiskSpace {
+        self.next_segment.poll();
+        match self.next_segment.has_failed() {
+            _ if self.is_blocked() => DiskSpace::Exhausted,
+            true => DiskSpace::Low,
+            false => DiskSpace::Available,
         }
     }
 
     /// Whether any records are waiting for disk space.
-    fn waits(&self) -> bool {
-        !self.backlog.is_empty() || self.done < self.undone.taken
+    fn is_blocked(&self) -> bool {
+        !self.backlog.is_empty() || self.persisted < self.unsynced.encoded
     }
 
     /// The first failure, if there was one.
@@ -167,66 +168,70 @@ impl Writer {
         let mut committed = None;
         while let Some((ordinal, record)) = self.backlog.pop_front() {
             assert!(
-                ordinal > self.undone.taken,
+                ordinal > self.unsynced.encoded,
                 "record {ordinal:?} after {:?}",
-                self.undone.taken
+                self.unsynced.encoded
             );
-            if !self.take(ordinal, &record)? {
+            if !self.process(ordinal, &record)? {
                 self.backlog.push_front((ordinal, record));
-                self.overtake();
+                self.apply_purges_early();
                 break;
             }
             if let Record::Committed { index, term } = record {
                 committed = Some((index, term));
             }
-            self.undone.taken = ordinal;
+            self.unsynced.encoded = ordinal;
         }
         if let Some(committed) = committed {
-            self.keep_committed(committed)?;
+            self.save_committed(committed)?;
         }
         if self.sync()? && self.mark_vote()? {
-            self.done = self.undone.taken;
+            self.persisted = self.unsynced.encoded;
         }
         self.purge()?;
         Ok(self.report())
     }
 
     pub(super) fn report(&mut self) -> Persisted {
-        let room = self.room();
-        if room != self.reported.0 {
-            match room {
-                Room::Ample => tracing::info!("disk space is available for the WAL again"),
-                Room::Reserve => tracing::warn!(
+        let space = self.space();
+        if space != self.reported.0 {
+            match space {
+                DiskSpace::Available => tracing::info!("disk space is available for the WAL again"),
+                DiskSpace::Low => tracing::warn!(
                     "the disk of {} is full: writes that add data are rejected until space is \
                      freed",
-                    self.home.dir.display()
+                    self.log_dir.dir.display()
                 ),
-                Room::None => tracing::warn!(
+                DiskSpace::Exhausted => tracing::warn!(
                     "the disk of {} is full: WAL writes are blocked until space is freed",
-                    self.home.dir.display()
+                    self.log_dir.dir.display()
                 ),
             }
         }
         let first_segment = self.segments.front().map_or(0, |segment| segment.seq);
-        self.reported = (room, first_segment);
-        let is_durable = self.done == self.undone.taken;
+        self.reported = (space, first_segment);
+        let is_durable = self.persisted == self.unsynced.encoded;
         Persisted {
-            durable: self.done,
-            room,
-            located: if is_durable { std::mem::take(&mut self.undone.located) } else { Vec::new() },
+            durable: self.persisted,
+            space,
+            locations: if is_durable {
+                std::mem::take(&mut self.unsynced.locations)
+            } else {
+                Vec::new()
+            },
             opened: std::mem::take(&mut self.opened),
             first_segment,
         }
     }
 
     /// Processes one queued record. Returns false if the disk is full.
-    fn take(&mut self, ordinal: Ordinal, record: &Record) -> Result<bool, Error> {
+    fn process(&mut self, ordinal: Ordinal, record: &Record) -> Result<bool, Error> {
         match *record {
             Record::Entries(ref batch) => {
                 if !self.write_entries(batch)? {
                     return Ok(false);
                 }
-                self.undone.located.push((ordinal, std::mem::take(&mut self.partial)));
+                self.unsynced.locations.push((ordinal, std::mem::take(&mut self.partial)));
             }
             Record::Hard(hard) => {
                 let at = (hard.commit_index, hard.term);
@@ -249,13 +254,13 @@ impl Writer {
             }
             Record::Reset { index, term } => {
                 let at = (index, term);
-                let Some(place) = self.write(Kind::Reset, 0, at, &[])? else { return Ok(false) };
-                (self.last, self.dead_before) = (at, place.segment);
+                let Some(location) = self.write(Kind::Reset, 0, at, &[])? else { return Ok(false) };
+                (self.last, self.obsolete_before) = (at, location.segment);
                 self.snapshot = self.snapshot.max(Some(at));
-                self.undone.purge_below = self.undone.purge_below.max(Some(Index(0)));
+                self.unsynced.purge_below = self.unsynced.purge_below.max(Some(Index(0)));
             }
             Record::Purge { below } => {
-                self.undone.purge_below = self.undone.purge_below.max(Some(below));
+                self.unsynced.purge_below = self.unsynced.purge_below.max(Some(below));
             }
             // The commit hint is written after all other records, and never waits for space.
             Record::Committed { .. } => {}
@@ -266,16 +271,16 @@ impl Writer {
     /// Encodes the remaining entries of a batch. Returns false if the disk fills up first.
     fn write_entries(&mut self, batch: &Batch) -> Result<bool, Error> {
         self.partial.reserve(batch.len() - self.partial.len());
-        for (entry, body) in batch.lent().skip(self.partial.len()) {
+        for (entry, body) in batch.borrowed().skip(self.partial.len()) {
             assert_eq!(entry.index, self.last.0.next(), "entries must follow the last one");
             let at = (entry.index, entry.term);
-            let Some(place) = self.write(Kind::Entry, entry.kind as u8, at, body)? else {
+            let Some(location) = self.write(Kind::Entry, entry.kind as u8, at, body)? else {
                 return Ok(false);
             };
             self.last = at;
             let extent = self.segments.back_mut().expect("the active segment is the last one");
             extent.index_max = extent.index_max.max(entry.index);
-            self.partial.push(place);
+            self.partial.push(location);
         }
         Ok(true)
     }
@@ -288,22 +293,27 @@ impl Writer {
         flags: u8,
         at: (Index, Term),
         body: &[u8],
-    ) -> Result<Option<Place>, Error> {
+    ) -> Result<Option<EntryLocation>, Error> {
         let bytes = record_bytes(body.len());
         // `sync` may itself rotate, so check again whether the record fits.
         if !self.fits(bytes) && !(self.sync()? && (self.fits(bytes) || self.rotate(bytes)?)) {
             return Ok(None);
         }
-        let head = self.head(kind, flags, at);
+        let head = self.next_header(kind, flags, at);
         let active = self.active.as_mut().expect("a segment is active after rotation");
         let offset = active.end + active.buffer.len();
         self.last_crc = active.codec.encode(&mut active.buffer, offset as u64, head, body);
         self.last_ordinal += 1;
-        Ok(Some(Place { segment: active.seq, offset: offset as u32 }))
+        Ok(Some(EntryLocation { segment: active.seq, offset: offset as u32 }))
     }
 
-    pub(super) fn head(&self, kind: Kind, flags: u8, (index, term): (Index, Term)) -> Head {
-        Head {
+    pub(super) fn next_header(
+        &self,
+        kind: Kind,
+        flags: u8,
+        (index, term): (Index, Term),
+    ) -> RecordHeader {
+        RecordHeader {
             kind,
             flags,
             body_bytes: 0,

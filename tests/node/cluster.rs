@@ -127,7 +127,7 @@ impl Cluster {
                 io: wal::LogIo::Write,
                 prepare_on_thread: false,
                 salt_seed: self.starts,
-                entries_kept: 8,
+                entries_retained: 8,
             },
             store: STORE,
             raft: Config {

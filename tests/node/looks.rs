@@ -27,7 +27,7 @@ fn a_node_without_descriptors_says_so_and_takes_nothing_for_lost() {
             // With peers, it could wrongly start a repair if it took unreadable files for lost.
             node::open(OpenOptions { disk, has_others: true, ..cluster.options(0) })
         };
-        disk.fail_looks_after(Some(looks));
+        disk.fail_reads_after(Some(looks));
         let is_enough = match open() {
             Ok(Opening::Ready(_)) => true,
             Ok(Opening::Repair(repair)) => panic!("{looks} looks: {:?}", repair.damages()),
@@ -37,7 +37,7 @@ fn a_node_without_descriptors_says_so_and_takes_nothing_for_lost() {
                 false
             }
         };
-        disk.fail_looks_after(None);
+        disk.fail_reads_after(None);
         disk.kill();
         let Ok(Opening::Ready(opened)) = open() else { panic!("{looks} looks left something") };
         assert!(opened.node.core().last_index().0 >= last, "after {looks} looks");

@@ -39,7 +39,7 @@ fn append_unknown(cluster: &Cluster) -> quicraft::raft::Index {
     let dir = options.dir.join("wal");
     let identity = wal::identity(&*options.disk, &dir).unwrap();
     let opened = wal::open(disk(&cluster.cells[0].disk), &dir, identity, options.log).unwrap();
-    let wal::Opening::Whole(opened) = opened else { panic!("the WAL is corrupt") };
+    let wal::OpenOutcome::Intact(opened) = opened else { panic!("the WAL is corrupt") };
     let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
     let index = log.last_index().next();
     let mut batch = BatchBuilder::new(index);

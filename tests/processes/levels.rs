@@ -27,7 +27,7 @@ fn raise(dir: &Path, to: Level) {
     let identity = wal::identity(&OsDisk, dir).unwrap();
     let options = wal::Options { segment_bytes: 4 << 20, ..wal::Options::new(LogIo::Write) };
     let opened = wal::open(Arc::new(OsDisk), dir, identity, options).unwrap();
-    let wal::Opening::Whole(opened) = opened else { panic!("the WAL is corrupt") };
+    let wal::OpenOutcome::Intact(opened) = opened else { panic!("the WAL is corrupt") };
     let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
     let index = log.last_index().next();
     let mut body = Principal::CLUSTER.to_bytes().to_vec();

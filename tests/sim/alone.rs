@@ -59,12 +59,12 @@ impl Cell {
     /// Whether the next write or fsync may fail for lack of space.
     pub(crate) fn may_lack_room(&self) -> bool {
         let space = self.disk.space(&self.dir);
-        space.is_ok_and(|space| space.free_bytes < u64::MAX) || self.disk.is_to_fail_sync()
+        space.is_ok_and(|space| space.free_bytes < u64::MAX) || self.disk.is_sync_failure_pending()
     }
 
     /// Called before a node starts: an fsync failure during recovery may lose commit hints.
     pub(crate) fn note_start(&mut self) {
-        self.known.was_full |= self.disk.is_to_fail_sync();
+        self.known.was_full |= self.disk.is_sync_failure_pending();
     }
 
     /// Checks that a node that has just started recovered the required commit index.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quicraft::disk::{Disk, Fate, MemDisk};
+use quicraft::disk::{Disk, MemDisk, SectorFate};
 use quicraft::node::{self, Input, OpenOptions, Opening, Promise, Repair, Settings};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
@@ -247,14 +247,14 @@ impl Cell {
         self.disk.crash_with(keep_names, |_, _| {
             if rng.permille(survivors) {
                 coverage.count("disk: sector kept");
-                Fate::Kept
+                SectorFate::Kept
             } else if tears && rng.permille(300) {
                 coverage.count("disk: sector torn");
                 *is_damaged = true;
-                Fate::Torn(rng.below(512) as usize)
+                SectorFate::Torn(rng.below(512) as usize)
             } else {
                 coverage.count("disk: sector lost");
-                Fate::Lost
+                SectorFate::Lost
             }
         });
     }
@@ -293,7 +293,7 @@ impl Cell {
                 io: options.disk.io,
                 prepare_on_thread: false,
                 salt_seed,
-                entries_kept: 8,
+                entries_retained: 8,
             },
             store: STORE,
             raft: Config {

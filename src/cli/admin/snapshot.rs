@@ -23,7 +23,7 @@ use crate::cli::tools::{
 };
 use crate::client::{Client, Error};
 use crate::config::SKIPPED_REVISIONS;
-use crate::disk::{ReadDisk, Steady, parent};
+use crate::disk::{PacedWriter, ReadDisk, parent};
 use crate::migration::Found;
 use crate::server;
 use crate::store::snapshot::{Description, Dir};
@@ -178,7 +178,7 @@ async fn download_once(client: &Client, whole: &File, bar: &ProgressBar) -> Resu
     bar.set_length(bytes);
     bar.set_position(0);
     let file = whole.try_clone()?;
-    let mut writer = Writer::start(move || Ok(Steady::new(file)))?;
+    let mut writer = Writer::start(move || Ok(PacedWriter::new(file)))?;
     while let Some(chunk) = stream.next().await? {
         writer.write(&chunk).await?;
         bar.inc(chunk.len() as u64);

@@ -16,7 +16,7 @@ use crate::cli::tools::{Failure, Format, Output, Result};
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::node;
 use crate::raft::{EntryKind, Index, Term};
-use crate::wal::{self, Item, Opening, Report, What};
+use crate::wal::{self, Item, OpenOutcome, RecordContent, Report};
 
 /// Subcommands of `quicraft log`.
 #[derive(Clone, Debug, Subcommand)]
@@ -106,26 +106,26 @@ fn text_of(item: &Item, bodies: bool) -> String {
         Item::Segment { path, incarnation, first_ordinal, .. } => {
             format!("{}: incarnation {incarnation}, first record {first_ordinal}", path.display())
         }
-        Item::Record { offset, ordinal, durable, what } => {
+        Item::Record { offset, ordinal, durable, content: what } => {
             let what = match what {
-                What::Entry { index, term, kind: EntryKind::Command, body } => {
+                RecordContent::Entry { index, term, kind: EntryKind::Command, body } => {
                     let body = entry::text(body, bodies);
                     format!("entry {index} of term {term}: {body}")
                 }
-                What::Entry { index, term, kind, body } => {
+                RecordContent::Entry { index, term, kind, body } => {
                     format!("entry {index} of term {term}: {kind:?}, {} bytes", body.len())
                 }
-                What::Hard(hard) => format!(
+                RecordContent::Hard(hard) => format!(
                     "term {}, vote for {}, commit {}",
                     hard.term,
                     hard.voted_for.map_or_else(|| "nobody".to_owned(), |node| node.to_string()),
                     hard.commit_index
                 ),
-                What::Other(name, index, term) => format!("{name} {index} of term {term}"),
+                RecordContent::Other(name, index, term) => format!("{name} {index} of term {term}"),
             };
             format!("  {offset:>9} record {ordinal} (durable {durable}): {what}")
         }
-        Item::Damage(damage) => format!("  {damage}"),
+        Item::Corruption(damage) => format!("  {damage}"),
     }
 }
 
@@ -135,11 +135,11 @@ fn json_of(item: &Item, bodies: bool) -> Json {
             "segment": path.display().to_string(), "seq": seq, "incarnation": incarnation,
             "first_ordinal": first_ordinal,
         }),
-        Item::Damage(damage) => json!({"damage": damage_json(damage)}),
-        Item::Record { offset, ordinal, durable, what } => {
+        Item::Corruption(damage) => json!({"damage": damage_json(damage)}),
+        Item::Record { offset, ordinal, durable, content: what } => {
             let mut json = json!({"offset": offset, "ordinal": ordinal, "durable": durable});
             match what {
-                What::Entry { index, term, kind, body } => {
+                RecordContent::Entry { index, term, kind, body } => {
                     let kind_name = format!("{kind:?}").to_lowercase();
                     json["entry"] = json!({
                         "index": index.0, "term": term.0, "kind": kind_name, "bytes": body.len(),
@@ -148,13 +148,13 @@ fn json_of(item: &Item, bodies: bool) -> Json {
                         entry::add_json(&mut json["entry"], body, bodies);
                     }
                 }
-                What::Hard(hard) => {
+                RecordContent::Hard(hard) => {
                     let vote = hard.voted_for.map(|node| node.0);
                     json["hard_state"] = json!({
                         "term": hard.term.0, "voted_for": vote, "commit_index": hard.commit_index.0,
                     });
                 }
-                What::Other(name, Index(index), Term(term)) => {
+                RecordContent::Other(name, Index(index), Term(term)) => {
                     json[name.replace(' ', "_")] = json!({"index": index, "term": term});
                 }
             }
@@ -163,7 +163,7 @@ fn json_of(item: &Item, bodies: bool) -> Json {
     }
 }
 
-fn damage_json(damage: &wal::Damage) -> Json {
+fn damage_json(damage: &wal::Corruption) -> Json {
     let path = damage.path.display().to_string();
     json!({"path": path, "offset": damage.offset, "reason": damage.reason})
 }
@@ -195,7 +195,7 @@ pub(crate) fn verdict(data: &Path) -> String {
 fn verify(log: &Path, output: &Output) -> Result {
     let report = wal::verify(&reading(), log).map_err(Failure::refused)?;
     output.line(|| report_text(&report), || report_json(&report))?;
-    if report.damages.is_empty() { Ok(()) } else { Err(Failure::NotFound) }
+    if report.corruptions.is_empty() { Ok(()) } else { Err(Failure::NotFound) }
 }
 
 fn report_text(report: &Report) -> String {
@@ -208,20 +208,20 @@ fn report_text(report: &Report) -> String {
         hard.term,
         hard.commit_index
     );
-    let damages = report.damages.iter().map(ToString::to_string);
+    let damages = report.corruptions.iter().map(ToString::to_string);
     let gaps = report.gaps.iter();
     let gaps = gaps.map(|gap| format!("entries {} to {} are lost", gap.first, gap.last));
     for line in report.torn.iter().cloned().chain(damages).chain(gaps) {
         text += &format!("\n{line}");
     }
-    if report.has_unnamed_loss {
+    if report.has_unknown_loss {
         text += "\nfurther records were lost, but their extent is unknown";
     }
-    text + if report.damages.is_empty() { "\nOK (checksums verified)" } else { "\nCORRUPT" }
+    text + if report.corruptions.is_empty() { "\nOK (checksums verified)" } else { "\nCORRUPT" }
 }
 
 fn report_json(report: &Report) -> Json {
-    let damages: Vec<Json> = report.damages.iter().map(damage_json).collect();
+    let damages: Vec<Json> = report.corruptions.iter().map(damage_json).collect();
     let gaps: Vec<Json> =
         report.gaps.iter().map(|gap| json!({"first": gap.first.0, "last": gap.last.0})).collect();
     json!({
@@ -233,15 +233,15 @@ fn report_json(report: &Report) -> Json {
         "torn": report.torn,
         "damages": damages,
         "lost": gaps,
-        "unnamed_loss": report.has_unnamed_loss,
-        "whole": report.damages.is_empty(),
+        "unnamed_loss": report.has_unknown_loss,
+        "whole": report.corruptions.is_empty(),
     })
 }
 
 /// Truncates a corrupt WAL at its first lost entry. Without `yes`, only reports what would be lost.
 fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     let report = wal::verify(&reading(), log).map_err(Failure::refused)?;
-    if report.damages.is_empty() {
+    if report.corruptions.is_empty() {
         return output.line(
             || "the WAL is intact: there is nothing to salvage".to_owned(),
             || json!({"whole": true}),
@@ -262,16 +262,16 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
     let options = wal::Options::new(wal::LogIo::Write);
     let opening =
         wal::open(Arc::new(OsDisk), log, report.identity, options).map_err(Failure::refused)?;
-    let Opening::Damaged(mut damaged) = opening else {
+    let OpenOutcome::Corrupt(mut damaged) = opening else {
         return Err(Failure::refused("the WAL is no longer corrupt"));
     };
-    damaged.forget(covered.unwrap_or_default());
-    let Some(last) = damaged.give_up().map_err(Failure::refused)? else {
+    damaged.discard_through(covered.unwrap_or_default());
+    let Some(last) = damaged.salvage().map_err(Failure::refused)? else {
         return Err(Failure::refused(
             "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it",
         ));
     };
-    damaged.mend().map_err(Failure::refused)?;
+    damaged.repair().map_err(Failure::refused)?;
     output
         .line(
             || format!("salvaged everything up to entry {last}; later entries were discarded"),

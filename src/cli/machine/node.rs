@@ -27,7 +27,7 @@ use crate::cli::tools::{
     Failure, Format, NodeKeys, Output, Result, environment, print_line, say, stderr,
 };
 use crate::config::Config;
-use crate::disk::{BUS_ERROR, explain_bus_errors};
+use crate::disk::{BUS_ERROR, install_sigbus_handler};
 use crate::server::{self, Ended, Overview, Phase, Settings};
 use crate::task;
 use crate::task::LocalBoxed;
@@ -168,7 +168,7 @@ fn serve(args: NodeArgs) -> Result {
     }
     end_at_panics();
     diagnostics::start(about(&config), config.log_format, config.log_level);
-    explain_bus_errors(diagnostics::last_words(BUS_ERROR)).map_err(no_runtime)?;
+    install_sigbus_handler(diagnostics::last_words(BUS_ERROR)).map_err(no_runtime)?;
     let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(no_runtime)?;
     config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
     config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));

@@ -14,7 +14,7 @@ use super::failure::{Failure, Result};
 use super::output::print_line;
 use super::stderr::say;
 use super::writer::Writer;
-use crate::disk::{NewFile, Steady, behind_links, write_new};
+use crate::disk::{NewFile, PacedWriter, resolve_links, write_new};
 
 /// The destination of a command's output: a file, a device, a pipe or standard output.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl Target {
         if is_dir || name.as_os_str().as_bytes().ends_with(b"/") {
             return Err(Failure::usage(format!("{shown} is a directory: specify a file name")));
         }
-        let Some(at) = behind_links(name) else { return target(Place::Existing) };
+        let Some(at) = resolve_links(name) else { return target(Place::Existing) };
         let is_special = about.is_some_and(|about| !about.is_file());
         // A block device holds data like a regular file, so it also requires `overwrite`.
         let keeps = about.is_some_and(|about| about.is_file() || about.is_block_device());
@@ -80,7 +80,7 @@ impl Target {
             }
             Place::New(new) => {
                 let file = new.file().try_clone()?;
-                Writer::start(move || Ok(Steady::new(file)))
+                Writer::start(move || Ok(PacedWriter::new(file)))
             }
         }
     }

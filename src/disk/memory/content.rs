@@ -4,13 +4,13 @@ use std::ops::Range;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
-    pub(super) now: Vec<u8>,
+    pub(super) current: Vec<u8>,
     pub(super) durable: Vec<u8>,
     /// The range of `current` written since the last fsync of the entire file.
     pub(super) dirty: Range<usize>,
     /// The file's content when an fsync failed. As in Linux, those pages are marked clean and are
     /// never written back.
-    pub(super) given_up: Option<Vec<u8>>,
+    pub(super) dropped: Option<Vec<u8>>,
 }
 
 impl Content {
@@ -23,13 +23,13 @@ impl Content {
 
     pub(super) fn write(&mut self, offset: usize, bytes: &[u8]) {
         let range = offset..offset + bytes.len();
-        self.now[range.clone()].copy_from_slice(bytes);
+        self.current[range.clone()].copy_from_slice(bytes);
         self.touch(range);
     }
 
     /// Durably truncates the file to `length`.
-    pub(super) fn cut(&mut self, length: usize) {
-        self.now.truncate(length);
+    pub(super) fn truncate(&mut self, length: usize) {
+        self.current.truncate(length);
         self.durable.truncate(length);
         self.dirty = self.dirty.start.min(length)..self.dirty.end.min(length);
     }
@@ -37,17 +37,17 @@ impl Content {
     /// Makes a range durable, except for sectors that a failed fsync dropped and that have not
     /// changed since.
     pub(super) fn persist(&mut self, range: Range<usize>) {
-        let end = range.end.next_multiple_of(SECTOR_BYTES).min(self.now.len());
+        let end = range.end.next_multiple_of(SECTOR_BYTES).min(self.current.len());
         let range = range.start / SECTOR_BYTES * SECTOR_BYTES..end;
-        self.durable.resize(self.now.len(), 0);
-        let Some(given_up) = &self.given_up else {
-            self.durable[range.clone()].copy_from_slice(&self.now[range]);
+        self.durable.resize(self.current.len(), 0);
+        let Some(dropped) = &self.dropped else {
+            self.durable[range.clone()].copy_from_slice(&self.current[range]);
             return;
         };
         for start in range.clone().step_by(SECTOR_BYTES) {
             let sector = start..(start + SECTOR_BYTES).min(range.end);
-            if given_up.get(sector.clone()) != Some(&self.now[sector.clone()]) {
-                self.durable[sector.clone()].copy_from_slice(&self.now[sector]);
+            if dropped.get(sector.clone()) != Some(&self.current[sector.clone()]) {
+                self.durable[sector.clone()].copy_from_slice(&self.current[sector]);
             }
         }
     }

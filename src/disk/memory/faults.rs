@@ -9,7 +9,7 @@ use super::content::{Content, SECTOR_BYTES};
 
 /// What happens to a modified, unsynced sector in a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum SectorFate {
     /// The sector keeps its old content.
     Lost,
     /// The sector gets its new content.
@@ -28,14 +28,14 @@ impl MemDisk {
     /// true. Unsynced names are lost, and scheduled faults are cancelled.
     pub fn crash_keeping(&self, mut keep: impl FnMut(&Path, usize) -> bool) {
         self.crash_with(false, |path, sector| match keep(path, sector) {
-            true => Fate::Kept,
-            false => Fate::Lost,
+            true => SectorFate::Kept,
+            false => SectorFate::Lost,
         });
     }
 
     /// Simulates a power failure in which `fate` decides the outcome of each modified sector.
     /// `keep_names` decides whether unsynced creations, renames and removals survive.
-    pub fn crash_with(&self, keep_names: bool, mut fate: impl FnMut(&Path, usize) -> Fate) {
+    pub fn crash_with(&self, keep_names: bool, mut fate: impl FnMut(&Path, usize) -> SectorFate) {
         let mut state = self.lock_state();
         let state = &mut *state;
         match keep_names {
@@ -44,11 +44,11 @@ impl MemDisk {
         }
         state.names_changed.clear();
         state.locks.clear();
-        (state.fail_sync_at, state.power_left) = (None, None);
+        (state.fail_sync_at, state.changes_left) = (None, None);
         for (path, id) in &state.names {
             let content = state.files.get_mut(id).expect("names only point to files that exist");
-            let Content { now, durable, given_up, dirty } = content;
-            (*given_up, *dirty) = (None, 0..0);
+            let Content { current: now, durable, dropped, dirty } = content;
+            (*dropped, *dirty) = (None, 0..0);
             for (sector, fresh) in now.chunks(SECTOR_BYTES).enumerate() {
                 let start = sector * SECTOR_BYTES;
                 let end = start + fresh.len();
@@ -56,9 +56,9 @@ impl MemDisk {
                 let kept = match is_same {
                     true => 0,
                     false => match fate(path, sector) {
-                        Fate::Lost => 0,
-                        Fate::Kept => fresh.len(),
-                        Fate::Torn(bytes) => bytes.min(fresh.len()),
+                        SectorFate::Lost => 0,
+                        SectorFate::Kept => fresh.len(),
+                        SectorFate::Torn(bytes) => bytes.min(fresh.len()),
                     },
                 };
                 if kept > 0 {
@@ -78,13 +78,13 @@ impl MemDisk {
     /// Lets `changes` more modifications (writes, fsyncs, directory changes) succeed, then fails
     /// all of them until the next crash, as if the power had failed.
     pub fn cut_power_after(&self, changes: u64) {
-        self.lock_state().power_left = Some(changes);
+        self.lock_state().changes_left = Some(changes);
     }
 
     /// Lets `reads` more reads succeed, then fails all of them with EMFILE. Opening, reading or
     /// mapping a file and listing a directory count as reads. `None` clears the fault.
-    pub fn fail_looks_after(&self, looks: Option<u64>) {
-        self.lock_state().looks_left = looks;
+    pub fn fail_reads_after(&self, reads: Option<u64>) {
+        self.lock_state().reads_left = reads;
     }
 
     /// Makes the `nth` file fsync from now fail once (1 is the next one).
@@ -99,7 +99,7 @@ impl MemDisk {
     }
 
     /// Whether a scheduled fsync failure is still pending.
-    pub fn is_to_fail_sync(&self) -> bool {
+    pub fn is_sync_failure_pending(&self) -> bool {
         let state = self.lock_state();
         state.fail_sync_at.is_some_and(|(at, _)| at > state.syncs)
     }
@@ -109,7 +109,7 @@ impl MemDisk {
         let mut state = self.lock_state();
         let id = state.names[path];
         let content = state.files.get_mut(&id).expect("names only point to files that exist");
-        change(&mut content.now);
-        content.durable = content.now.clone();
+        change(&mut content.current);
+        content.durable = content.current.clone();
     }
 }

@@ -25,7 +25,7 @@ use crate::wal::{self, BatchBuilder};
 /// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
 pub fn init(options: &OpenOptions, founding: Bootstrap) -> Result<(), Error> {
     let membership = Membership::initial(founding);
-    let wal::Opened { mut log, mut writer, recovered } = open_fresh(options)?;
+    let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
     // A blank WAL left by an interrupted attempt may be reused.
     if !is_blank(&recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
@@ -65,7 +65,7 @@ pub fn restore(
     if skipped >= INDEX_MAX - found.index.0 {
         return Err(Error::TooManySkipped { index: found.index, skipped });
     }
-    let wal::Opened { mut log, mut writer, recovered } = open_fresh(options)?;
+    let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
     if !is_blank(&recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
     }
@@ -94,7 +94,7 @@ pub fn restore(
 /// # Errors
 /// As [`init`].
 pub fn init_learner(options: &OpenOptions) -> Result<(), Error> {
-    let wal::Opened { mut log, mut writer, recovered } = open_fresh(options)?;
+    let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
     if !is_blank(&recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
     }
@@ -176,16 +176,16 @@ pub fn is_unseated(options: OpenOptions) -> Result<bool, Error> {
 }
 
 /// Opens the WAL of a directory that no node has used yet.
-fn open_fresh(options: &OpenOptions) -> Result<wal::Opened, Error> {
+fn open_fresh(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
     match open_log(options, identity(options)?, Index(0))? {
-        wal::Opening::Whole(opened) => Ok(*opened),
-        wal::Opening::Damaged(_) => Err(Error::NotEmpty(options.dir.clone())),
+        wal::OpenOutcome::Intact(opened) => Ok(*opened),
+        wal::OpenOutcome::Corrupt(_) => Err(Error::NotEmpty(options.dir.clone())),
     }
 }
 
 /// Whether the WAL has never been written to, so that no node has voted or acknowledged entries
 /// with it.
-pub(super) fn is_blank(recovered: &wal::Recovered) -> bool {
+pub(super) fn is_blank(recovered: &wal::RecoveredState) -> bool {
     let has_term = recovered.hard_state.term > Term(0);
     recovered.entries.is_empty() && recovered.base.0 == Index(0) && !has_term
 }

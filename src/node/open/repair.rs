@@ -20,13 +20,13 @@ use crate::proto::client::{MemberInfo, MemberKind, Status};
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchedKeys};
 use crate::raft::{Bootstrap, Contact, Membership, NodeId, Payload};
 use crate::store::Mending;
-use crate::wal::{self, Batch, Damaged};
+use crate::wal::{self, Batch, CorruptLog};
 
 /// A repair in progress. Nothing on disk is changed until it finishes.
 pub struct Repair {
     options: OpenOptions,
     /// The corrupt WAL; `None` if the WAL is intact and the snapshot is corrupt.
-    log: Option<Damaged>,
+    log: Option<CorruptLog>,
     /// The corrupt snapshot, if only some of its shards are affected.
     snapshot: Option<Mending>,
     /// Why repair is impossible, if that is already known.
@@ -70,19 +70,19 @@ pub enum Outcome {
 /// # Errors
 /// [`Error::Corrupt`] if no other node can supply the entries, and I/O errors.
 pub(super) fn begin(
-    mut log: Damaged,
+    mut log: CorruptLog,
     options: OpenOptions,
     mut notes: Vec<String>,
 ) -> Result<Opening, Error> {
     let found = load_newest(&options)?;
-    log.forget(covered(&found));
+    log.discard_through(covered(&found));
     let membership = match &found.loaded {
         Some((_, meta)) => snapshot_membership(&options, meta)?,
         None => Membership::default(),
     };
-    let is_mendable = log.is_mendable();
-    if is_mendable && log.wanted().is_empty() {
-        notes.extend(log.damages().iter().map(|damage| {
+    let is_mendable = log.is_repairable();
+    if is_mendable && log.missing().is_empty() {
+        notes.extend(log.corruptions().iter().map(|damage| {
             format!("{damage}; no needed data was lost, and the WAL is being rewritten")
         }));
         drop(found);
@@ -90,11 +90,11 @@ pub(super) fn begin(
     }
     // Check the membership too: other nodes may have joined a single-node cluster.
     if !options.has_others && membership.members().len() <= 1 {
-        let damage = log.damages()[0].clone();
+        let damage = log.corruptions()[0].clone();
         return Err(Error::Damaged { damage, dir: options.dir });
     }
-    let lost =
-        (!is_mendable).then(|| format!("{}; the extent of the loss is unknown", log.damages()[0]));
+    let lost = (!is_mendable)
+        .then(|| format!("{}; the extent of the loss is unknown", log.corruptions()[0]));
     Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
 }
 
@@ -104,7 +104,7 @@ pub(super) fn begin(
 /// `gap` if no other node can help, and I/O errors.
 pub(super) fn begin_snapshot(
     options: OpenOptions,
-    opened: &wal::Opened,
+    opened: &wal::OpenedLog,
     gap: Error,
 ) -> Result<Opening, Error> {
     let (dir, log_base) = (snapshots_dir(&options.disk, &options.dir), opened.recovered.base.0);
@@ -133,8 +133,8 @@ pub(super) fn begin_snapshot(
 }
 
 /// Rewrites the WAL and opens the node.
-fn mend(log: Damaged, options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
-    log.mend()?;
+fn mend(log: CorruptLog, options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
+    log.repair()?;
     open_with(options, notes)
 }
 
@@ -150,7 +150,7 @@ fn open_with(options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error>
 impl Repair {
     fn new(
         options: OpenOptions,
-        log: Option<Damaged>,
+        log: Option<CorruptLog>,
         lost: Option<String>,
         membership: &Membership,
     ) -> Repair {
@@ -206,7 +206,7 @@ impl Repair {
 
     /// Human-readable descriptions of the corruption.
     pub fn damages(&self) -> Vec<String> {
-        let damages = self.log.iter().flat_map(Damaged::damages);
+        let damages = self.log.iter().flat_map(CorruptLog::corruptions);
         let parts = self.snapshot.iter().map(|snapshot| {
             let ((damaged, all), index) = (snapshot.parts(), snapshot.meta().index);
             format!("{damaged} of {all} shards of the snapshot at index {index} are corrupt")
@@ -222,7 +222,7 @@ impl Repair {
 
     /// The number of entries that are still missing.
     pub fn wanted_entries(&self) -> u64 {
-        let gaps = self.log.iter().flat_map(Damaged::wanted);
+        let gaps = self.log.iter().flat_map(CorruptLog::missing);
         gaps.map(|gap| gap.last.0 - gap.first.0 + 1).sum()
     }
 
@@ -260,7 +260,7 @@ impl Repair {
                 Outcome::Wanting
             };
         }
-        match self.log.as_ref().and_then(|log| log.wanted().first()) {
+        match self.log.as_ref().and_then(|log| log.missing().first()) {
             None => Outcome::Mendable,
             Some(gap) if self.is_given_up() => {
                 let all = format!("entries {} to {}", gap.first, gap.last);
@@ -285,7 +285,7 @@ impl Repair {
         let wanted = match &self.snapshot {
             Some(snapshot) => Wanted::Keys(snapshot.wanted()?),
             None => {
-                let gap = self.log.as_ref()?.wanted().first()?;
+                let gap = self.log.as_ref()?.missing().first()?;
                 Wanted::Entries(FetchEntries {
                     first: gap.first,
                     last: gap.last,
@@ -305,7 +305,7 @@ impl Repair {
     /// Handles a peer's response: the entries, or `None` if it does not have them.
     pub fn answered(&mut self, from: NodeId, want: FetchEntries, answer: Option<Batch>) {
         let Some(log) = &mut self.log else { return };
-        if log.wanted().first().is_none_or(|gap| gap.first != want.first) {
+        if log.missing().first().is_none_or(|gap| gap.first != want.first) {
             // Another peer has supplied these entries in the meantime.
             return;
         }
@@ -365,7 +365,7 @@ impl Repair {
             return open_with(self.options, vec![note]);
         }
         let log = self.log.expect("a repair has a snapshot or a WAL");
-        let mut notes: Vec<String> = log.damages().iter().map(ToString::to_string).collect();
+        let mut notes: Vec<String> = log.corruptions().iter().map(ToString::to_string).collect();
         notes.push(format!(
             "the WAL was repaired: {} entries were fetched from other nodes; the corrupt files \
              are kept next to it as *.damaged",

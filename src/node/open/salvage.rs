@@ -15,7 +15,7 @@ use crate::proto::command::Revision;
 use crate::proto::level::Levels;
 use crate::raft::{DataId, Index, Term};
 use crate::store::{self, Store};
-use crate::wal::{self, Damage};
+use crate::wal::{self, Corruption};
 
 /// The state recovered from a data directory.
 pub struct Salvaged {
@@ -29,7 +29,7 @@ pub struct Salvaged {
     /// The revision after applying the entry at `committed`.
     pub committed_revision: Revision,
     /// The first corruption in the WAL. Entries after the first lost entry are not applied.
-    pub damage: Option<Damage>,
+    pub damage: Option<Corruption>,
 }
 
 /// Replays a data directory into a new store.
@@ -81,7 +81,7 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
         last,
         committed: report.hard_state.commit_index.clamp(report.base.0, last.0),
         committed_revision,
-        damage: report.damages.into_iter().next(),
+        damage: report.corruptions.into_iter().next(),
     })
 }
 

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::in_use::InUse;
-use crate::disk::{self, Disk, File, Lent, Reserve, Space};
+use crate::disk::{self, Disk, File, Reserve, ReserveLoan, Space};
 use crate::lock::Mutex;
 use crate::raft::Index;
 use crate::store::Error;
@@ -111,7 +111,7 @@ impl Dir {
         let place = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
         let older = self.list().unwrap_or_default().into_iter().skip(1);
         let older = older.filter_map(|(_, path)| self.whole_bytes(&path).ok());
-        let held = self.reserve.as_ref().map_or(0, |reserve| reserve.held_bytes());
+        let held = self.reserve.as_ref().map_or(0, |reserve| reserve.reserved_bytes());
         let free = place.map_or(u64::MAX, |space| space.free_bytes);
         free.saturating_add(held).saturating_add(older.sum())
     }
@@ -195,7 +195,7 @@ struct Spent {
     /// The earliest time at which the rate limit allows more I/O.
     next: Option<Instant>,
     /// The reserved disk space, once this snapshot has had to borrow it.
-    lent: Option<Lent>,
+    lent: Option<ReserveLoan>,
 }
 
 impl FileGroup {
@@ -257,7 +257,7 @@ impl NewFile {
             }
             self.written_back = self.offset;
             if self.group.pace.is_short_lived {
-                self.file.forget_cache()?;
+                self.file.drop_cache()?;
             }
         }
         Ok(())
@@ -271,7 +271,7 @@ impl NewFile {
     /// Fsyncs the file and opens it for verification, with its pages evicted from the page cache.
     pub(crate) fn sync(&mut self) -> Result<Source, Error> {
         self.file.sync()?;
-        self.file.forget_cache()?;
+        self.file.drop_cache()?;
         let mut source = Source::open(&self.group.dir, &self.temporary)?;
         source.forgets = self.group.pace.is_short_lived;
         Ok(source)
@@ -320,14 +320,14 @@ impl Source {
         let file = dir.disk.open(path)?;
         let len = file.bytes()?;
         if dir.gives_way {
-            file.read_no_further();
+            file.disable_readahead();
         }
         Ok(Source { dir: dir.clone(), file, path: path.to_owned(), offset: 0, len, forgets: false })
     }
 
     /// Makes the reader fetch from the device instead of the page cache.
     pub(crate) fn uncached(self) -> Result<Source, Error> {
-        self.file.forget_cache()?;
+        self.file.drop_cache()?;
         Ok(Source { forgets: true, ..self })
     }
 
@@ -343,7 +343,7 @@ impl Source {
         }
         let is_step = self.offset / FORGET_BYTES != end / FORGET_BYTES;
         if self.forgets && (is_step || end == self.len) {
-            self.file.forget_cache()?;
+            self.file.drop_cache()?;
         }
         self.offset = end;
         Ok(())

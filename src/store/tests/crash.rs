@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{Client, OPTIONS};
-use crate::disk::{Fate, MemDisk};
+use crate::disk::{MemDisk, SectorFate};
 use crate::raft::{Index, Term};
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Error, Incoming, Outgoing, Pace, Store};
@@ -37,14 +37,17 @@ fn begin() -> (MemDisk, Client, u64) {
 }
 
 /// Decides what happens to an unsynced sector in a crash.
-type Choice = fn(&Path, usize) -> Fate;
+type Choice = fn(&Path, usize) -> SectorFate;
 
 /// The crash modes: whether unsynced directory entries survive, and what happens to each sector.
 const FATES: [(bool, Choice); 4] = [
-    (false, |_, _| Fate::Lost),
-    (true, |_, _| Fate::Lost),
-    (true, |_, sector| if sector.is_multiple_of(3) { Fate::Lost } else { Fate::Kept }),
-    (false, |_, sector| if sector.is_multiple_of(2) { Fate::Torn(100) } else { Fate::Kept }),
+    (false, |_, _| SectorFate::Lost),
+    (true, |_, _| SectorFate::Lost),
+    (true, |_, sector| if sector.is_multiple_of(3) { SectorFate::Lost } else { SectorFate::Kept }),
+    (
+        false,
+        |_, sector| if sector.is_multiple_of(2) { SectorFate::Torn(100) } else { SectorFate::Kept },
+    ),
 ];
 
 /// Cuts the power at each successive disk operation of `work` until it succeeds, and checks each

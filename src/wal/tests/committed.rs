@@ -3,7 +3,7 @@
 use super::*;
 
 /// The ways a process can stop: a kill and a power failure.
-const ENDS: [fn(&MemDisk); 2] = [MemDisk::kill, MemDisk::crash];
+const STOPS: [fn(&MemDisk); 2] = [MemDisk::kill, MemDisk::crash];
 
 fn commit_after(end: fn(&MemDisk), disk: &MemDisk, rig: &Rig) -> u64 {
     let copy = disk.fork();
@@ -14,42 +14,42 @@ fn commit_after(end: fn(&MemDisk), disk: &MemDisk, rig: &Rig) -> u64 {
 }
 
 #[test]
-fn a_commit_is_known_without_a_sync_of_its_own() {
-    both(|io| {
+fn the_commit_index_is_recovered_without_an_extra_fsync() {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(5, 1, 100);
         rig.sync();
         rig.writer.idle().unwrap();
         let syncs = disk.syncs();
-        rig.log.note_committed(Index(3));
+        rig.log.save_commit_hint(Index(3));
         rig.sync();
         assert_eq!(disk.syncs(), syncs, "a commit hint alone");
-        assert_eq!(ENDS.map(|end| commit_after(end, &disk, &rig)), [3, 0]);
+        assert_eq!(STOPS.map(|end| commit_after(end, &disk, &rig)), [3, 0]);
 
-        rig.log.note_committed(Index(5));
+        rig.log.save_commit_hint(Index(5));
         rig.append(2, 1, 100);
         rig.sync();
         assert_eq!(disk.syncs(), syncs + 1, "with other records");
-        assert_eq!(ENDS.map(|end| commit_after(end, &disk, &rig)), [5, 5]);
+        assert_eq!(STOPS.map(|end| commit_after(end, &disk, &rig)), [5, 5]);
 
-        rig.log.note_committed(Index(7));
+        rig.log.save_commit_hint(Index(7));
         rig.sync();
         rig.writer.idle().unwrap();
         assert_eq!(disk.syncs(), syncs + 2, "with the mark");
-        assert_eq!(ENDS.map(|end| commit_after(end, &disk, &rig)), [7, 7]);
+        assert_eq!(STOPS.map(|end| commit_after(end, &disk, &rig)), [7, 7]);
         let rig = rig.reopen().reopen();
         assert_eq!(rig.recovered.hard_state.commit_index, Index(7));
     });
 }
 
 #[test]
-fn a_note_counts_only_for_a_log_that_has_its_entry() {
+fn a_commit_hint_is_used_only_if_the_log_has_its_entry() {
     let (disk, mut rig) = Rig::memory(LogIo::Write);
     rig.append(5, 2, 100);
     rig.sync();
-    rig.log.note_committed(Index(2));
+    rig.log.save_commit_hint(Index(2));
     rig.sync();
-    let noted = |note: [u8; mark::NOTE_BYTES]| {
+    let noted = |note: [u8; mark::HINT_BYTES]| {
         let copy = disk.fork();
         copy.tamper(&mark::mark_path(&rig.dir), |bytes| {
             bytes.truncate(2 * 4096);
@@ -57,19 +57,19 @@ fn a_note_counts_only_for_a_log_that_has_its_entry() {
         });
         commit_after(MemDisk::kill, &copy, &rig)
     };
-    let good = mark::encode_note((Index(4), Term(2)));
+    let good = mark::encode_hint((Index(4), Term(2)));
     assert_eq!(noted(good), 4);
-    assert_eq!(noted(mark::encode_note((Index(4), Term(1)))), 0, "wrong term");
-    assert_eq!(noted(mark::encode_note((Index(6), Term(2)))), 0, "past the end of the log");
-    for place in 0..good.len() {
+    assert_eq!(noted(mark::encode_hint((Index(4), Term(1)))), 0, "wrong term");
+    assert_eq!(noted(mark::encode_hint((Index(6), Term(2)))), 0, "past the end of the log");
+    for index in 0..good.len() {
         let mut bad = good;
-        bad[place] ^= 1;
-        assert_eq!(noted(bad), 0, "corrupt at {place}");
+        bad[index] ^= 1;
+        assert_eq!(noted(bad), 0, "corrupt at {index}");
     }
 }
 
 #[test]
-fn a_log_without_its_end_counts_no_later_entries_as_committed() {
+fn salvage_caps_the_commit_index_at_the_last_entry() {
     let (disk, mut rig) = Rig::memory(LogIo::Write);
     rig.append(20, 1, 300);
     rig.log.save_hard_state(hard(1, 1, 20));
@@ -81,9 +81,9 @@ fn a_log_without_its_end_counts_no_later_entries_as_committed() {
     drop(rig);
     disk.kill();
     let opening = open(Arc::new(disk.clone()), &dir, OWNER, options(LogIo::Write)).unwrap();
-    let Opening::Damaged(mut damaged) = opening else { panic!("undetected corruption") };
-    let last = damaged.give_up().unwrap().unwrap();
-    damaged.mend().unwrap();
+    let OpenOutcome::Corrupt(mut corrupt) = opening else { panic!("undetected corruption") };
+    let last = corrupt.salvage().unwrap().unwrap();
+    corrupt.repair().unwrap();
     let mut rig = Rig::open(Arc::new(disk), &dir, options(LogIo::Write)).unwrap();
     assert!(last > Index(0) && last < Index(20), "{last}");
     assert_eq!(rig.recovered.hard_state.commit_index, last);

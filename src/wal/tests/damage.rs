@@ -20,7 +20,7 @@ fn reopen_copy(disk: &MemDisk) -> Result<Rig, Error> {
 }
 
 #[test]
-fn a_flipped_byte_is_harmless_or_refused() {
+fn a_flipped_byte_is_harmless_or_detected() {
     let (disk, rig, before) = fifty();
     let mut refused = 0;
     for name in rig.disk.list(&rig.dir).unwrap().iter().filter(|name| *name != "LOCK") {
@@ -45,7 +45,7 @@ fn a_flipped_byte_is_harmless_or_refused() {
 }
 
 #[test]
-fn a_record_torn_at_any_sector_is_cut() {
+fn a_record_torn_at_any_sector_is_discarded() {
     let (disk, mut rig, before) = fifty();
     let last = rig.dir.join(rig.files(".wal").last().unwrap());
     let old = disk.dump(&last).unwrap();
@@ -102,7 +102,7 @@ fn a_power_cut_that_keeps_any_sectors_loses_nothing_synced() {
 }
 
 #[test]
-fn loss_of_what_the_mark_attests_is_refused() {
+fn losing_records_covered_by_the_mark_is_corruption() {
     let (disk, rig, _) = fifty();
     let last = rig.dir.join(rig.files(".wal").last().unwrap());
     let bytes = disk.dump(&last).unwrap();
@@ -110,14 +110,14 @@ fn loss_of_what_the_mark_attests_is_refused() {
     let copy = disk.fork();
     copy.tamper(&last, |bytes| bytes[end - 63..].fill(0));
     let error = reopen_copy(&copy).map(|_| ()).unwrap_err();
-    let Error::Corrupt(Damage { path, offset, .. }) = &error else { panic!("{error}") };
+    let Error::Corrupt(Corruption { path, offset, .. }) = &error else { panic!("{error}") };
     assert_eq!(*path, last);
     assert!(*offset > 4096 && error.to_string().contains(last.to_str().unwrap()), "{error}");
     assert_eq!(copy.dump(&last).unwrap().len(), bytes.len(), "nothing was changed");
 }
 
 #[test]
-fn a_missing_segment_is_refused_and_a_missing_mark_made_anew() {
+fn a_missing_segment_is_corruption_and_a_missing_mark_is_rebuilt() {
     let (disk, rig, before) = fifty();
     let rig = rig.reopen();
     let segments = rig.files(".wal");
@@ -140,7 +140,7 @@ fn a_missing_segment_is_refused_and_a_missing_mark_made_anew() {
 }
 
 #[test]
-fn damage_under_a_running_node_is_an_error_not_an_entry() {
+fn corruption_under_a_running_node_is_an_error_not_an_entry() {
     let (disk, rig, _) = fifty();
     let rig = rig.reopen();
     let first = rig.dir.join(&rig.files(".wal")[0]);
@@ -163,11 +163,11 @@ fn the_first_failure_is_final() {
 }
 
 #[test]
-fn a_full_disk_is_told_before_the_reserve_is_gone() {
+fn a_full_disk_is_reported_before_the_reserve_is_exhausted() {
     let (disk, mut rig) = Rig::memory(LogIo::Write);
     disk.set_capacity(Some(3 * SEGMENT_BYTES_MIN));
     let mut appended = 0;
-    while rig.writer.room() == Room::Ample {
+    while rig.writer.space() == DiskSpace::Available {
         rig.append(1, 1, 1000);
         rig.sync();
         appended += 1;
@@ -178,7 +178,7 @@ fn a_full_disk_is_told_before_the_reserve_is_gone() {
     assert_eq!(reopen_copy(&disk).unwrap().contents(), rig.contents(), "opens on a full disk");
     disk.set_capacity(None);
     let report = rig.writer.idle().unwrap().expect("freed space is reported");
-    assert_eq!((report.room, rig.writer.room()), (Room::Ample, Room::Ample));
+    assert_eq!((report.space, rig.writer.space()), (DiskSpace::Available, DiskSpace::Available));
     assert!(rig.writer.idle().unwrap().is_none(), "reported only once");
     rig.append(30, 1, 1000);
     rig.sync();
@@ -187,21 +187,21 @@ fn a_full_disk_is_told_before_the_reserve_is_gone() {
 }
 
 #[test]
-fn a_disk_stays_full_while_a_thread_tries_again() {
+fn a_disk_stays_full_while_preallocation_is_retried() {
     let disk = MemDisk::new();
     disk.set_capacity(Some(3 * SEGMENT_BYTES_MIN));
     let options = Options { prepare_on_thread: true, ..options(LogIo::Write) };
     let mut rig = Rig::open(Arc::new(disk.clone()), Path::new("/data/wal"), options).unwrap();
-    while rig.writer.room() == Room::Ample {
+    while rig.writer.space() == DiskSpace::Available {
         rig.append(1, 1, 1000);
         rig.sync();
     }
     for _ in 0..100 {
         rig.writer.idle().unwrap();
-        assert_ne!(rig.writer.room(), Room::Ample);
+        assert_ne!(rig.writer.space(), DiskSpace::Available);
     }
     disk.set_capacity(None);
-    while rig.writer.room() != Room::Ample {
+    while rig.writer.space() != DiskSpace::Available {
         rig.writer.idle().unwrap();
         std::thread::yield_now();
     }
@@ -242,7 +242,7 @@ fn a_crash_at_any_sync_loses_nothing_that_was_reported() {
 }
 
 #[test]
-fn a_crash_during_an_opening_loses_nothing() {
+fn a_crash_during_recovery_loses_nothing() {
     let (disk, mut rig, before) = fifty();
     rig.append(1, 1, 3000);
     disk.fail_sync(1);

@@ -35,7 +35,7 @@ fn write(rig: &mut Rig) {
 }
 
 #[test]
-fn the_golden_log_is_written_and_read_as_ever() {
+fn the_wal_format_matches_the_golden_files() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/log-v2");
     let (disk, mut rig) = Rig::memory(LogIo::Write);
     write(&mut rig);

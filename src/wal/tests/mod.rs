@@ -23,23 +23,23 @@ struct Rig {
     options: Options,
     log: Log,
     writer: Writer,
-    recovered: Recovered,
+    recovered: RecoveredState,
 }
 
 const OWNER: Identity = Identity { cluster: [7; 16], node: NodeId(3), data: DataId(11) };
 
 fn options(io: LogIo) -> Options {
     let (segment_bytes, prepare_on_thread) = (SEGMENT_BYTES_MIN, false);
-    Options { segment_bytes, io, prepare_on_thread, salt_seed: 42, entries_kept: 0 }
+    Options { segment_bytes, io, prepare_on_thread, salt_seed: 42, entries_retained: 0 }
 }
 
 impl Rig {
     fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options) -> Result<Rig, Error> {
         let opened = match open(disk.clone(), dir, OWNER, options)? {
-            Opening::Whole(opened) => *opened,
-            Opening::Damaged(damaged) => return Err(damaged.error()),
+            OpenOutcome::Intact(opened) => *opened,
+            OpenOutcome::Corrupt(corrupt) => return Err(corrupt.error()),
         };
-        let Opened { log, writer, recovered } = opened;
+        let OpenedLog { log, writer, recovered } = opened;
         Ok(Rig { disk, dir: dir.to_owned(), options, log, writer, recovered })
     }
 
@@ -96,9 +96,9 @@ impl Rig {
     }
 
     /// The names of the files in the WAL directory with this suffix.
-    fn files(&self, ending: &str) -> Vec<String> {
+    fn files(&self, suffix: &str) -> Vec<String> {
         let mut names = self.disk.list(&self.dir).unwrap();
-        names.retain(|name| name.ends_with(ending));
+        names.retain(|name| name.ends_with(suffix));
         names
     }
 }
@@ -108,7 +108,7 @@ fn hard(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term: Term(term), voted_for, commit_index: Index(commit) }
 }
 
-fn both(test: impl Fn(LogIo)) {
+fn for_each_io(test: impl Fn(LogIo)) {
     test(LogIo::Write);
     test(LogIo::Map);
 }

@@ -6,8 +6,8 @@ use super::*;
 use crate::disk::OsDisk;
 
 #[test]
-fn everything_synced_is_there_after_a_reopening() {
-    both(|io| {
+fn synced_records_survive_reopening() {
+    for_each_io(|io| {
         let dir = tempfile::tempdir().unwrap();
         let wal = dir.path().join("wal");
         let mut rig = Rig::open(Arc::new(OsDisk), &wal, options(io)).unwrap();
@@ -32,7 +32,7 @@ fn everything_synced_is_there_after_a_reopening() {
 
 #[test]
 fn an_unsynced_append_is_readable_and_gone_after_a_power_cut() {
-    both(|io| {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(3, 1, 100);
         rig.sync();
@@ -48,7 +48,7 @@ fn an_unsynced_append_is_readable_and_gone_after_a_power_cut() {
 
 #[test]
 fn an_overwritten_tail_stays_overwritten() {
-    both(|io| {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(10, 1, 500);
         rig.sync();
@@ -89,7 +89,7 @@ fn a_report_about_entries_truncated_meanwhile_is_harmless() {
 
 #[test]
 fn a_reset_starts_the_log_after_the_snapshot() {
-    both(|io| {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(60, 1, 700);
         rig.sync();
@@ -109,7 +109,7 @@ fn a_reset_starts_the_log_after_the_snapshot() {
 
 #[test]
 fn a_purge_removes_only_what_a_snapshot_covers() {
-    both(|io| {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         for _ in 0..10 {
             rig.append(10, 1, 700);
@@ -141,7 +141,7 @@ fn a_purge_removes_only_what_a_snapshot_covers() {
 
 #[test]
 fn entries_longer_than_a_segment_get_a_longer_one() {
-    both(|io| {
+    for_each_io(|io| {
         let dir = tempfile::tempdir().unwrap();
         let mut rig = Rig::open(Arc::new(OsDisk), dir.path(), options(io)).unwrap();
         let mut builder = BatchBuilder::new(Index(1));
@@ -173,7 +173,7 @@ fn old_entries_leave_memory_and_are_read_from_disk() {
 }
 
 #[test]
-fn a_second_process_and_a_stranger_are_refused() {
+fn a_second_process_and_another_owner_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let rig = Rig::open(disk.clone(), dir.path(), options(LogIo::Write)).unwrap();
@@ -181,12 +181,12 @@ fn a_second_process_and_a_stranger_are_refused() {
         Rig::open(disk.clone(), dir.path(), options(LogIo::Write)).map(|_| ()).unwrap_err();
     assert!(matches!(second, Error::Locked { .. }), "{second}");
     drop(rig);
-    for stranger in [
+    for foreigner in [
         Identity { node: NodeId(4), ..OWNER },
         Identity { cluster: [8; 16], ..OWNER },
         Identity { data: DataId(12), ..OWNER },
     ] {
-        let error = open(disk.clone(), dir.path(), stranger, options(LogIo::Write))
+        let error = open(disk.clone(), dir.path(), foreigner, options(LogIo::Write))
             .map(|_| ())
             .unwrap_err();
         assert!(matches!(error, Error::Foreign { .. }), "{error}");
@@ -195,7 +195,7 @@ fn a_second_process_and_a_stranger_are_refused() {
 }
 
 #[test]
-fn many_openings_lose_nothing_and_a_thread_may_prepare() {
+fn reopening_with_background_preallocation_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let options = Options { prepare_on_thread: true, ..options(LogIo::Write) };
     let mut rig = Rig::open(Arc::new(OsDisk), dir.path(), options).unwrap();
@@ -232,7 +232,7 @@ fn is_same(one: &Batch, other: &Batch) -> bool {
 }
 
 #[test]
-fn a_batch_is_what_peers_send() {
+fn a_batch_round_trips_through_the_wire_format() {
     let mut builder = BatchBuilder::new(Index(5));
     builder.push(Term(1), EntryKind::Noop, b"");
     builder.push(Term(2), EntryKind::Command, b"abc");

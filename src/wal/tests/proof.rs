@@ -9,7 +9,7 @@ mod table;
 
 use self::table::{Row, Table};
 use super::*;
-use crate::disk::Fate;
+use crate::disk::SectorFate;
 use crate::test_size::test_size;
 
 /// Whether a fault may have affected acknowledged records.
@@ -61,29 +61,29 @@ fn subject(io: LogIo, owner: u64) -> Subject {
 
 impl Subject {
     /// Injects a fault into a copy of the WAL, opens the copy, and records the outcome.
-    fn judge(&self, row: &mut Row, touched: Touched, fault: impl FnOnce(&MemDisk)) {
+    fn check(&self, row: &mut Row, touched: Touched, fault: impl FnOnce(&MemDisk)) {
         let copy = self.disk.fork();
         fault(&copy);
         row.cases += 1;
         let opened = open(Arc::new(copy.clone()), &self.dir, OWNER, self.options);
         match opened {
-            Ok(Opening::Whole(opened)) => {
-                row.whole += 1;
+            Ok(OpenOutcome::Intact(opened)) => {
+                row.intact += 1;
                 row.silent_losses += u64::from(!self.is_all_there(*opened));
             }
-            Ok(Opening::Damaged(damaged))
-                if damaged.is_mendable() && damaged.wanted().is_empty() =>
+            Ok(OpenOutcome::Corrupt(corrupt))
+                if corrupt.is_repairable() && corrupt.missing().is_empty() =>
             {
-                row.mended += 1;
-                damaged.mend().unwrap();
+                row.repaired += 1;
+                corrupt.repair().unwrap();
                 match open(Arc::new(copy), &self.dir, OWNER, self.options) {
-                    Ok(Opening::Whole(opened)) => {
+                    Ok(OpenOutcome::Intact(opened)) => {
                         row.silent_losses += u64::from(!self.is_all_there(*opened));
                     }
                     other => panic!("reopening after repair gave {other:?}"),
                 }
             }
-            Ok(Opening::Damaged(_)) | Err(Error::Foreign { .. }) => {
+            Ok(OpenOutcome::Corrupt(_)) | Err(Error::Foreign { .. }) => {
                 row.refused += 1;
                 row.wrong_refusals += u64::from(touched == Touched::Nothing);
             }
@@ -91,8 +91,8 @@ impl Subject {
         }
     }
 
-    fn is_all_there(&self, opened: Opened) -> bool {
-        let Opened { log, writer, recovered } = opened;
+    fn is_all_there(&self, opened: OpenedLog) -> bool {
+        let OpenedLog { log, writer, recovered } = opened;
         let (hard, is_long) =
             (recovered.hard_state, log.last_index().0 == self.contents.len() as u64);
         let rig = Rig {
@@ -108,8 +108,8 @@ impl Subject {
 
     /// Whether a fault in `range` of a file can affect an acknowledged record. Segment headers and
     /// the mark are stored twice.
-    fn touches(&self, place: usize, range: std::ops::Range<usize>) -> Touched {
-        let (path, written) = &self.files[place];
+    fn touches(&self, index: usize, range: std::ops::Range<usize>) -> Touched {
+        let (path, written) = &self.files[index];
         let is_mark = path.ends_with("wal.mark");
         let is_one_copy = range.end <= 2048 || (range.start >= 2048 && range.end <= 4096);
         match is_mark || is_one_copy || range.start >= *written {
@@ -118,20 +118,20 @@ impl Subject {
         }
     }
 
-    fn bytes(&self, place: usize) -> Vec<u8> {
-        self.disk.dump(&self.files[place].0).unwrap()
+    fn bytes(&self, index: usize) -> Vec<u8> {
+        self.disk.dump(&self.files[index].0).unwrap()
     }
 }
 
 /// Flips one or all bits of each byte whose offset has the parity `half`.
 fn flips(half: usize) -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
-    for place in 0..subject.files.len() {
-        for at in (half..subject.bytes(place).len()).step_by(test_size(46, 2)) {
+    for index in 0..subject.files.len() {
+        for at in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
             let flip = if at % 3 == 0 { 0xff } else { 1 << (at % 8) };
-            let touched = subject.touches(place, at..at + 1);
-            let path = &subject.files[place].0;
-            subject.judge(table.row("a byte flipped"), touched, |disk| {
+            let touched = subject.touches(index, at..at + 1);
+            let path = &subject.files[index].0;
+            subject.check(table.row("a byte flipped"), touched, |disk| {
                 disk.tamper(path, |bytes| bytes[at] ^= flip);
             });
         }
@@ -142,12 +142,12 @@ fn flips(half: usize) -> Table {
 /// Truncates each file to every length that has the parity `half`.
 fn prefixes(half: usize) -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
-    for (place, (path, written)) in subject.files.iter().enumerate() {
-        for length in (half..subject.bytes(place).len()).step_by(test_size(46, 2)) {
+    for (index, (path, written)) in subject.files.iter().enumerate() {
+        for length in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
             let is_mark = path.ends_with("wal.mark");
             let touched =
                 if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };
-            subject.judge(table.row("a file truncated"), touched, |disk| {
+            subject.check(table.row("a file truncated"), touched, |disk| {
                 disk.tamper(path, |bytes| bytes.truncate(length));
             });
         }
@@ -157,27 +157,27 @@ fn prefixes(half: usize) -> Table {
 
 fn sectors() -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
-    for place in 0..subject.files.len() {
-        let path = &subject.files[place].0;
-        let count = subject.bytes(place).len() / 512;
+    for index in 0..subject.files.len() {
+        let path = &subject.files[index].0;
+        let count = subject.bytes(index).len() / 512;
         for sector in 0..count {
             let range = sector * 512..sector * 512 + 512;
-            let touched = subject.touches(place, range.clone());
-            subject.judge(table.row("a sector zeroed"), touched, |disk| {
+            let touched = subject.touches(index, range.clone());
+            subject.check(table.row("a sector zeroed"), touched, |disk| {
                 disk.tamper(path, |bytes| bytes[range.clone()].fill(0));
             });
             for other in [(sector + 1) % count, (sector * 7 + 3) % count] {
                 let second = other * 512..other * 512 + 512;
-                let both = [touched, subject.touches(place, second.clone())];
+                let both = [touched, subject.touches(index, second.clone())];
                 // A swap may hit both copies of a header. A record moved past the end of the WAL
                 // looks like corruption.
-                let is_apart = sector * 512 >= subject.files[place].1
-                    && second.start >= subject.files[place].1;
+                let is_apart = sector * 512 >= subject.files[index].1
+                    && second.start >= subject.files[index].1;
                 let touched = match both == [Touched::Nothing; 2] && is_apart {
                     true => Touched::Nothing,
                     false => Touched::Perhaps,
                 };
-                subject.judge(table.row("two sectors swapped"), touched, |disk| {
+                subject.check(table.row("two sectors swapped"), touched, |disk| {
                     disk.tamper(path, |bytes| {
                         let first = bytes[range.clone()].to_vec();
                         bytes.copy_within(second.clone(), range.start);
@@ -192,10 +192,10 @@ fn sectors() -> Table {
 
 fn segments() -> Table {
     let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
-    let stranger = MemDisk::new();
+    let foreigner = MemDisk::new();
     let owner = Identity { node: NodeId(9), ..OWNER };
-    let Ok(Opening::Whole(_)) =
-        open(Arc::new(stranger.clone()), &subject.dir, owner, subject.options)
+    let Ok(OpenOutcome::Intact(_)) =
+        open(Arc::new(foreigner.clone()), &subject.dir, owner, subject.options)
     else {
         panic!("cannot create a WAL")
     };
@@ -205,7 +205,7 @@ fn segments() -> Table {
         .map(|(path, _)| path)
         .filter(|path| !path.ends_with("wal.mark"))
         .collect();
-    let foreign = stranger.dump(segments[0]).unwrap();
+    let foreign = foreigner.dump(segments[0]).unwrap();
     let next = segment::segment_path(&subject.dir, segments.len() as u32 + 1);
     let put = |disk: &MemDisk, path: &Path, bytes: &[u8]| {
         if disk.dump(path).is_none() {
@@ -214,30 +214,30 @@ fn segments() -> Table {
         }
         disk.tamper(path, |now| *now = bytes.to_vec());
     };
-    for (place, path) in segments.iter().enumerate() {
+    for (index, path) in segments.iter().enumerate() {
         let own = subject.disk.dump(path).unwrap();
-        for other in segments.iter().skip(place + 1) {
+        for other in segments.iter().skip(index + 1) {
             let theirs = subject.disk.dump(other).unwrap();
-            subject.judge(table.row("two segments swapped"), Touched::Perhaps, |disk| {
+            subject.check(table.row("two segments swapped"), Touched::Perhaps, |disk| {
                 put(disk, path, &theirs);
                 put(disk, other, &own);
             });
-            subject.judge(table.row("a segment copied over another"), Touched::Perhaps, |disk| {
+            subject.check(table.row("a segment copied over another"), Touched::Perhaps, |disk| {
                 put(disk, other, &own);
             });
         }
         let row = table.row("a segment duplicated after the last");
-        subject.judge(row, Touched::Nothing, |disk| put(disk, &next, &own));
+        subject.check(row, Touched::Nothing, |disk| put(disk, &next, &own));
         let row = table.row("a segment replaced by another node's");
-        subject.judge(row, Touched::Perhaps, |disk| put(disk, path, &foreign));
+        subject.check(row, Touched::Perhaps, |disk| put(disk, path, &foreign));
         let row = table.row("a segment deleted");
-        subject.judge(row, Touched::Perhaps, |disk| disk.remove(path).unwrap());
+        subject.check(row, Touched::Perhaps, |disk| disk.remove(path).unwrap());
     }
     let row = table.row("another node's segment after the last");
-    subject.judge(row, Touched::Nothing, |disk| put(disk, &next, &foreign));
+    subject.check(row, Touched::Nothing, |disk| put(disk, &next, &foreign));
     let row = table.row("the mark deleted");
     subject
-        .judge(row, Touched::Nothing, |disk| disk.remove(&mark::mark_path(&subject.dir)).unwrap());
+        .check(row, Touched::Nothing, |disk| disk.remove(&mark::mark_path(&subject.dir)).unwrap());
     table
 }
 
@@ -265,16 +265,16 @@ fn syncs(io: LogIo) -> Table {
         for keep in 0..3 {
             let copy = disk.fork();
             copy.crash_with(keep == 2, |_, sector| match keep {
-                0 => Fate::Lost,
-                1 if sector % 2 == 0 => Fate::Kept,
-                1 => Fate::Lost,
-                _ => Fate::Kept,
+                0 => SectorFate::Lost,
+                1 if sector % 2 == 0 => SectorFate::Kept,
+                1 => SectorFate::Lost,
+                _ => SectorFate::Kept,
             });
             let row = table.row("a sync failed");
             row.cases += 1;
             match Rig::open(Arc::new(copy), &rig.dir, rig.options) {
                 Ok(again) => {
-                    row.whole += 1;
+                    row.intact += 1;
                     let found = again.contents();
                     let is_prefix = found.len() <= wanted.len() && found == wanted[..found.len()];
                     let is_there = found.len() as u64 >= acknowledged.0
@@ -315,14 +315,14 @@ fn subsets(io: LogIo) -> Table {
     for lost in 0..1_u32 << 8 {
         let copy = disk.fork();
         copy.crash_keeping(|_, sector| {
-            let place = dirty.iter().position(|dirty| *dirty == sector).unwrap();
-            place == 0 || lost & (1 << (place - 1)) == 0
+            let index = dirty.iter().position(|dirty| *dirty == sector).unwrap();
+            index == 0 || lost & (1 << (index - 1)) == 0
         });
         let row = table.row("a set of the last batch's sectors lost");
         row.cases += 1;
         match Rig::open(Arc::new(copy), &rig.dir, rig.options) {
             Ok(again) => {
-                row.whole += 1;
+                row.intact += 1;
                 let found = again.contents();
                 let is_prefix = found.len() <= wanted.len() && found == wanted[..found.len()];
                 row.silent_losses += u64::from(!is_prefix || found.len() < before.len());
@@ -342,8 +342,8 @@ fn no_single_fault_loses_what_was_acknowledged() {
     // Both I/O modes produce identical files, so corruption needs testing in only one.
     let [write, map] = [LogIo::Write, LogIo::Map].map(|io| subject(io, 42));
     assert_eq!(write.files, map.files);
-    for place in 0..write.files.len() {
-        assert!(write.bytes(place) == map.bytes(place), "{:?}", write.files[place]);
+    for index in 0..write.files.len() {
+        assert!(write.bytes(index) == map.bytes(index), "{:?}", write.files[index]);
     }
     let mut table = Table::default();
     std::thread::scope(|scope| {

@@ -7,8 +7,8 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Row {
     pub(super) cases: u64,
-    pub(super) whole: u64,
-    pub(super) mended: u64,
+    pub(super) intact: u64,
+    pub(super) repaired: u64,
     pub(super) refused: u64,
     pub(super) silent_losses: u64,
     pub(super) wrong_refusals: u64,
@@ -17,8 +17,8 @@ pub(super) struct Row {
 impl Row {
     fn add(&mut self, other: Row) {
         self.cases += other.cases;
-        self.whole += other.whole;
-        self.mended += other.mended;
+        self.intact += other.intact;
+        self.repaired += other.repaired;
         self.refused += other.refused;
         self.silent_losses += other.silent_losses;
         self.wrong_refusals += other.wrong_refusals;
@@ -57,10 +57,10 @@ impl fmt::Display for Table {
             head[0], head[1], head[2], head[3], head[4], head[5], head[6]
         )?;
         for (fault, row) in &self.0 {
-            let Row { cases, whole, mended, refused, silent_losses, wrong_refusals } = row;
+            let Row { cases, intact, repaired, refused, silent_losses, wrong_refusals } = row;
             writeln!(
                 f,
-                "{fault:<42} {cases:>7} {whole:>7} {mended:>7} {refused:>8} {silent_losses:>14} \
+                "{fault:<42} {cases:>7} {intact:>7} {repaired:>7} {refused:>8} {silent_losses:>14} \
                  {wrong_refusals:>15}"
             )?;
         }

@@ -3,30 +3,30 @@
 use std::io;
 
 use super::*;
-use crate::disk::Fate;
+use crate::disk::SectorFate;
 use crate::test_size::test_size;
 
 /// Limits the disk's capacity so that `bytes` remain free.
-fn leave(disk: &MemDisk, bytes: u64) {
+fn set_free_bytes(disk: &MemDisk, bytes: u64) {
     disk.set_capacity(Some(disk.used_bytes() + bytes));
 }
 
 impl Rig {
     /// Appends one entry and asserts that it does not become durable.
-    fn append_in_vain(&mut self) {
+    fn append_blocked(&mut self) {
         let before = self.log.persisted_index();
         self.append(1, 1, 500);
         self.sync();
         assert_eq!(self.log.persisted_index(), before);
-        assert_eq!(self.writer.room(), Room::None);
+        assert_eq!(self.writer.space(), DiskSpace::Exhausted);
     }
 
     /// Writes several segments, then fills the disk until the writer is blocked.
     fn fill(&mut self, disk: &MemDisk) {
         self.append(90, 1, 1000);
         self.sync();
-        leave(disk, 0);
-        while self.writer.room() != Room::None {
+        set_free_bytes(disk, 0);
+        while self.writer.space() != DiskSpace::Exhausted {
             self.append(1, 1, 1000);
             self.sync();
         }
@@ -40,8 +40,8 @@ impl Rig {
 }
 
 #[test]
-fn an_overwrite_that_needs_room_waits_for_it() {
-    both(|io| {
+fn an_overwrite_that_needs_space_waits_for_it() {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         disk.copy_on_write();
         rig.append(3, 1, 500);
@@ -51,9 +51,9 @@ fn an_overwrite_that_needs_room_waits_for_it() {
         // Simulate another process taking all space, including the reserve and the next segment.
         let reserve = rig.writer.reserve().lend();
         disk.set_capacity(Some(0));
-        rig.append_in_vain();
+        rig.append_blocked();
         rig.log.save_hard_state(hard(2, 3, 0));
-        rig.append_in_vain();
+        rig.append_blocked();
         rig.idle();
         assert_eq!(rig.log.persisted_index(), Index(3));
         let copy = disk.fork();
@@ -65,7 +65,10 @@ fn an_overwrite_that_needs_room_waits_for_it() {
         disk.set_capacity(None);
         drop(reserve);
         rig.idle();
-        assert_eq!((rig.log.persisted_index(), rig.writer.room()), (Index(5), Room::Ample));
+        assert_eq!(
+            (rig.log.persisted_index(), rig.writer.space()),
+            (Index(5), DiskSpace::Available)
+        );
         rig.append(2, 2, 500);
         rig.sync();
         let before = rig.contents();
@@ -79,8 +82,8 @@ fn an_overwrite_that_needs_room_waits_for_it() {
 /// After a failed fsync the kernel marks the lost pages clean, so a second fsync of the same file
 /// would succeed and acknowledge data that is not on disk.
 #[test]
-fn what_a_failed_sync_lost_goes_to_another_file() {
-    both(|io| {
+fn records_of_a_failed_fsync_are_rewritten_to_another_segment() {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(3, 1, 500);
         rig.sync();
@@ -99,8 +102,8 @@ fn what_a_failed_sync_lost_goes_to_another_file() {
 }
 
 #[test]
-fn what_went_to_another_file_is_read_from_there() {
-    both(|io| {
+fn rewritten_records_are_read_from_the_new_segment() {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(3, 1, 500);
         let (before, old) = (rig.contents(), rig.files(".wal"));
@@ -116,15 +119,15 @@ fn what_went_to_another_file_is_read_from_there() {
 }
 
 #[test]
-fn restarts_on_a_full_disk_take_hardly_any_room() {
+fn restarts_on_a_full_disk_use_little_space() {
     let disk = MemDisk::new();
     let options = Options { segment_bytes: 1 << 20, ..options(LogIo::Write) };
     let dir = Path::new("/data/wal");
     let mut rig = Rig::open(Arc::new(disk.clone()), dir, options).unwrap();
     rig.append(200, 1, 20_000);
     rig.sync();
-    leave(&disk, 0);
-    while rig.writer.room() != Room::None {
+    set_free_bytes(&disk, 0);
+    while rig.writer.space() != DiskSpace::Exhausted {
         rig.append(1, 1, 20_000);
         rig.sync();
     }
@@ -132,10 +135,10 @@ fn restarts_on_a_full_disk_take_hardly_any_room() {
     let last = rig.log.persisted_index().0 as usize;
     let left = |rig: &Rig| {
         let space = disk.space(dir).unwrap();
-        space.free_bytes + rig.writer.reserve().held_bytes()
+        space.free_bytes + rig.writer.reserve().reserved_bytes()
     };
     rig = rig.reopen();
-    let begun_with = left(&rig);
+    let initial = left(&rig);
     for term in 2..=21 {
         rig.log.save_hard_state(hard(term, 1, 0));
         rig.sync();
@@ -143,13 +146,13 @@ fn restarts_on_a_full_disk_take_hardly_any_room() {
         assert_eq!(rig.contents(), before[..last]);
         assert_eq!(rig.recovered.hard_state.term, Term(term));
     }
-    let taken = begun_with.saturating_sub(left(&rig));
+    let taken = initial.saturating_sub(left(&rig));
     assert!(taken <= 20 * 12 * 1024, "20 restarts took {taken} bytes");
 }
 
 #[test]
 fn a_snapshot_frees_a_disk_that_the_log_has_filled() {
-    both(|io| {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         disk.copy_on_write();
         rig.fill(&disk);
@@ -159,22 +162,22 @@ fn a_snapshot_frees_a_disk_that_the_log_has_filled() {
         rig.log.purge(last.next());
         rig.sync();
         rig.idle();
-        assert_eq!(rig.writer.room(), Room::Ample);
-        assert_eq!(rig.writer.reserve().held_bytes(), rig.writer.reserve().bytes());
+        assert_eq!(rig.writer.space(), DiskSpace::Available);
+        assert_eq!(rig.writer.reserve().reserved_bytes(), rig.writer.reserve().bytes());
     });
 }
 
 /// A leader sends a snapshot when it has already purged the entries that the follower needs.
 #[test]
 fn a_received_snapshot_frees_a_disk_that_the_log_has_filled() {
-    both(|io| {
+    for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.fill(&disk);
         let before = disk.used_bytes();
         rig.log.reset(rig.log.last_index().plus(100), Term(2));
         rig.sync();
         rig.idle();
-        assert_eq!(rig.writer.room(), Room::Ample);
+        assert_eq!(rig.writer.space(), DiskSpace::Available);
         assert!(disk.used_bytes() < before);
         rig.append(2, 2, 500);
         rig.sync();
@@ -185,7 +188,7 @@ fn a_received_snapshot_frees_a_disk_that_the_log_has_filled() {
 }
 
 /// The state of a randomized test: a WAL, its disk, and the votes it has saved.
-struct Life {
+struct Scenario {
     disk: MemDisk,
     rig: Rig,
     random: u64,
@@ -193,7 +196,7 @@ struct Life {
     votes: Vec<(Ordinal, HardState)>,
 }
 
-impl Life {
+impl Scenario {
     fn below(&mut self, limit: u64) -> u64 {
         self.random = format::mix(self.random);
         self.random % limit
@@ -201,7 +204,7 @@ impl Life {
 
     fn act(&mut self) {
         match self.below(14) {
-            0 => leave(&self.disk, self.random >> 8 & 0x7FFF),
+            0 => set_free_bytes(&self.disk, self.random >> 8 & 0x7FFF),
             1 => self.disk.set_capacity(None),
             2 => {
                 let nth = 1 + self.below(4);
@@ -243,7 +246,7 @@ impl Life {
         let mut random = self.random;
         self.disk.crash_with(false, |_, _| {
             random = format::mix(random);
-            [Fate::Lost, Fate::Kept][random as usize % 2]
+            [SectorFate::Lost, SectorFate::Kept][random as usize % 2]
         });
         let (disk, dir, options) = (self.disk.clone(), self.rig.dir.clone(), self.rig.options);
         let open = || Rig::open(Arc::new(disk.clone()), &dir, options);
@@ -269,19 +272,23 @@ impl Life {
 }
 
 #[test]
-fn nothing_that_was_reported_is_lost_on_disks_that_are_full_now_and_then() {
+fn durable_records_survive_an_intermittently_full_disk() {
     for seed in 0..test_size(80, 400) {
         let io = if seed % 2 == 0 { LogIo::Write } else { LogIo::Map };
         let (disk, rig) = Rig::memory(io);
         if seed % 4 < 2 {
             disk.copy_on_write();
         }
-        let mut life = Life { disk, rig, random: seed, term: 0, votes: Vec::new() };
-        (0..80).for_each(|_| life.act());
-        life.disk.set_capacity(None);
-        (0..3).for_each(|_| life.rig.idle());
-        let last = life.rig.log.last_index();
-        assert_eq!(life.rig.log.persisted_index(), last, "seed {seed}: blocked despite free space");
-        life.restart();
+        let mut scenario = Scenario { disk, rig, random: seed, term: 0, votes: Vec::new() };
+        (0..80).for_each(|_| scenario.act());
+        scenario.disk.set_capacity(None);
+        (0..3).for_each(|_| scenario.rig.idle());
+        let last = scenario.rig.log.last_index();
+        assert_eq!(
+            scenario.rig.log.persisted_index(),
+            last,
+            "seed {seed}: blocked despite free space"
+        );
+        scenario.restart();
     }
 }

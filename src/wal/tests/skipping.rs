@@ -18,13 +18,13 @@ fn reopen_above(rig: Rig, covered: u64) -> Rig {
     let Rig { disk, dir, options, log, writer, .. } = rig;
     drop((log, writer));
     let opening = open_above(disk.clone(), &dir, OWNER, options, Index(covered)).unwrap();
-    let Opening::Whole(opened) = opening else { panic!("the WAL is corrupt") };
-    let Opened { log, writer, recovered } = *opened;
+    let OpenOutcome::Intact(opened) = opening else { panic!("the WAL is corrupt") };
+    let OpenedLog { log, writer, recovered } = *opened;
     Rig { disk, dir, options, log, writer, recovered }
 }
 
 #[test]
-fn what_a_snapshot_covers_is_left_out_and_still_there() {
+fn segments_covered_by_a_snapshot_are_skipped_but_kept() {
     for covered in [1, 20, 45, 89, 90, 1000] {
         let (_, rig) = self::rig();
         let (before, files) = (rig.contents(), rig.files(".wal").len());
@@ -44,15 +44,15 @@ fn what_a_snapshot_covers_is_left_out_and_still_there() {
 }
 
 #[test]
-fn as_many_entries_are_kept_as_followers_may_lack() {
+fn entries_are_retained_for_lagging_followers() {
     let (_, rig) = self::rig();
-    let options = Options { entries_kept: 40, ..rig.options };
+    let options = Options { entries_retained: 40, ..rig.options };
     let rig = reopen_above(Rig { options, ..rig }, 90);
     assert!((1..=50).contains(&rig.recovered.base.0.0), "base {}", rig.recovered.base.0);
 }
 
 #[test]
-fn what_was_left_out_is_purged_like_the_rest() {
+fn skipped_segments_are_purged_normally() {
     let (_, rig) = self::rig();
     let mut rig = reopen_above(rig, 60);
     let (base, before) = (rig.recovered.base.0, rig.contents());
@@ -69,7 +69,7 @@ fn what_was_left_out_is_purged_like_the_rest() {
 }
 
 #[test]
-fn anything_wrong_makes_it_walk_everything() {
+fn corruption_forces_a_full_scan() {
     for (file, is_seen) in [(0, false), (3, true)] {
         for missing in [false, true] {
             let (disk, rig) = self::rig();
@@ -86,9 +86,9 @@ fn anything_wrong_makes_it_walk_everything() {
                 let disk = Arc::new(disk.fork());
                 open_above(disk, &dir, OWNER, options, Index(covered)).unwrap()
             };
-            let is_whole = matches!(open(45), Opening::Whole(_));
-            assert_eq!(is_whole, !is_seen && !missing, "file {file}, missing {missing}");
-            assert!(matches!(open(0), Opening::Damaged(_)));
+            let is_intact = matches!(open(45), OpenOutcome::Intact(_));
+            assert_eq!(is_intact, !is_seen && !missing, "file {file}, missing {missing}");
+            assert!(matches!(open(0), OpenOutcome::Corrupt(_)));
         }
     }
 }

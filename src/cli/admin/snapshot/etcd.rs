@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::cli::tools::{Failure, Format, Result, Target, counted, human_bytes, keys};
-use crate::disk::{ReadDisk, Steady};
+use crate::disk::{PacedWriter, ReadDisk};
 use crate::migration::{self, Found, Snapshot};
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::store::snapshot::{Description, Dir};
@@ -53,7 +53,7 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
     let users = Arc::clone(store.users());
     let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), users);
     let whole = target.whole()?;
-    let written = snapshot.write(Steady::new(whole.try_clone()?));
+    let written = snapshot.write(PacedWriter::new(whole.try_clone()?));
     written.map_err(|error| target.whole_failure(Failure::Output(error)))?;
     let text = format!(
         "{}: {} at revision {}, for `etcdutl snapshot restore`",
