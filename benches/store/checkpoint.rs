@@ -8,7 +8,7 @@ use hdrhistogram::Histogram;
 use quicraft::disk::OsDisk;
 use quicraft::raft::Term;
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
-use quicraft::store::{Adoption, Pace, Reader, Unread};
+use quicraft::store::{Adoption, Pace, Reader, UnusedArena};
 
 use super::load::{Loaded, key, resident_bytes, shuffled};
 
@@ -40,7 +40,7 @@ struct Writer {
 struct Shared {
     reader: Mutex<Reader>,
     /// Retired arenas. Freeing them is slow, so another thread does it.
-    unread: Mutex<Vec<Unread>>,
+    unread: Mutex<Vec<UnusedArena>>,
     done: AtomicBool,
 }
 
@@ -64,7 +64,7 @@ impl Writer {
             self.peak_bytes = self.peak_bytes.max(bytes);
             self.least_bytes = self.least_bytes.min(bytes);
             *self.shared.reader.lock().unwrap() = self.loaded.store.reader();
-            self.shared.unread.lock().unwrap().extend(self.loaded.store.take_unread());
+            self.shared.unread.lock().unwrap().extend(self.loaded.store.take_unused());
         }
     }
 
@@ -173,11 +173,11 @@ fn tell(bytes: u64, took: Duration, writer: &Writer, latencies: [&Histogram<u64>
 /// Puts a key, and splits any shard that has grown too large, as a node does.
 fn put(loaded: &mut Loaded, number: u64, value: &[u8]) {
     loaded.put(&key(number), value);
-    if loaded.store.has_unfit_parts() {
+    if loaded.store.needs_resharding() {
         let division =
             loaded.store.next_compaction(false, false, u64::MAX).expect("a shard is oversized");
         loaded.store.adopt(division.run(&Pace::default()).unwrap());
-        drop(loaded.store.take_unread());
+        drop(loaded.store.take_unused());
     }
 }
 
@@ -196,7 +196,7 @@ fn checkpoint(writer: &mut Writer) -> u64 {
 
 /// Runs one round of memory compactions, at most as many as there are shards.
 fn tidy(writer: &mut Writer, pace: &Pace) {
-    for _ in 0..writer.loaded.store.parts() {
+    for _ in 0..writer.loaded.store.shards() {
         let Some(compaction) = writer.loaded.store.next_compaction(false, false, u64::MAX) else {
             return;
         };
@@ -251,7 +251,7 @@ pub(crate) fn overwrites() {
             peak = peak.max(resident_bytes());
             loaded.compact();
             loaded.store.compact_now().unwrap();
-            drop(loaded.store.take_unread());
+            drop(loaded.store.take_unused());
             let checkpoint = loaded.store.checkpoint();
             let meta = meta(checkpoint.index());
             checkpoint.write(&dir, &meta, &Pace::default(), &mut || ()).unwrap();

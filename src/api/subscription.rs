@@ -6,12 +6,12 @@ use tokio::task::yield_now;
 
 use crate::proto::client::{Refusal, Watch};
 use crate::server::{Caller, Service, Watching};
-use crate::watch::{Bell, News};
+use crate::watch::{ChangeBatch, Notifier};
 
 /// A watch together with the notifier that wakes its task.
 pub(super) struct Subscription {
     pub(super) watching: Watching,
-    bell: Arc<Bell>,
+    bell: Arc<Notifier>,
     /// Whether the last read left changes unread.
     pub(super) has_more: bool,
 }
@@ -26,7 +26,7 @@ impl Subscription {
         caller: &Caller,
         watch: &Watch<'_>,
     ) -> Result<Subscription, Refusal> {
-        let bell = Arc::<Bell>::default();
+        let bell = Arc::<Notifier>::default();
         // Boxed, so that a long-lived watch does not retain the memory of this setup future.
         let watching = Box::pin(service.watch(caller, watch, Arc::clone(&bell), 0)).await?;
         Ok(Subscription { watching, bell, has_more: false })
@@ -39,7 +39,7 @@ impl Subscription {
     pub(super) fn read<T>(
         &mut self,
         service: &Service,
-        tell: impl FnOnce(&News<'_>) -> T,
+        tell: impl FnOnce(&ChangeBatch<'_>) -> T,
     ) -> Result<T, Refusal> {
         let ticket = service.read_changes()?;
         let news = self.watching.watcher.read(&ticket.reader, ticket.at);
@@ -53,7 +53,7 @@ impl Subscription {
         if self.has_more {
             yield_now().await;
         } else {
-            self.bell.rung().await;
+            self.bell.notified().await;
         }
     }
 }

@@ -70,9 +70,9 @@ impl<'f> Database<'f> {
         let first = meta(0)?;
         let second = meta(u64::from(first.page_bytes))?;
         let meta = if second.transaction > first.transaction { second } else { first };
-        let is_whole =
+        let is_complete =
             meta.pages.checked_mul(meta.page_bytes.into()).is_some_and(|all| all <= bytes);
-        if !is_whole || second.page_bytes != first.page_bytes {
+        if !is_complete || second.page_bytes != first.page_bytes {
             return Err(Error::at(bytes, "the file has the wrong length"));
         }
         Ok(Database { read: Box::new(read), meta })
@@ -162,9 +162,9 @@ where
     }
 
     fn page(&mut self, page: &Page<'_>, depth: usize) -> Result<(), E> {
-        let mut room = page.bytes.len();
-        for place in 0..usize::from(page.header.count) {
-            let entry = HEADER_BYTES + place * ENTRY_BYTES;
+        let mut bytes_left = page.bytes.len();
+        for index in 0..usize::from(page.header.count) {
+            let entry = HEADER_BYTES + index * ENTRY_BYTES;
             let from = page.offset + entry as u64;
             if page.header.kind == BRANCH {
                 self.tree(number(page.bytes, entry + 8, 8), from, depth + 1)?;
@@ -172,8 +172,8 @@ where
             }
             let (row, is_bucket) = page.row(entry)?;
             // Reject overlapping rows, so that a small file cannot expand into much more data.
-            let rest = room.checked_sub(row.key.len() + row.value.len());
-            room = rest.ok_or_else(|| Error::at(from, "rows overlap"))?;
+            let rest = bytes_left.checked_sub(row.key.len() + row.value.len());
+            bytes_left = rest.ok_or_else(|| Error::at(from, "rows overlap"))?;
             if self.last_key.as_ref().is_some_and(|last| &last[..] >= row.key) {
                 return Err(Error::at(from, "the keys are not in order").into());
             }
@@ -208,11 +208,11 @@ impl<'a> Page<'a> {
         let [flags, distance, key, value] =
             [0, 4, 8, 12].map(|at| number(self.bytes, entry + at, 4));
         // Each field has 32 bits, so the sums cannot overflow.
-        let begin = entry as u64 + distance;
-        if begin + key + value > self.bytes.len() as u64 {
+        let start = entry as u64 + distance;
+        if start + key + value > self.bytes.len() as u64 {
             return Err(Error::at(offset, "a row extends past the end of its page"));
         }
-        let rows = &self.bytes[begin as usize..(begin + key + value) as usize];
+        let rows = &self.bytes[start as usize..(start + key + value) as usize];
         let (key, value) = rows.split_at(key as usize);
         Ok((Row { offset, key, value }, flags & u64::from(BUCKET) != 0))
     }

@@ -78,8 +78,8 @@ impl Meta {
 }
 
 /// Whether a file that starts with `prefix` has the bbolt magic number. Needs the first 20 bytes.
-pub fn is_database(begin: &[u8]) -> bool {
-    begin.get(HEADER_BYTES..HEADER_BYTES + 4) == Some(&MAGIC.to_le_bytes()[..])
+pub fn is_database(prefix: &[u8]) -> bool {
+    prefix.get(HEADER_BYTES..HEADER_BYTES + 4) == Some(&MAGIC.to_le_bytes()[..])
 }
 
 /// 64-bit FNV-1a.

@@ -13,7 +13,7 @@ type Buckets = BTreeMap<Vec<u8>, Rows>;
 
 fn file(buckets: &Buckets) -> Vec<u8> {
     let write = |out: &mut dyn io::Write, layout| {
-        let mut writer = Writer::begin(out, layout).unwrap();
+        let mut writer = Writer::new(out, layout).unwrap();
         for (name, rows) in buckets {
             writer.bucket(name).unwrap();
             rows.iter().for_each(|(key, value)| writer.put(key, value).unwrap());
@@ -63,9 +63,9 @@ fn every_branch_has_two_children_at_least() {
         let rows = (0..count).map(|number| (vec![number; 1000], vec![0; 3000])).collect();
         let bytes = file(&Buckets::from([(b"a".to_vec(), rows)]));
         let headers = bytes.chunks(PAGE_BYTES).map(Header::decode).enumerate();
-        let pages = headers.filter(|(place, header)| header.id == *place as u64);
-        for (place, header) in pages.filter(|(_, header)| header.kind == BRANCH) {
-            assert!(header.count >= 2, "{count} rows: page {place} has {}", header.count);
+        let pages = headers.filter(|(index, header)| header.id == *index as u64);
+        for (index, header) in pages.filter(|(_, header)| header.kind == BRANCH) {
+            assert!(header.count >= 2, "{count} rows: page {index} has {}", header.count);
         }
     }
 }
@@ -107,8 +107,8 @@ proptest! {
         let mut bytes = file(&Buckets::from([(b"a".to_vec(), all)]));
         let heads = heads.into_iter().map(|(page, at, byte)| (page * PAGE_BYTES + at, byte));
         for (at, byte) in changes.into_iter().chain(heads) {
-            if let Some(place) = bytes.get_mut(at) {
-                *place = byte;
+            if let Some(target) = bytes.get_mut(at) {
+                *target = byte;
             }
         }
         if let Ok(rows) = rows(&bytes, b"a") {
@@ -122,28 +122,28 @@ proptest! {
 fn refused(change: impl FnOnce(&mut Vec<u8>, usize)) -> String {
     let mut bytes = file(&Buckets::from([(b"a".to_vec(), many())]));
     let pages = bytes.chunks(PAGE_BYTES).enumerate();
-    let branches = pages.filter(|(place, page)| {
+    let branches = pages.filter(|(index, page)| {
         let header = Header::decode(page);
-        header.id == *place as u64 && header.kind == BRANCH
+        header.id == *index as u64 && header.kind == BRANCH
     });
-    let root = branches.map(|(place, _)| place * PAGE_BYTES).next_back().unwrap();
+    let root = branches.map(|(index, _)| index * PAGE_BYTES).next_back().unwrap();
     change(&mut bytes, root);
     rows(&bytes, b"a").unwrap_err().to_string()
 }
 
 #[test]
-fn damage_is_named_with_its_place() {
+fn corruption_is_reported_with_its_offset() {
     let set = |bytes: &mut Vec<u8>, at: usize, new: &[u8]| {
         bytes[at..at + new.len()].copy_from_slice(new);
     };
     let entry = HEADER_BYTES;
-    let circle = refused(|bytes, root| {
+    let cycle = refused(|bytes, root| {
         let own = (root / PAGE_BYTES) as u64;
         set(bytes, root + entry + 8, &own.to_le_bytes());
     });
-    assert!(circle.contains("the pages form a cycle"), "{circle}");
-    let behind = refused(|bytes, root| set(bytes, root + entry + 8, &[0xff; 8]));
-    assert!(behind.contains("a page is past the end of the file"), "{behind}");
+    assert!(cycle.contains("the pages form a cycle"), "{cycle}");
+    let past_end = refused(|bytes, root| set(bytes, root + entry + 8, &[0xff; 8]));
+    assert!(past_end.contains("a page is past the end of the file"), "{past_end}");
     let long = refused(|bytes, root| set(bytes, root + 12, &[0xff; 4]));
     assert!(long.contains("a page is too long"), "{long}");
     let twice = refused(|bytes, root| {
@@ -161,8 +161,8 @@ fn damage_is_named_with_its_place() {
     let shared = refused(|bytes, _| {
         let page = 3 * PAGE_BYTES;
         let count = Header::decode(&bytes[page..]).count as usize;
-        for place in 0..count {
-            let at = page + entry + place * ENTRY_BYTES;
+        for index in 0..count {
+            let at = page + entry + index * ENTRY_BYTES;
             let distance = number(bytes, at + 4, 4) as u32;
             let value = (page + PAGE_BYTES - at) as u32 - distance - 4;
             set(bytes, at + 12, &value.to_le_bytes());

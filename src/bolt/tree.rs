@@ -17,12 +17,12 @@ pub(super) struct Pages<W> {
 
 /// A bucket's B+tree under construction: the open page of each level, leaf first.
 pub(super) struct Tree {
-    levels: Vec<Open>,
+    levels: Vec<OpenPage>,
 }
 
 /// A page that is still being filled.
 #[derive(Default)]
-struct Open {
+struct OpenPage {
     entries: Vec<Entry>,
     /// Keys and values, each value after its key.
     rows: Vec<u8>,
@@ -61,7 +61,7 @@ impl<W: Write> Pages<W> {
 impl Tree {
     /// The tree of an empty bucket.
     pub(super) fn new() -> Tree {
-        Tree { levels: vec![Open::default()] }
+        Tree { levels: vec![OpenPage::default()] }
     }
 
     /// Appends a row. `flags` says whether its value is a bucket.
@@ -88,7 +88,7 @@ impl Tree {
         pages: &mut Pages<W>,
     ) -> io::Result<()> {
         if level == self.levels.len() {
-            self.levels.push(Open::default());
+            self.levels.push(OpenPage::default());
         }
         let open = &mut self.levels[level];
         let bytes = |part: &[u8]| u32::try_from(part.len()).expect("rows are shorter than 4 GiB");
@@ -96,9 +96,9 @@ impl Tree {
         open.rows.extend_from_slice(key);
         open.rows.extend_from_slice(value);
         let count = open.entries.len();
-        let kept = if level == 0 { 1 } else { CHILDREN_MIN };
-        if open.bytes() > PAGE_BYTES && count >= 2 * kept {
-            self.write(level, count - kept, pages)?;
+        let retained = if level == 0 { 1 } else { CHILDREN_MIN };
+        if open.bytes() > PAGE_BYTES && count >= 2 * retained {
+            self.write(level, count - retained, pages)?;
         }
         Ok(())
     }
@@ -111,12 +111,12 @@ impl Tree {
         pages: &mut Pages<W>,
     ) -> io::Result<()> {
         let open = &mut self.levels[level];
-        let rest = Open {
+        let rest = OpenPage {
             entries: open.entries.split_off(count),
             rows: open.rows.split_off(open.entries.iter().map(Entry::row_bytes).sum()),
         };
         let full = std::mem::replace(open, rest);
-        let page = pages.add([&full.head(level, pages.next), &full.rows])?;
+        let page = pages.add([&full.encode_entries(level, pages.next), &full.rows])?;
         let first = full.entries.first().map_or(0, |entry| entry.key_bytes as usize);
         self.add(level + 1, page, [&full.rows[..first], &[]], pages)
     }
@@ -136,7 +136,7 @@ impl Tree {
     }
 }
 
-impl Open {
+impl OpenPage {
     /// The encoded size of the page, without padding.
     fn bytes(&self) -> usize {
         HEADER_BYTES + ENTRY_BYTES * self.entries.len() + self.rows.len()
@@ -144,12 +144,12 @@ impl Open {
 
     fn last_key(&self) -> Option<&[u8]> {
         let last = self.entries.last()?;
-        let begin = self.rows.len() - last.row_bytes();
-        Some(&self.rows[begin..begin + last.key_bytes as usize])
+        let start = self.rows.len() - last.row_bytes();
+        Some(&self.rows[start..start + last.key_bytes as usize])
     }
 
     /// Encodes the page's header and entries, with page ID `id`.
-    fn head(&self, level: usize, id: u64) -> Vec<u8> {
+    fn encode_entries(&self, level: usize, id: u64) -> Vec<u8> {
         let kind = if level == 0 { LEAF } else { BRANCH };
         let count = u16::try_from(self.entries.len()).expect("a page has fewer than 2^16 entries");
         let overflow = u32::try_from(self.bytes().div_ceil(PAGE_BYTES) - 1);

@@ -38,7 +38,7 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// Errors of `out`.
-    pub fn begin(out: W, layout: Layout) -> io::Result<Writer<W>> {
+    pub fn new(out: W, layout: Layout) -> io::Result<Writer<W>> {
         let mut pages = Pages::new(out);
         let Layout { root, pages: count } = layout;
         for (id, transaction) in [(0, 1), (1, 0)] {

@@ -29,7 +29,7 @@ impl History {
                 visit(revision, key, self.reader.get(key, self.oldest))?;
             }
             match next.last() {
-                Some(&place) => last = Some(place),
+                Some(&position) => last = Some(position),
                 None => break,
             }
         }
@@ -47,9 +47,9 @@ impl History {
     ) -> Vec<(Revision, &'s [u8])> {
         let mut next = BinaryHeap::new();
         for row in self.reader.scan(Range::ALL, self.oldest) {
-            let place = (row.revision, row.key);
-            if row.revision < self.oldest && last.is_none_or(|last| place > last) {
-                next.push(place);
+            let position = (row.revision, row.key);
+            if row.revision < self.oldest && last.is_none_or(|last| position > last) {
+                next.push(position);
                 if next.len() > max {
                     next.pop();
                 }

@@ -5,7 +5,7 @@ use std::io;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::raft::Index;
-use crate::store::{self, Misfit};
+use crate::store::{self, ImportError};
 use crate::{bolt, disk, text, wal};
 
 /// Why an etcd snapshot, or data from an older Quicraft version, cannot be imported.
@@ -16,13 +16,13 @@ pub enum Error {
         "the trailing checksum is missing or wrong: take a new snapshot with `etcdctl snapshot \
          save`. If this is the file `member/snap/db` of a stopped etcd, add --skip-hash-check"
     )]
-    Unchecked,
+    BadChecksum,
     /// The bbolt database is corrupt.
     #[error(transparent)]
     Database(#[from] bolt::Error),
     /// The file is intact, but the store rejects a key or lease in it.
-    #[error("cannot import {subject} at offset {offset}: {misfit}")]
-    Misfit { subject: String, offset: u64, misfit: Misfit },
+    #[error("cannot import {subject} at offset {offset}: {cause}")]
+    Rejected { subject: String, offset: u64, cause: ImportError },
     /// The file cannot be read.
     #[error(transparent)]
     Disk(#[from] disk::Error),
@@ -31,7 +31,7 @@ pub enum Error {
     Log(#[from] wal::Error),
     /// A log entry of an older version cannot be decoded.
     #[error("log entry {index} is not a valid command")]
-    Unknown { index: Index },
+    InvalidEntry { index: Index },
     /// The start of the log was purged, and no valid snapshot covers it.
     #[error(
         "the WAL starts after entry {log}, but the newest valid snapshot ends at {snapshot}: use \
@@ -45,14 +45,18 @@ pub enum Error {
 
 impl Error {
     /// The error for a key that the store rejects.
-    pub(super) fn key(row: bolt::Row<'_>, key: &[u8], at: Revision, misfit: Misfit) -> Error {
+    pub(super) fn key(row: bolt::Row<'_>, key: &[u8], at: Revision, cause: ImportError) -> Error {
         let key = text::part(&String::from_utf8_lossy(key));
-        Error::Misfit { subject: format!("key {key} of revision {at}"), offset: row.offset, misfit }
+        Error::Rejected {
+            subject: format!("key {key} of revision {at}"),
+            offset: row.offset,
+            cause,
+        }
     }
 
     /// The error for a lease that the store rejects.
-    pub(super) fn lease(row: bolt::Row<'_>, id: LeaseId, misfit: Misfit) -> Error {
-        Error::Misfit { subject: format!("lease {id}"), offset: row.offset, misfit }
+    pub(super) fn lease(row: bolt::Row<'_>, id: LeaseId, cause: ImportError) -> Error {
+        Error::Rejected { subject: format!("lease {id}"), offset: row.offset, cause }
     }
 
     /// The error for a malformed row.

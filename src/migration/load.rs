@@ -7,7 +7,9 @@ use aws_lc_rs::digest::{Context, Digest, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 
 use super::error::Error;
-use super::records::{ALARMS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, Place, ROLES, USERS};
+use super::records::{
+    ALARMS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, ROLES, RevisionKey, USERS,
+};
 use crate::bolt::{Database, Row, is_database};
 use crate::disk::{Disk, File};
 use crate::proto::command::Revision;
@@ -18,7 +20,7 @@ use crate::store::{self, Import, Options, Pace, Store};
 
 /// A summary of the content of an etcd snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ImportSummary {
     /// The file size.
     pub bytes: u64,
     pub leases: u64,
@@ -31,8 +33,8 @@ pub struct Found {
 }
 
 /// Whether a file that starts with `prefix` may be an etcd snapshot. Needs the first 20 bytes.
-pub fn is_snapshot(begin: &[u8]) -> bool {
-    is_database(begin)
+pub fn is_snapshot(prefix: &[u8]) -> bool {
+    is_database(prefix)
 }
 
 /// Writes an imported store as a Quicraft snapshot in `to`, for a restore. The output is identical
@@ -53,22 +55,26 @@ pub fn write(mut store: Store, cluster: [u8; 16], to: &Dir) -> Result<SnapshotIn
 ///
 /// # Errors
 /// [`Error`] if the file is unreadable, corrupt or not an etcd snapshot.
-pub fn load(disk: &dyn Disk, path: &Path, skip_hash_check: bool) -> Result<(Store, Found), Error> {
+pub fn load(
+    disk: &dyn Disk,
+    path: &Path,
+    skip_hash_check: bool,
+) -> Result<(Store, ImportSummary), Error> {
     let file = disk.open(path)?;
     let bytes = file.bytes()?;
     // A bbolt database is a multiple of the page size, so any remainder is the digest.
     let has_digest = bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
     let digest_bytes = if has_digest || !skip_hash_check { SHA256_OUTPUT_LEN as u64 } else { 0 };
     let content = bytes.saturating_sub(digest_bytes);
-    let (digest, is_right) = digest(&*file, content)?;
-    if !is_right && !skip_hash_check {
-        return Err(Error::Unchecked);
+    let (digest, is_valid) = digest(&*file, content)?;
+    if !is_valid && !skip_hash_check {
+        return Err(Error::BadChecksum);
     }
     let database = Database::open(content, |offset, buffer: &mut [u8]| {
         file.read_at(offset, buffer).map_err(io::Error::other)
     })?;
-    let mut import = Import::begin(options(bytes, &digest))?;
-    let found = Found {
+    let mut import = Import::new(options(bytes, &digest))?;
+    let found = ImportSummary {
         bytes,
         leases: leases(&database, &mut import)?,
         users: count(&database, USERS)?,
@@ -114,7 +120,7 @@ fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
         let left_ms = (left_s > 0).then(|| left_s.saturating_mul(1000));
         count += 1;
         let id = LeaseId(lease.id.cast_unsigned());
-        import.lease(id, ttl_s, left_ms).map_err(|misfit| Error::lease(row, id, misfit))
+        import.lease(id, ttl_s, left_ms).map_err(|cause| Error::lease(row, id, cause))
     })?;
     Ok(count)
 }
@@ -124,9 +130,11 @@ fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
     let mut oldest = Revision::default();
     database.rows(META.as_bytes(), |row| {
         if OLDEST.iter().any(|key| row.key == key.as_bytes()) {
-            let place = Place::decode(row.value).filter(|place| place.revision.0 < INDEX_MAX);
-            let place = place.ok_or_else(|| Error::corrupt(row, "invalid compaction revision"))?;
-            oldest = oldest.max(place.revision);
+            let position =
+                RevisionKey::decode(row.value).filter(|position| position.revision.0 < INDEX_MAX);
+            let position =
+                position.ok_or_else(|| Error::corrupt(row, "invalid compaction revision"))?;
+            oldest = oldest.max(position.revision);
         }
         Ok::<_, Error>(())
     })?;
@@ -135,18 +143,16 @@ fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
 
 fn keys(database: &Database<'_>, import: &mut Import) -> Result<(), Error> {
     database.rows(KEYS.as_bytes(), |row| {
-        let place = Place::decode(row.key);
-        let place = place.ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
+        let position = RevisionKey::decode(row.key);
+        let position = position.ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
         let record = KeyValue::decode(row.value);
         let record = record.map_err(|_| Error::corrupt(row, "a value cannot be decoded"))?;
-        let revision = place.revision;
-        if row.value.is_empty() && !place.is_removal {
+        let revision = position.revision;
+        if row.value.is_empty() && !position.is_tombstone {
             // `etcdutl snapshot restore --bump-revision` writes an empty row to skip revisions.
-            return import
-                .skip_to(revision)
-                .map_err(|misfit| Error::key(row, b"", revision, misfit));
+            return import.skip_to(revision).map_err(|cause| Error::key(row, b"", revision, cause));
         }
-        let added = match place.is_removal {
+        let added = match position.is_tombstone {
             true => import.delete(&record.key, revision),
             false => import.put(&store::Row {
                 key: &record.key,
@@ -157,7 +163,7 @@ fn keys(database: &Database<'_>, import: &mut Import) -> Result<(), Error> {
                 lease: record.lease.cast_unsigned(),
             }),
         };
-        added.map_err(|misfit| Error::key(row, &record.key, revision, misfit))
+        added.map_err(|cause| Error::key(row, &record.key, revision, cause))
     })
 }
 

@@ -38,6 +38,6 @@ mod save;
 mod tests;
 
 pub use error::Error;
-pub use load::{Found, is_snapshot, load, write};
+pub use load::{ImportSummary, is_snapshot, load, write};
 pub use older::{load_backup, load_directory};
 pub use save::Snapshot;

@@ -15,15 +15,15 @@ use crate::proto::command::{Command, Principal, Revision};
 use crate::proto::{Malformed, decode};
 use crate::raft::{DataId, EntryKind, Index};
 use crate::store::snapshot::Dir;
-use crate::store::{self, Older, Options, Store};
+use crate::store::{self, LegacySnapshot, Options, Store};
 use crate::wal;
 
 /// Reads a backup from an older version. `None` if the file is not such a backup.
 ///
 /// # Errors
 /// [`Error`] if the backup is corrupt.
-pub fn load_backup(dir: &Dir, path: &Path) -> Result<Option<Older>, Error> {
-    Ok(Older::load(dir, path)?)
+pub fn load_backup(dir: &Dir, path: &Path) -> Result<Option<LegacySnapshot>, Error> {
+    Ok(LegacySnapshot::load(dir, path)?)
 }
 
 /// Reads the data directory of a stopped node of an older version. `None` if it already uses the
@@ -31,14 +31,14 @@ pub fn load_backup(dir: &Dir, path: &Path) -> Result<Option<Older>, Error> {
 ///
 /// # Errors
 /// [`Error`] if the directory is corrupt, has no WAL, or is in use by a running node.
-pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>, Error> {
+pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<LegacySnapshot>, Error> {
     let log = data.join("wal");
     let identity = wal::identity(&**disk, &log)?;
     let snapshot = newest(&Dir::new(Arc::clone(disk), data.join("snapshots")))?;
     // Data directory IDs were introduced together with entry owners.
     let has_owners = identity.data != DataId(0);
     let (covered, mut store) = match snapshot {
-        Some(Older { store, term, .. }) => (Some((store.applied_index(), term)), store),
+        Some(LegacySnapshot { store, term, .. }) => (Some((store.applied_index(), term)), store),
         None if has_owners => return Ok(None),
         None => {
             // Derive the seed from the cluster ID, so that all nodes build the same store.
@@ -47,9 +47,9 @@ pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>
             (None, Store::new(Options::new(u64::MAX, hash_seed))?)
         }
     };
-    let begun = store.applied_index();
+    let start = store.applied_index();
     let report = wal::read(disk, &log, covered, |report, meta, body| {
-        if report.base.0 > begun {
+        if report.base.0 > start {
             return Ok(());
         }
         // In older versions, the revision of a write was the index of its log entry.
@@ -57,33 +57,37 @@ pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Older>
         match meta.kind {
             EntryKind::Command => {
                 let (owner, command) = entry(body, meta.index, has_owners)
-                    .map_err(|_| Error::Unknown { index: meta.index })?;
+                    .map_err(|_| Error::InvalidEntry { index: meta.index })?;
                 store.apply(meta.index, owner, &command);
             }
             EntryKind::Noop | EntryKind::Membership => store.advance(meta.index),
         }
         Ok::<_, Error>(())
     })?;
-    if report.base.0 > begun {
-        return Err(Error::Gap { snapshot: begun, log: report.base.0 });
+    if report.base.0 > start {
+        return Err(Error::Gap { snapshot: start, log: report.base.0 });
     }
     match report.corruptions.into_iter().next() {
         Some(damage) => Err(wal::Error::Corrupt(damage).into()),
         None => {
             store.skip_revisions(Revision(store.applied_index().0));
-            Ok(Some(Older { cluster: identity.cluster, store, term: report.hard_state.term }))
+            Ok(Some(LegacySnapshot {
+                cluster: identity.cluster,
+                store,
+                term: report.hard_state.term,
+            }))
         }
     }
 }
 
 /// The newest valid snapshot, if it is from an older version.
-fn newest(snapshots: &Dir) -> Result<Option<Older>, Error> {
+fn newest(snapshots: &Dir) -> Result<Option<LegacySnapshot>, Error> {
     let all = match snapshots.list() {
         Err(store::Error::Disk(error)) if error.is_not_found() => Vec::new(),
         listed => listed?,
     };
     for (_, path) in all {
-        match Older::load(snapshots, &path) {
+        match LegacySnapshot::load(snapshots, &path) {
             Err(error) if error.is_lost() => {}
             loaded => return Ok(loaded?),
         }

@@ -56,12 +56,12 @@ pub(super) struct Role {
     #[prost(string, tag = "1")]
     pub(super) name: String,
     #[prost(message, repeated, tag = "2")]
-    pub(super) rights: Vec<Right>,
+    pub(super) permissions: Vec<RolePermission>,
 }
 
 /// A permission granted to an etcd role.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Right {
+pub(super) struct RolePermission {
     /// 0 for read, 1 for write, 2 for both.
     #[prost(int32, tag = "1")]
     pub(super) kind: i32,
@@ -74,30 +74,30 @@ pub(super) struct Right {
 
 /// The key of a change in etcd's `key` bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RevisionKey {
     pub(super) revision: Revision,
     /// The sub-revision: the index of the change within its revision.
     pub(super) sub: u64,
-    pub(super) is_removal: bool,
+    pub(super) is_tombstone: bool,
 }
 
-impl Place {
+impl RevisionKey {
     /// Encodes the key as described in the table in [`super`].
     pub(super) fn encode(self) -> Vec<u8> {
         let mut bytes = self.revision.0.to_be_bytes().to_vec();
         bytes.push(b'_');
         bytes.extend(self.sub.to_be_bytes());
-        bytes.extend(self.is_removal.then_some(b't'));
+        bytes.extend(self.is_tombstone.then_some(b't'));
         bytes
     }
 
     /// Decodes a revision key. `None` if it is malformed.
-    pub(super) fn decode(bytes: &[u8]) -> Option<Place> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<RevisionKey> {
         let (revision, rest) = bytes.split_first_chunk()?;
         let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
-        let is_removal = rest == b"t";
+        let is_tombstone = rest == b"t";
         let (revision, sub) = (Revision(u64::from_be_bytes(*revision)), u64::from_be_bytes(*sub));
-        (is_removal || rest.is_empty()).then_some(Place { revision, sub, is_removal })
+        (is_tombstone || rest.is_empty()).then_some(RevisionKey { revision, sub, is_tombstone })
     }
 }
 

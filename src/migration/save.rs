@@ -9,8 +9,8 @@ use prost::Message;
 
 use super::changes::History;
 use super::records::{
-    AUTH, BUCKETS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, Place, ROLES, Right, Role, USERS,
-    User, UserOptions,
+    AUTH, BUCKETS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, ROLES, RevisionKey, Role,
+    RolePermission, USERS, User, UserOptions,
 };
 use crate::bolt::{Layout, Writer};
 use crate::proto::command::Revision;
@@ -70,7 +70,7 @@ impl Snapshot {
     /// # Errors
     /// Errors of `out`.
     pub fn write(&self, mut out: impl Write) -> io::Result<()> {
-        self.pieces(|piece| out.write_all(&piece))?;
+        self.chunks(|chunk| out.write_all(&chunk))?;
         out.flush()
     }
 
@@ -79,16 +79,16 @@ impl Snapshot {
     ///
     /// # Errors
     /// The first error from `each`, which aborts the export.
-    pub fn pieces(&self, each: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<()> {
-        let mut pieces = Pieces { each, piece: Vec::new(), hash: Context::new(&SHA256) };
-        self.database(&mut pieces)?;
-        pieces.send()?;
-        let Pieces { mut each, hash, .. } = pieces;
+    pub fn chunks(&self, each: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<()> {
+        let mut chunks = ChunkWriter { each, chunk: Vec::new(), hash: Context::new(&SHA256) };
+        self.database(&mut chunks)?;
+        chunks.send()?;
+        let ChunkWriter { mut each, hash, .. } = chunks;
         each(hash.finish().as_ref().to_vec())
     }
 
     fn database(&self, out: impl Write) -> io::Result<Layout> {
-        let mut file = Writer::begin(out, self.layout)?;
+        let mut file = Writer::new(out, self.layout)?;
         for bucket in BUCKETS {
             file.bucket(bucket.as_bytes())?;
             match bucket {
@@ -110,8 +110,9 @@ impl Snapshot {
     }
 
     fn roles<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        named(&self.users.roles).try_for_each(|(name, rights)| {
-            let role = Role { name: name.clone(), rights: rights.iter().map(right).collect() };
+        named(&self.users.roles).try_for_each(|(name, permissions)| {
+            let role =
+                Role { name: name.clone(), permissions: permissions.iter().map(to_etcd).collect() };
             file.put(name.as_bytes(), &role.encode_to_vec())
         })
     }
@@ -141,8 +142,8 @@ impl Snapshot {
                 record.value = now.value.to_vec();
                 record.lease = now.lease.cast_signed();
             }
-            let place = Place { revision, sub, is_removal: now.is_none() };
-            file.put(&place.encode(), &record.encode_to_vec())
+            let position = RevisionKey { revision, sub, is_tombstone: now.is_none() };
+            file.put(&position.encode(), &record.encode_to_vec())
         })
     }
 
@@ -163,7 +164,7 @@ impl Snapshot {
         if revision == Revision::default() {
             return Ok(());
         }
-        let oldest = Place { revision, sub: 0, is_removal: false }.encode();
+        let oldest = RevisionKey { revision, sub: 0, is_tombstone: false }.encode();
         OLDEST.iter().try_for_each(|key| file.put(key.as_bytes(), &oldest))
     }
 }
@@ -173,7 +174,7 @@ fn named<T>(all: &BTreeMap<String, T>) -> impl Iterator<Item = (&String, &T)> {
     all.iter().filter(|(name, _)| (1..=NAME_BYTES_MAX).contains(&name.len()))
 }
 
-fn right(permission: &Permission) -> Right {
+fn to_etcd(permission: &Permission) -> RolePermission {
     let KeyRange { from, to } = permission.keys.range();
     let kind = match (permission.reads, permission.writes) {
         (true, false) => 0,
@@ -187,32 +188,32 @@ fn right(permission: &Permission) -> Right {
         End::Open => vec![0],
         End::Before(end) => end.to_vec(),
     };
-    Right { kind, key, range_end }
+    RolePermission { kind, key, range_end }
 }
 
 /// A writer that hashes its input and passes it to a callback in fixed-size chunks.
-struct Pieces<F> {
+struct ChunkWriter<F> {
     each: F,
     /// The chunk being filled.
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     hash: Context,
 }
 
-impl<F: FnMut(Vec<u8>) -> io::Result<()>> Pieces<F> {
+impl<F: FnMut(Vec<u8>) -> io::Result<()>> ChunkWriter<F> {
     /// Hashes and sends the buffered bytes, if there are any.
     fn send(&mut self) -> io::Result<()> {
-        let next = Vec::with_capacity(PIECE_BYTES);
-        let piece = std::mem::replace(&mut self.piece, next);
-        self.hash.update(&piece);
-        if piece.is_empty() { Ok(()) } else { (self.each)(piece) }
+        let next = Vec::with_capacity(CHUNK_BYTES);
+        let chunk = std::mem::replace(&mut self.chunk, next);
+        self.hash.update(&chunk);
+        if chunk.is_empty() { Ok(()) } else { (self.each)(chunk) }
     }
 }
 
-impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for Pieces<F> {
+impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for ChunkWriter<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(PIECE_BYTES - self.piece.len());
-        self.piece.extend_from_slice(&bytes[..taken]);
-        if self.piece.len() == PIECE_BYTES {
+        let taken = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..taken]);
+        if self.chunk.len() == CHUNK_BYTES {
             self.send()?;
         }
         Ok(taken)
@@ -226,4 +227,4 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for Pieces<F> {
 /// The maximum length of a bbolt key.
 const NAME_BYTES_MAX: usize = 32_768;
 /// The chunk size in which etcd streams snapshots.
-const PIECE_BYTES: usize = 32 << 10;
+const CHUNK_BYTES: usize = 32 << 10;

@@ -10,8 +10,8 @@ use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message;
 
 use super::changes::History;
-use super::records::{KEYS, KeyValue, Place};
-use super::{Error, Found, Snapshot, load, write};
+use super::records::{KEYS, KeyValue, RevisionKey};
+use super::{Error, ImportSummary, Snapshot, load, write};
 use crate::bolt::{Layout, Writer};
 use crate::disk::{Disk, MemDisk, OsDisk};
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision};
@@ -58,11 +58,11 @@ fn saved(store: &Store) -> Vec<u8> {
     bytes
 }
 
-fn loaded(bytes: &[u8]) -> Result<(Store, Found), Error> {
+fn loaded(bytes: &[u8]) -> Result<(Store, ImportSummary), Error> {
     loaded_with(bytes, false)
 }
 
-fn loaded_with(bytes: &[u8], skip_hash_check: bool) -> Result<(Store, Found), Error> {
+fn loaded_with(bytes: &[u8], skip_hash_check: bool) -> Result<(Store, ImportSummary), Error> {
     let (disk, path) = (MemDisk::new(), Path::new("/etcd.db"));
     disk.create(path).unwrap().write_at(0, bytes).unwrap();
     load(&disk, path, skip_hash_check)
@@ -102,7 +102,7 @@ fn assert_same(back: &Store, store: &Store) {
 }
 
 #[test]
-fn the_store_may_go_on_while_its_state_is_written() {
+fn the_store_accepts_writes_during_an_export() {
     let mut store = Store::new(OPTIONS).unwrap();
     (0..100_u8).for_each(|number| put(&mut store, &[number], b"old", NewLease::None));
     let expected = saved(&store);
@@ -116,22 +116,22 @@ fn the_store_may_go_on_while_its_state_is_written() {
 }
 
 #[test]
-fn a_file_comes_in_the_pieces_of_etcd_until_one_is_refused() {
+fn an_export_streams_etcd_sized_chunks_until_an_error() {
     let mut store = Store::new(OPTIONS).unwrap();
     (0..100_u8).for_each(|number| put(&mut store, &[number], &[1; 3000], NewLease::None));
     let snapshot = Snapshot::new(store.reader(), store.revision(), Vec::new(), Arc::default());
-    let mut pieces = Vec::new();
-    let take = |piece| {
-        pieces.push(piece);
+    let mut chunks = Vec::new();
+    let take = |chunk| {
+        chunks.push(chunk);
         Ok(())
     };
-    snapshot.pieces(take).unwrap();
-    assert!(pieces.concat() == saved(&store));
-    let (checksum, others) = pieces.split_last().unwrap();
+    snapshot.chunks(take).unwrap();
+    assert!(chunks.concat() == saved(&store));
+    let (checksum, others) = chunks.split_last().unwrap();
     assert!(checksum.len() == 32 && others.len() > 9);
-    assert!(others.iter().rev().skip(1).all(|piece| piece.len() == 32 << 10));
+    assert!(others.iter().rev().skip(1).all(|chunk| chunk.len() == 32 << 10));
     let mut count = 0;
-    let closed = snapshot.pieces(|_| {
+    let closed = snapshot.chunks(|_| {
         count += 1;
         if count < 4 { Ok(()) } else { Err(ErrorKind::BrokenPipe.into()) }
     });
@@ -139,7 +139,7 @@ fn a_file_comes_in_the_pieces_of_etcd_until_one_is_refused() {
 }
 
 #[test]
-fn a_lease_that_ended_meanwhile_gets_the_shortest_time() {
+fn an_expired_lease_is_exported_with_the_minimum_ttl() {
     let mut store = Store::new(OPTIONS).unwrap();
     apply(&mut store, Op::GrantLease { id: LeaseId(7), ttl_s: 600 });
     put(&mut store, b"key", b"value", NewLease::Attach(LeaseId(7)));
@@ -152,7 +152,7 @@ fn a_lease_that_ended_meanwhile_gets_the_shortest_time() {
 }
 
 #[test]
-fn users_and_roles_go_along_to_etcd() {
+fn users_and_roles_are_exported() {
     let mut store = Store::new(OPTIONS).unwrap();
     let (name, role) = ("ann".to_owned(), "reader".to_owned());
     let permission = Permission { reads: true, writes: true, keys: KeyRange::ALL.into() };
@@ -176,7 +176,7 @@ fn users_and_roles_go_along_to_etcd() {
 }
 
 #[test]
-fn earlier_versions_come_in_lots_and_in_order() {
+fn earlier_versions_are_listed_in_ordered_batches() {
     let mut store = Store::new(OPTIONS).unwrap();
     for number in 0..20_u8 {
         put(&mut store, &[number * 7 % 20], b"", NewLease::None);
@@ -186,9 +186,9 @@ fn earlier_versions_come_in_lots_and_in_order() {
     loop {
         let next = history.earlier(last, 3);
         assert!(next.len() <= 3);
-        revisions.extend(next.iter().map(|place| place.0.0));
+        revisions.extend(next.iter().map(|position| position.0.0));
         match next.last() {
-            Some(&place) => last = Some(place),
+            Some(&position) => last = Some(position),
             None => break,
         }
     }
@@ -196,9 +196,9 @@ fn earlier_versions_come_in_lots_and_in_order() {
 }
 
 #[test]
-fn a_file_of_etcd_is_read_whole() {
+fn a_real_etcd_snapshot_is_fully_imported() {
     let (store, found) = load(&OsDisk, &golden(), false).unwrap();
-    assert_eq!(found, Found { bytes: 40_992, leases: 1, users: 1, roles: 2, alarms: 1 });
+    assert_eq!(found, ImportSummary { bytes: 40_992, leases: 1, users: 1, roles: 2, alarms: 1 });
     assert_eq!((store.revision(), store.oldest(), store.keys()), (Revision(15), Revision(4), 64));
     let lease = store.lease(LeaseId(0x1234)).unwrap();
     assert_eq!((lease.ttl_s, lease.keys.len()), (600, 1));
@@ -227,7 +227,7 @@ fn a_changed_byte_or_a_missing_end_is_an_error() {
     for at in (0..bytes.len()).step_by(997).chain([bytes.len() - 1]) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x10;
-        assert!(matches!(loaded(&damaged), Err(Error::Unchecked)), "byte {at}");
+        assert!(matches!(loaded(&damaged), Err(Error::BadChecksum)), "byte {at}");
         assert!(loaded(&bytes[..at]).is_err(), "{at} bytes");
     }
 }
@@ -235,32 +235,33 @@ fn a_changed_byte_or_a_missing_end_is_an_error() {
 #[test]
 fn the_database_of_a_stopped_etcd_is_read_if_the_check_is_skipped() {
     let bytes = std::fs::read(golden()).unwrap();
-    let (whole, _) = loaded(&bytes).unwrap();
+    let (intact, _) = loaded(&bytes).unwrap();
     let database = &bytes[..bytes.len() - 32];
-    assert!(matches!(loaded(database), Err(Error::Unchecked)));
+    assert!(matches!(loaded(database), Err(Error::BadChecksum)));
     for file in [database, &bytes] {
-        assert_same(&loaded_with(file, true).unwrap().0, &whole);
+        assert_same(&loaded_with(file, true).unwrap().0, &intact);
     }
 }
 
 /// `etcdutl snapshot restore --bump-revision` writes a row without a value.
 #[test]
-fn a_restore_of_etcd_may_have_left_out_revisions() {
-    let place = |revision| Place { revision: Revision(revision), sub: 0, is_removal: false };
+fn a_bumped_etcd_revision_is_imported() {
+    let position =
+        |revision| RevisionKey { revision: Revision(revision), sub: 0, is_tombstone: false };
     let key = b"a".to_vec();
     let first = KeyValue { key, create_revision: 2, version: 1, ..KeyValue::default() };
-    let rows = [(place(2), first), (place(1000), KeyValue::default())];
+    let rows = [(position(2), first), (position(1000), KeyValue::default())];
     let (store, _) = loaded(&file_of(&rows)).unwrap();
     assert_eq!((store.keys(), store.revision()), (1, Revision(1000)));
 }
 
 /// Builds an etcd snapshot with these changes in its `key` bucket.
-fn file_of(changes: &[(Place, KeyValue)]) -> Vec<u8> {
+fn file_of(changes: &[(RevisionKey, KeyValue)]) -> Vec<u8> {
     let write = |out: &mut dyn io::Write, layout| {
-        let mut file = Writer::begin(out, layout).unwrap();
+        let mut file = Writer::new(out, layout).unwrap();
         file.bucket(KEYS.as_bytes()).unwrap();
-        for (place, change) in changes {
-            file.put(&place.encode(), &change.encode_to_vec()).unwrap();
+        for (position, change) in changes {
+            file.put(&position.encode(), &change.encode_to_vec()).unwrap();
         }
         file.finish().unwrap()
     };
@@ -272,45 +273,47 @@ fn file_of(changes: &[(Place, KeyValue)]) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_that_no_store_can_hold_is_named() {
-    let place = |revision, sub| Place { revision: Revision(revision), sub, is_removal: false };
+fn an_invalid_key_is_identified_in_the_error() {
+    let position =
+        |revision, sub| RevisionKey { revision: Revision(revision), sub, is_tombstone: false };
     let change = |key: &[u8], create_revision, version| {
         let key = key.to_vec();
         KeyValue { key, create_revision, version, ..KeyValue::default() }
     };
-    let fine = (place(2, 0), change(b"a", 2, 1));
-    let refused = |place, change| {
-        let refused = loaded(&file_of(&[fine.clone(), (place, change)]));
+    let fine = (position(2, 0), change(b"a", 2, 1));
+    let refused = |position, change| {
+        let refused = loaded(&file_of(&[fine.clone(), (position, change)]));
         refused.err().expect("the change is rejected").to_string()
     };
     assert_eq!(loaded(&file_of(std::slice::from_ref(&fine))).unwrap().0.keys(), 1);
-    let long = refused(place(3, 0), change(&[b'x'; 4097], 3, 1));
+    let long = refused(position(3, 0), change(&[b'x'; 4097], 3, 1));
     assert!(long.starts_with("cannot import key xxx"), "{long}");
     assert!(long.contains("… of revision 3 at offset 16400: a key is empty or longer"), "{long}");
-    let twice = refused(place(2, 1), change(b"a", 2, 2));
+    let twice = refused(position(2, 1), change(b"a", 2, 2));
     assert!(twice.ends_with("a revision changes a key twice"), "{twice}");
-    let young = refused(place(3, 0), change(b"b", 4, 1));
+    let young = refused(position(3, 0), change(b"b", 4, 1));
     assert!(young.ends_with("a key is older than its first version"), "{young}");
-    let many = refused(place(3, 0), change(b"b", 3, -1));
+    let many = refused(position(3, 0), change(b"b", 3, -1));
     assert!(many.ends_with("a key has more versions than there are revisions"), "{many}");
-    let negative = refused(place(u64::MAX, 0), change(b"b", 4, 1));
+    let negative = refused(position(u64::MAX, 0), change(b"b", 4, 1));
     assert!(negative.ends_with("the revisions are not in order"), "{negative}");
 }
 
 #[test]
-fn an_old_version_keeps_the_lease_that_has_ended() {
-    let place = |revision, is_removal| Place { revision: Revision(revision), sub: 0, is_removal };
+fn an_old_version_keeps_its_expired_lease() {
+    let position =
+        |revision, is_tombstone| RevisionKey { revision: Revision(revision), sub: 0, is_tombstone };
     let gone = KeyValue { key: b"lock/7".to_vec(), ..KeyValue::default() };
     let locked = KeyValue { create_revision: 2, version: 1, lease: 7, ..gone.clone() };
-    let file = file_of(&[(place(2, false), locked), (place(3, true), gone)]);
+    let file = file_of(&[(position(2, false), locked), (position(3, true), gone)]);
     let store = loaded(&file).unwrap().0;
     assert_eq!(store.reader().get(b"lock/7", Revision(2)).unwrap().lease, 7);
     assert_eq!((store.keys(), store.leases()), (0, 0));
 }
 
 #[test]
-fn every_node_makes_the_same_snapshot() {
-    let made = |name: &str| {
+fn every_node_writes_the_same_snapshot() {
+    let digest_of = |name: &str| {
         let disk = Arc::new(MemDisk::new());
         let to = Dir::new(disk, PathBuf::from(name));
         to.create().unwrap();
@@ -318,5 +321,5 @@ fn every_node_makes_the_same_snapshot() {
         assert_eq!((info.index, info.revision), (Index(15), Revision(15)));
         to.digest(&info.path).unwrap()
     };
-    assert_eq!(made("/first"), made("/second"));
+    assert_eq!(digest_of("/first"), digest_of("/second"));
 }

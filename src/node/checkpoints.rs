@@ -9,7 +9,7 @@ use super::{
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::raft::{Event, Index};
-use crate::store::{Adoption, Compacted};
+use crate::store::{Adoption, CompactedShards};
 use crate::wal::DiskSpace;
 
 /// The state of snapshots and checkpoints.
@@ -49,7 +49,7 @@ pub(super) struct Snapshots {
     /// The index of the last snapshot delivered to a follower, and the ticks since then.
     pub(super) sent: Option<(Index, u32)>,
     /// Finished compactions that the store has yet to adopt.
-    pub(super) compacted: Vec<Option<Compacted>>,
+    pub(super) compacted: Vec<Option<CompactedShards>>,
     /// The number of consecutive failed checkpoints, which determines the retry backoff.
     pub(super) failures: u32,
     pub(super) pause_ticks: u32,
@@ -88,7 +88,7 @@ impl Node {
     /// Starts a round if the log or the store has grown enough or the node is idle, and advances
     /// the round in progress. Also releases memory that no reader uses.
     pub(super) fn maybe_checkpoint(&mut self, output: &mut Output) {
-        output.unread.append(&mut self.store.take_unread());
+        output.unread.append(&mut self.store.take_unused());
         if !self.snapshots.is_running() {
             self.snapshots.round = self.due_round();
             if self.snapshots.round.is_some() {
@@ -119,10 +119,10 @@ impl Node {
         let is_due_again = self.snapshots.is_due_again && self.snapshots.age_ticks >= AGAIN_TICKS;
         let is_needed = is_due_again || self.is_wanted_again();
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.lacks_file();
-        let has_unfit_parts = !self.snapshots.is_due_again && self.store.has_unfit_parts();
+        let has_unfit_parts = !self.snapshots.is_due_again && self.store.needs_resharding();
         let should_compact = has_unfit_parts || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
-        let (left, compactions) = (self.store.parts(), self.store.compactions());
+        let (left, compactions) = (self.store.shards(), self.store.compactions());
         let round = Round { is_for_growth, needs_file, left, compactions };
         (needs_file || should_compact).then_some(round)
     }
@@ -180,7 +180,7 @@ impl Node {
         self.snapshots.writing = true;
         self.snapshots.log_bytes = 0;
         let mut checkpoint = self.store.checkpoint();
-        checkpoint.reads_all = self.snapshots.is_suspect;
+        checkpoint.verify_all = self.snapshots.is_suspect;
         self.snapshots.is_mending = self.snapshots.is_suspect;
         Some(CheckpointJob {
             checkpoint,
@@ -244,7 +244,7 @@ impl Node {
     }
 
     /// Adopts a compacted shard if that frees enough memory.
-    fn on_compacted(&mut self, compacted: Option<Compacted>, output: &mut Output) {
+    fn on_compacted(&mut self, compacted: Option<CompactedShards>, output: &mut Output) {
         self.snapshots.compacting = false;
         let Some(mut compacted) = compacted else {
             self.snapshots.is_due_again = true;
@@ -253,7 +253,7 @@ impl Node {
             return;
         };
         self.snapshots.freeing_ticks = FREEING_TICKS;
-        compacted.is_wanted |= self.is_store_full();
+        compacted.force |= self.is_store_full();
         let freed = compacted.freed_bytes();
         match self.store.adopt(compacted) {
             Adoption::Adopted => {

@@ -13,7 +13,7 @@ use crate::proto::peer::{FetchEntries, StateHash};
 use crate::raft::{
     Contact, DataId, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
-use crate::store::{CatchUp, Checkpoint, Compacted, Compaction, Store, Unread};
+use crate::store::{CatchUp, Checkpoint, CompactedShards, Compaction, Store, UnusedArena};
 use crate::wal::{Batch, Ordinal, Persisted, Record};
 
 /// Everything that arrived since the last turn.
@@ -49,7 +49,7 @@ pub struct Input {
     /// Peers whose connection broke.
     pub unreachable: Vec<NodeId>,
     /// Compacted or caught-up shards for the store to adopt; `None` for a compaction that failed.
-    pub compacted: Vec<Option<Compacted>>,
+    pub compacted: Vec<Option<CompactedShards>>,
     /// Checkpoints that are durable now; `None` if one failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Results of snapshots that were sent to peers.
@@ -185,7 +185,7 @@ pub struct Output {
     /// A compacted shard that the checkpoint thread must bring up to date with later writes.
     pub catch_up: Option<CatchUp>,
     /// Memory that no reader uses, to be freed on a thread where latency does not matter.
-    pub unread: Vec<Unread>,
+    pub unread: Vec<UnusedArena>,
     /// The number of client writes that were proposed.
     pub writes: u64,
     /// The number of reads that started a read round, excluding probes.

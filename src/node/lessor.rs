@@ -262,7 +262,7 @@ impl Node {
             }
             LeaseRequest::Ago { ms } => {
                 let now_ms = self.log_time.now();
-                let begins_ms = self.store.history_begins_ms();
+                let begins_ms = self.store.history_start_ms();
                 let then_ms = now_ms.saturating_sub(ms);
                 let is_readable = begins_ms.is_some_and(|begins_ms| then_ms >= begins_ms);
                 LeaseReply::Then {

@@ -67,7 +67,7 @@ impl Node {
     pub(super) fn is_clock_overdue(&self) -> bool {
         let elapsed = self.log_time.elapsed();
         let is_overdue = elapsed >= IDLE_CLOCK_EVERY_MS && self.store.sessions() > 0
-            || elapsed >= LAST_CLOCK_AFTER_MS && self.store.lacks_time(self.log_time.now());
+            || elapsed >= LAST_CLOCK_AFTER_MS && self.store.needs_timestamp(self.log_time.now());
         is_overdue && self.raft.role() == RoleKind::Leader
     }
 
@@ -102,7 +102,7 @@ impl Node {
     /// The size limit for the store's arenas: the store limit minus the sessions, which are stored
     /// outside the arenas.
     pub(super) fn arena_bytes_max(&self) -> u64 {
-        self.settings.store_bytes_max.saturating_sub(self.store.side_bytes())
+        self.settings.store_bytes_max.saturating_sub(self.store.metadata_bytes())
     }
 }
 

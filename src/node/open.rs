@@ -95,7 +95,7 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
     let covered = snapshots.first().map_or(Index(0), |(index, _)| *index);
     if let Some((_, newest)) = snapshots.first() {
         // Ignore errors here: they are reported when the snapshot is loaded.
-        options.disk.announce(&|| dir.whole_bytes(newest).unwrap_or(0));
+        options.disk.announce(&|| dir.total_bytes(newest).unwrap_or(0));
     }
     open_above(options, covered)
 }
@@ -127,7 +127,7 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
                 return open_above(options, Index(0));
             }
             let (reached, log_base) = (self::covered(&found).0, opened.recovered.base.0);
-            match covers(&options.dir, reached, &found.damaged, log_base) {
+            match covers(&options.dir, reached, &found.corrupt, log_base) {
                 Err(gap) => {
                     drop(found);
                     repair::begin_snapshot(options, &opened, gap)
@@ -192,7 +192,7 @@ fn ready(
     let wal::OpenedLog { mut log, mut writer, mut recovered } = opened;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let mut notes = std::mem::take(&mut recovered.notes);
-    notes.extend(found.damaged.iter().map(ToString::to_string));
+    notes.extend(found.corrupt.iter().map(ToString::to_string));
     let (store, newest, snapshot_membership) = match found.loaded {
         Some((store, meta)) => {
             let membership = snapshot_membership(&options, &meta)?;
@@ -222,7 +222,7 @@ fn ready(
     }
     // Set corrupt snapshots aside only now that a valid one is loaded. They must neither displace a
     // valid one among the retained files nor be sent to peers.
-    snapshots.set_aside(&found.damaged)?;
+    snapshots.quarantine(&found.corrupt)?;
     let mut hard_state = recovered.hard_state;
     hard_state.commit_index = hard_state.commit_index.max(covered);
     check_terms(&options.dir, hard_state.term, &entries)?;

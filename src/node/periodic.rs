@@ -27,7 +27,7 @@ impl Node {
         // A full store does not wait for the idle interval, since any expiry frees space.
         let is_turn = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
         let ends_history = || self.history_end(self.log_time.now()) > self.store.oldest();
-        is_turn && (self.store.remembers_writes() || ends_history())
+        is_turn && (self.store.has_cached_writes() || ends_history())
     }
 
     /// Whether a memory compaction is due. Nothing can be freed until history has been compacted,
@@ -85,7 +85,7 @@ impl Node {
 
     /// Whether the last compaction of a full store left enough dead values to justify another.
     pub(super) fn has_left_dead(&self) -> bool {
-        self.is_store_full() && self.store.left_bytes() > self.arena_bytes_max() / LEFT_SHARE
+        self.is_store_full() && self.store.leftover_bytes() > self.arena_bytes_max() / LEFT_SHARE
     }
 }
 

@@ -19,7 +19,7 @@ use crate::metrics::{Log, Metrics};
 use crate::proto;
 use crate::store;
 use crate::store::snapshot::{self, SnapshotMeta};
-use crate::store::{CatchUp, Compacted, Pace, Unread};
+use crate::store::{CatchUp, CompactedShards, Pace, UnusedArena};
 use crate::wal::{self, Ordinal, Persisted, Record, Writer};
 
 /// Nanoseconds since boot, including time in suspend. Used for leases and for request latencies.
@@ -39,7 +39,7 @@ pub struct Reports {
     /// When the last fsync finished; 0 if there was none.
     pub persisted_ns: u64,
     /// Shards that were compacted or caught up; `None` for a compaction that failed.
-    pub compacted: Vec<Option<Compacted>>,
+    pub compacted: Vec<Option<CompactedShards>>,
     /// Finished checkpoints; `None` for one that failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// A fatal WAL error, after which nothing may be acknowledged.
@@ -51,7 +51,7 @@ enum Job {
     Compaction(Box<CompactionJob>),
     Checkpoint(Box<CheckpointJob>),
     CatchUp(Box<CatchUp>),
-    Free(Vec<Unread>),
+    Free(Vec<UnusedArena>),
 }
 
 /// A closable work queue for one thread.
@@ -165,7 +165,7 @@ impl Threads {
     }
 
     /// Queues memory to be freed on the checkpoint thread.
-    pub fn free(&self, unread: Vec<Unread>) {
+    pub fn free(&self, unread: Vec<UnusedArena>) {
         if !unread.is_empty() {
             self.checkpoint.put([Job::Free(unread)]);
         }
@@ -277,7 +277,7 @@ impl Checkpointer {
         }
     }
 
-    fn compact(&mut self, mut job: CompactionJob) -> Option<Compacted> {
+    fn compact(&mut self, mut job: CompactionJob) -> Option<CompactedShards> {
         self.spare_memory.lend(&mut job);
         match job.compaction.run(&self.pace) {
             Ok(compacted) => {
@@ -302,7 +302,7 @@ impl Checkpointer {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
         }
         let needed = job.checkpoint.live_bytes();
-        if !job.is_for_growth && needed > self.dir.room_bytes() {
+        if !job.is_for_growth && needed > self.dir.available_bytes() {
             let why = format!("not enough disk space for a snapshot of {needed} bytes");
             tracing::error!("{why}");
             self.metrics.checkpoints.end(clock_ns(), Some((why, needed)));

@@ -85,7 +85,7 @@ impl Node {
         status.snapshot_index = self.snapshots.newest.as_ref().map_or(0, |at| at.index.0);
         status.log_bytes = self.raft.log_bytes();
         status.keys = self.store.keys();
-        status.store_bytes = self.store.bytes() + self.store.side_bytes();
+        status.store_bytes = self.store.bytes() + self.store.metadata_bytes();
         status.oldest_revision = self.store.oldest().0;
         status.state_hash = self.store.state_hash();
         status.is_disk_full = self.room != DiskSpace::Available;

@@ -38,7 +38,7 @@ impl Transfer {
             Some(begun) => begun.incoming,
             None => Incoming::create(dir)?,
         };
-        let has_room = || header.bytes - incoming.bytes() <= dir.room_bytes();
+        let has_room = || header.bytes - incoming.bytes() <= dir.available_bytes();
         // Files from an interrupted transfer could be reused, but are removed if space is short.
         if !has_room() && !dir.remove_unused().map(|()| has_room())? {
             let (op, path, full) =
@@ -65,7 +65,7 @@ impl Transfer {
 
     /// The byte ranges that need not be sent, once they are known.
     pub fn needless(&self) -> Option<&[Range<u64>]> {
-        self.incoming.needless()
+        self.incoming.skippable()
     }
 
     /// Whether all chunks have arrived.

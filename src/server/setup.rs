@@ -103,9 +103,9 @@ pub(super) fn open_options(
             hash_seed: u64::from_le_bytes(
                 *secret.first_chunk().expect("the secret has at least 8 bytes"),
             ),
-            part_bytes: settings.store_part_bytes,
-            division_bytes_max: settings.store_division_bytes_max,
-            piece_bytes: store::PIECE_BYTES,
+            shard_bytes: settings.store_part_bytes,
+            split_bytes_max: settings.store_division_bytes_max,
+            chunk_bytes: store::CHUNK_BYTES,
         },
         raft: Config {
             id,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::meta::{FORMAT_VERSION, RESTORED_MIN};
+use super::meta::{FORMAT_VERSION, RESTORE_VERSION_MIN};
 use crate::disk;
 use crate::proto::command::Level;
 
@@ -43,7 +43,7 @@ pub enum Error {
     },
     /// A snapshot transfer skipped a file whose local copy was corrupt. The copy has been removed.
     #[error("{} was corrupt and will be fetched again: check the disk", path.display())]
-    Lacking { path: PathBuf },
+    LocalCopyCorrupt { path: PathBuf },
     /// The snapshot has a format version that this build cannot load.
     #[error("{} {}", path.display(), version_text(*version))]
     Version { path: PathBuf, version: u32 },
@@ -67,11 +67,11 @@ pub enum Error {
 
 fn version_text(version: u32) -> String {
     match version {
-        ..RESTORED_MIN => format!(
+        ..RESTORE_VERSION_MIN => format!(
             "has format version {version}, which this quicraft version cannot read: export the \
              keys with the version that wrote it"
         ),
-        RESTORED_MIN..FORMAT_VERSION => format!(
+        RESTORE_VERSION_MIN..FORMAT_VERSION => format!(
             "was written by an older quicraft (format version {version}): run `quicraft snapshot \
              restore` to restore it into a new cluster"
         ),
@@ -92,7 +92,7 @@ impl Error {
             Error::Disk(error) => error.is_data_loss() || error.is_not_found(),
             Error::Reserve { .. }
             | Error::ArenaTooSmall { .. }
-            | Error::Lacking { .. }
+            | Error::LocalCopyCorrupt { .. }
             | Error::Version { .. }
             | Error::Section { .. }
             | Error::Cancelled => false,

@@ -7,7 +7,7 @@ pub(super) const FORMAT_VERSION: u32 = 5;
 /// The format version of snapshots with shared files, used since feature level 5.
 pub(super) const FILES_VERSION: u32 = 6;
 /// The oldest format version that `snapshot restore` accepts.
-pub(super) const RESTORED_MIN: u32 = 3;
+pub(super) const RESTORE_VERSION_MIN: u32 = 3;
 
 /// The cluster ID and Raft state recorded in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]

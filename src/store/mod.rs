@@ -30,13 +30,13 @@ use std::sync::Arc;
 
 pub use self::error::Error;
 pub use self::image::checkpoint::Checkpoint;
-pub use self::image::compaction::{Adoption, CatchUp, Compacted, Compaction};
+pub use self::image::compaction::{Adoption, CatchUp, CompactedShards, Compaction};
 pub use self::image::files::Pace;
 pub use self::image::incoming::Incoming;
-pub use self::image::mending::Mending;
-pub use self::image::older::Older;
+pub use self::image::mending::SnapshotRepair;
+pub use self::image::older::LegacySnapshot;
 pub use self::image::outgoing::Outgoing;
-pub use self::image::retired::Unread;
+pub use self::image::retired::UnusedArena;
 pub use self::image::snapshot;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};
@@ -44,16 +44,16 @@ use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 use self::keys::tree::Tree;
 use self::state::history::History;
-pub use self::state::import::{Import, Misfit};
+pub use self::state::import::{Import, ImportError};
 pub use self::state::lease_keys::Keys;
 pub use self::state::leases::Lease;
 use self::state::leases::Leases;
 use self::state::once::Once;
 pub use self::state::select::Rows;
-use self::state::session::{Numbered, Sessions};
-pub use self::state::txn::{StepResult, Taken, Transacted};
+use self::state::session::{Sessions, WriteId};
+pub use self::state::txn::{StepResult, TxnOutcome, TxnPath};
 pub use self::state::users::{User, Users};
-use self::state::write::Writing;
+use self::state::write::WriteContext;
 use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
@@ -69,18 +69,18 @@ pub struct Options {
     /// loaded from a snapshot uses the snapshot's seed instead.
     pub hash_seed: u64,
     /// The size above which a shard may be split, so that each memory compaction copies less.
-    pub part_bytes: u64,
+    pub shard_bytes: u64,
     /// A shard is not split if its size plus the store's exceeds this, since splitting copies it.
-    pub division_bytes_max: u64,
+    pub split_bytes_max: u64,
     /// The size of the chunk files into which snapshots divide an arena; a multiple of 64.
-    pub piece_bytes: u32,
+    pub chunk_bytes: u32,
 }
 
 impl Options {
     /// Returns options with the default shard and chunk sizes.
     pub const fn new(arena_bytes: u64, hash_seed: u64) -> Options {
-        let (part_bytes, division_bytes_max, piece_bytes) = (PART_BYTES, u64::MAX, PIECE_BYTES);
-        Options { arena_bytes, hash_seed, part_bytes, division_bytes_max, piece_bytes }
+        let (shard_bytes, split_bytes_max, chunk_bytes) = (SHARD_BYTES, u64::MAX, CHUNK_BYTES);
+        Options { arena_bytes, hash_seed, shard_bytes, split_bytes_max, chunk_bytes }
     }
 }
 
@@ -134,7 +134,7 @@ impl Store {
     /// [`Store::capacity`]).
     pub fn apply(&mut self, index: Index, owner: Principal, command: &Command<'_>) -> Outcome {
         assert!(index > self.applied, "applying {index} at {}", self.applied);
-        let mut writing = Writing {
+        let mut writing = WriteContext {
             space: &mut self.space,
             leases: &mut self.leases,
             users: &mut self.users,
@@ -159,7 +159,7 @@ impl Store {
                 Outcome::Done
             }
             Command::ExpireLeases { ref ids } => {
-                ids.iter().for_each(|&id| _ = writing.end_lease(id));
+                ids.iter().for_each(|&id| _ = writing.remove_lease(id));
                 Outcome::Done
             }
             Command::CheckpointLeases { ref left_ms } => {
@@ -169,8 +169,8 @@ impl Store {
             Command::RenewLease { id } => self.leases.renew(id),
             Command::OpenSession => Outcome::SessionOpened(self.sessions.open(index.0, owner)),
             Command::CloseSession(id) => self.sessions.close(id, owner),
-            Command::Write { session, seq, acked_below: answered_below, ref op } => {
-                let number = Numbered { owner, session, seq, answered_below };
+            Command::Write { session, seq, acked_below, ref op } => {
+                let number = WriteId { owner, session, seq, acked_below };
                 match self.sessions.begin(index.0, number) {
                     Ok(pending) => {
                         let outcome = writing.apply(op);
@@ -184,7 +184,7 @@ impl Store {
                 self.once.begin(owner, id, born).unwrap_or_else(|| {
                     let outcome = writing.apply(op);
                     let time_ms = self.sessions.time_ms();
-                    self.once.keep(index.0, time_ms, owner, id, outcome);
+                    self.once.record(index.0, time_ms, owner, id, outcome);
                     outcome
                 })
             }
@@ -277,13 +277,13 @@ impl Store {
 
     /// The earliest time (Unix milliseconds) recorded by a `Clock` command whose revision is still
     /// readable.
-    pub fn history_begins_ms(&self) -> Option<u64> {
-        self.history.begins_ms()
+    pub fn history_start_ms(&self) -> Option<u64> {
+        self.history.start_ms()
     }
 
     /// Whether a `Clock` command at `now_ms` would record a timestamp for the current revision.
-    pub fn lacks_time(&self, now_ms: u64) -> bool {
-        self.history.lacks_mark(self.revision, now_ms)
+    pub fn needs_timestamp(&self, now_ms: u64) -> bool {
+        self.history.needs_mark(self.revision, now_ms)
     }
 
     /// Estimates the bytes that the current revision does not need, excluding those that a memory
@@ -294,9 +294,9 @@ impl Store {
 
     /// Estimates the most bytes that compacting all shards would copy. An `aggressive` compaction,
     /// used when the store is nearly full, copies more long values.
-    pub fn copied_bytes(&self, squeezes: bool) -> u64 {
+    pub fn copied_bytes(&self, aggressive: bool) -> u64 {
         self.space.sum(|tree| {
-            tree.arena().used_bytes() + image::copied_bytes(tree.values().bytes(), squeezes)
+            tree.arena().used_bytes() + image::copied_bytes(tree.values().bytes(), aggressive)
         })
     }
 
@@ -304,17 +304,17 @@ impl Store {
     /// discarded. More accurate than [`Store::dead_bytes`] for many small keys.
     pub fn reclaimable_bytes(&self) -> u64 {
         self.space.sum(|tree| {
-            tree.reclaimable_bytes().max(tree.dead_bytes()) + tree.values().spread_bytes()
+            tree.reclaimable_bytes().max(tree.dead_bytes()) + tree.values().fragmented_bytes()
         })
     }
 
     /// The dead bytes in extents that the last memory compactions left for later ones.
-    pub fn left_bytes(&self) -> u64 {
-        self.space.sum(|tree| tree.values().left_bytes())
+    pub fn leftover_bytes(&self) -> u64 {
+        self.space.sum(|tree| tree.values().leftover_bytes())
     }
 
     /// Whether outcomes of sessionless writes are cached and waiting to expire.
-    pub fn remembers_writes(&self) -> bool {
+    pub fn has_cached_writes(&self) -> bool {
         self.once.bytes() > 0
     }
 
@@ -346,7 +346,7 @@ impl Store {
     }
 
     /// An upper bound on the memory outside the arenas: sessions, cached outcomes and leases.
-    pub fn side_bytes(&self) -> u64 {
+    pub fn metadata_bytes(&self) -> u64 {
         self.sessions.bytes() + self.once.bytes() + self.leases.bytes()
     }
 
@@ -373,7 +373,7 @@ impl Store {
     /// leaving 1/16 as headroom. Writes beyond it must be rejected before they are proposed,
     /// because applying cannot fail and panics if an arena is exhausted.
     pub fn capacity(&self) -> u64 {
-        (self.space.bytes() + self.space.room()).min(self.options.arena_bytes / 16 * 15)
+        (self.space.bytes() + self.space.free_bytes()).min(self.options.arena_bytes / 16 * 15)
     }
 
     /// The length of the key's current value; 0 if the key does not exist.
@@ -388,6 +388,6 @@ impl Store {
 }
 
 /// The default size above which a shard may be split.
-const PART_BYTES: u64 = 128 << 20;
+const SHARD_BYTES: u64 = 128 << 20;
 /// The default size of a snapshot's chunk files, equal to the size of an extent.
-pub const PIECE_BYTES: u32 = 8 << 20;
+pub const CHUNK_BYTES: u32 = 8 << 20;

@@ -13,46 +13,46 @@ use crate::lock::Mutex;
 
 /// A queue of watchers that have changes to read, with a waker for the task that serves them.
 #[derive(Debug, Default)]
-pub struct Bell {
+pub struct Notifier {
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     /// The numbers of the notified watchers.
-    rung: Vec<u64>,
+    notified: Vec<u64>,
     /// The waker of the waiting task.
-    waits: Option<Waker>,
+    waker: Option<Waker>,
 }
 
-impl Bell {
+impl Notifier {
     /// Waits for a notification and returns the numbers of the notified watchers. Cancel safe.
-    pub async fn rung(&self) -> Vec<u64> {
-        poll_fn(|context| self.poll_rung(context)).await
+    pub async fn notified(&self) -> Vec<u64> {
+        poll_fn(|context| self.poll_notified(context)).await
     }
 
     /// Takes the numbers of the watchers notified since the last call, without waiting. They may
     /// include watchers that have since been dropped.
     pub fn take(&self) -> Vec<u64> {
-        std::mem::take(&mut self.state.lock().rung)
+        std::mem::take(&mut self.state.lock().notified)
     }
 
-    fn poll_rung(&self, context: &mut Context<'_>) -> Poll<Vec<u64>> {
+    fn poll_notified(&self, context: &mut Context<'_>) -> Poll<Vec<u64>> {
         let mut state = self.state.lock();
-        if state.rung.is_empty() {
-            match &mut state.waits {
+        if state.notified.is_empty() {
+            match &mut state.waker {
                 Some(waker) => waker.clone_from(context.waker()),
                 none => *none = Some(context.waker().clone()),
             }
             return Poll::Pending;
         }
-        Poll::Ready(std::mem::take(&mut state.rung))
+        Poll::Ready(std::mem::take(&mut state.notified))
     }
 
-    pub(super) fn ring(&self, number: u64) {
+    pub(super) fn notify(&self, number: u64) {
         let mut state = self.state.lock();
-        state.rung.push(number);
-        let waker = state.waits.take();
+        state.notified.push(number);
+        let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
             waker.wake();

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::bell::Bell;
+use super::bell::Notifier;
 use super::ranges::{Keys, Ranges};
 use crate::lock::Mutex;
 use crate::proto::client::ChangeKinds;
@@ -24,17 +24,17 @@ pub struct Hub {
 struct State {
     ranges: Ranges,
     /// The subscriptions, indexed by range ID.
-    seats: Vec<Option<Seat>>,
+    subscriptions: Vec<Option<Subscription>>,
     /// The latest store revision reported to the hub.
-    known: Revision,
+    revision: Revision,
 }
 
 /// The hub's state for one watcher.
 #[derive(Debug)]
-pub(super) struct Seat {
+pub(super) struct Subscription {
     pub(super) kinds: ChangeKinds,
     /// Receives `number` when the watcher has changes to read.
-    pub(super) bell: Arc<Bell>,
+    pub(super) notifier: Arc<Notifier>,
     pub(super) number: u64,
     /// The earliest revision that may have unread changes for the watcher.
     pub(super) next: Revision,
@@ -44,7 +44,8 @@ impl Hub {
     /// Creates an empty hub. `seed` must be secret, so that clients cannot choose ranges that
     /// unbalance the range tree.
     pub fn new(seed: u64) -> Hub {
-        let state = State { ranges: Ranges::new(seed), seats: Vec::new(), known: Revision(0) };
+        let state =
+            State { ranges: Ranges::new(seed), subscriptions: Vec::new(), revision: Revision(0) };
         Hub { state: Mutex::new(state) }
     }
 
@@ -52,12 +53,12 @@ impl Hub {
     /// changed since the last call.
     pub fn advance(&self, reader: &Reader, at: Revision) {
         let mut state = self.state.lock();
-        let before = state.known;
+        let before = state.revision;
         if at <= before {
             return;
         }
-        state.known = at;
-        if !state.ranges.any_waits() {
+        state.revision = at;
+        if !state.ranges.any_waiting() {
             return;
         }
         // After a snapshot install the changes may be compacted or too numerous to match. Wake all
@@ -72,7 +73,7 @@ impl Hub {
             }
             left -= 1;
             state.on_change(&change, &mut taken);
-            if !state.ranges.any_waits() {
+            if !state.ranges.any_waiting() {
                 return;
             }
         }
@@ -81,18 +82,18 @@ impl Hub {
     /// Notifies all waiting watchers, so that their frontends poll them.
     pub fn wake_all(&self) {
         let mut state = self.state.lock();
-        let known = state.known;
+        let known = state.revision;
         state.wake_all(known);
     }
 
     /// The number of revisions by which the slowest watcher lags.
     pub fn lag(&self) -> u64 {
         let state = self.state.lock();
-        let after = state.known.next().0;
-        let behind = (0..).zip(&state.seats).filter_map(|(id, seat)| {
-            let next = seat.as_ref()?.next;
+        let after = state.revision.next().0;
+        let behind = (0..).zip(&state.subscriptions).filter_map(|(id, subscription)| {
+            let next = subscription.as_ref()?.next;
             // A waiting watcher is up to date, however old its last change is.
-            (next.0 < after && !state.ranges.waits(id)).then(|| after - next.0)
+            (next.0 < after && !state.ranges.is_waiting(id)).then(|| after - next.0)
         });
         behind.max().unwrap_or_default()
     }
@@ -102,47 +103,48 @@ impl Hub {
         self.state.lock().ranges.len()
     }
 
-    pub(super) fn add(&self, keys: Keys, seat: Seat) -> u32 {
+    pub(super) fn add(&self, keys: Keys, subscription: Subscription) -> u32 {
         let mut state = self.state.lock();
         let id = state.ranges.insert(keys);
-        let place = id as usize;
-        if place == state.seats.len() {
-            state.seats.push(None);
+        let index = id as usize;
+        if index == state.subscriptions.len() {
+            state.subscriptions.push(None);
         }
-        state.seats[place] = Some(seat);
+        state.subscriptions[index] = Some(subscription);
         id
     }
 
     pub(super) fn remove(&self, id: u32) {
         let mut state = self.state.lock();
         state.ranges.remove(id);
-        state.seats[id as usize] = None;
+        state.subscriptions[id as usize] = None;
     }
 
     /// Records that a watcher has read everything before `next`. Returns the revision to read next.
     pub(super) fn next(&self, id: u32, next: Revision) -> Revision {
         let mut state = self.state.lock();
-        let seat = state.seat_mut(id);
-        seat.next = seat.next.max(next);
-        let next = seat.next;
-        if state.ranges.waits(id) { next.max(state.known.next()) } else { next }
+        let subscription = state.subscription_mut(id);
+        subscription.next = subscription.next.max(next);
+        let next = subscription.next;
+        if state.ranges.is_waiting(id) { next.max(state.revision.next()) } else { next }
     }
 
     /// The hub's current revision, if the watcher is waiting and does not start in the future.
     pub(super) fn progress(&self, id: u32) -> Option<Revision> {
         let state = self.state.lock();
-        let waits = state.ranges.waits(id) && state.seat(id).next <= state.known.next();
-        waits.then_some(state.known)
+        let is_waiting =
+            state.ranges.is_waiting(id) && state.subscription(id).next <= state.revision.next();
+        is_waiting.then_some(state.revision)
     }
 
     /// Makes a watcher wait for changes at or after `next`. Returns false, without waiting, if such
     /// changes may already exist.
     pub(super) fn wait(&self, id: u32, next: Revision) -> bool {
         let mut state = self.state.lock();
-        if next <= state.known {
+        if next <= state.revision {
             return false;
         }
-        state.seat_mut(id).next = next;
+        state.subscription_mut(id).next = next;
         state.ranges.wait(id);
         true
     }
@@ -151,14 +153,15 @@ impl Hub {
 impl State {
     fn on_change(&mut self, change: &Change<'_>, taken: &mut Vec<u32>) {
         self.ranges.take(change.key(), taken);
-        for (place, id) in taken.drain(..).enumerate() {
-            let seat = self.seat_mut(id);
-            let is_news = change.revision() >= seat.next && seat.kinds.has(change.now().is_some());
-            if !is_news && place < AGAIN_MAX {
+        for (index, id) in taken.drain(..).enumerate() {
+            let subscription = self.subscription_mut(id);
+            let is_match = change.revision() >= subscription.next
+                && subscription.kinds.has(change.now().is_some());
+            if !is_match && index < REWAIT_MAX {
                 self.ranges.wait(id);
             } else {
-                seat.next = seat.next.max(change.revision());
-                seat.bell.ring(seat.number);
+                subscription.next = subscription.next.max(change.revision());
+                subscription.notifier.notify(subscription.number);
             }
         }
     }
@@ -168,18 +171,18 @@ impl State {
         let mut taken = Vec::new();
         self.ranges.take_all(&mut taken);
         for id in taken {
-            let seat = self.seat_mut(id);
-            seat.next = seat.next.max(seen.next());
-            seat.bell.ring(seat.number);
+            let subscription = self.subscription_mut(id);
+            subscription.next = subscription.next.max(seen.next());
+            subscription.notifier.notify(subscription.number);
         }
     }
 
-    fn seat(&self, id: u32) -> &Seat {
-        self.seats[id as usize].as_ref().expect("a live watcher has a subscription")
+    fn subscription(&self, id: u32) -> &Subscription {
+        self.subscriptions[id as usize].as_ref().expect("a live watcher has a subscription")
     }
 
-    fn seat_mut(&mut self, id: u32) -> &mut Seat {
-        self.seats[id as usize].as_mut().expect("a live watcher has a subscription")
+    fn subscription_mut(&mut self, id: u32) -> &mut Subscription {
+        self.subscriptions[id as usize].as_mut().expect("a live watcher has a subscription")
     }
 }
 
@@ -188,4 +191,4 @@ impl State {
 const ADVANCE_CHANGES_MAX: usize = 1 << 16;
 /// The most watchers per change that are put straight back to waiting because they filter it out.
 /// Any others are notified and read under the watch rate limit, so they do not slow down writes.
-const AGAIN_MAX: usize = 8;
+const REWAIT_MAX: usize = 8;

@@ -20,6 +20,6 @@ mod ranges;
 mod tests;
 mod watcher;
 
-pub use bell::Bell;
+pub use bell::Notifier;
 pub use hub::Hub;
-pub use watcher::{Compacted, News, Watched, Watcher};
+pub use watcher::{ChangeBatch, Compacted, WatchSpec, Watcher};

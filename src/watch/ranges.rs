@@ -43,7 +43,7 @@ pub(super) struct Ranges {
 struct Node {
     /// The node's key range. `None` if the node is on the free list.
     keys: Option<Keys>,
-    waits: bool,
+    is_waiting: bool,
     left: u32,
     right: u32,
     /// The ID of the waiting range with the greatest end in this node's subtree.
@@ -104,7 +104,8 @@ impl Ranges {
 
     /// Adds a range that is not yet waiting, and returns its ID. Freed IDs are reused.
     pub(super) fn insert(&mut self, keys: Keys) -> u32 {
-        let node = Node { keys: Some(keys), waits: false, left: NONE, right: NONE, widest: NONE };
+        let node =
+            Node { keys: Some(keys), is_waiting: false, left: NONE, right: NONE, widest: NONE };
         let id = match self.free.pop() {
             Some(id) => {
                 self.nodes[id as usize] = node;
@@ -125,13 +126,13 @@ impl Ranges {
     pub(super) fn remove(&mut self, id: u32) {
         self.root = self.remove_below(self.root, id);
         let node = &mut self.nodes[id as usize];
-        (node.keys, node.waits) = (None, false);
+        (node.keys, node.is_waiting) = (None, false);
         self.free.push(id);
     }
 
     /// Marks a range as waiting for a change.
     pub(super) fn wait(&mut self, id: u32) {
-        self.nodes[id as usize].waits = true;
+        self.nodes[id as usize].is_waiting = true;
         let mut at = self.root;
         loop {
             let widest = self.node(at).widest;
@@ -147,12 +148,12 @@ impl Ranges {
     }
 
     /// Whether the range is waiting.
-    pub(super) fn waits(&self, id: u32) -> bool {
-        self.node(id).waits
+    pub(super) fn is_waiting(&self, id: u32) -> bool {
+        self.node(id).is_waiting
     }
 
     /// Whether any range is waiting.
-    pub(super) fn any_waits(&self) -> bool {
+    pub(super) fn any_waiting(&self) -> bool {
         self.root != NONE && self.node(self.root).widest != NONE
     }
 
@@ -165,7 +166,7 @@ impl Ranges {
     pub(super) fn take_all(&mut self, taken: &mut Vec<u32>) {
         for (id, node) in (0..).zip(&mut self.nodes) {
             node.widest = NONE;
-            if std::mem::take(&mut node.waits) {
+            if std::mem::take(&mut node.is_waiting) {
                 taken.push(id);
             }
         }
@@ -182,8 +183,8 @@ impl Ranges {
         self.take_below(self.node(at).left, key, taken);
         let keys = self.keys(at).range();
         if keys.from <= key {
-            if self.node(at).waits && keys.contains(key) {
-                self.nodes[at as usize].waits = false;
+            if self.node(at).is_waiting && keys.contains(key) {
+                self.nodes[at as usize].is_waiting = false;
                 taken.push(at);
             }
             self.take_below(self.node(at).right, key, taken);
@@ -249,10 +250,10 @@ impl Ranges {
 
     /// Recomputes a node's `widest` from the node itself and its children.
     fn update(&mut self, at: u32) {
-        let Node { left, right, waits, .. } = *self.node(at);
+        let Node { left, right, is_waiting, .. } = *self.node(at);
         let below = [left, right].into_iter().filter(|&child| child != NONE);
         let below = below.map(|child| self.node(child).widest);
-        let all = below.chain(waits.then_some(at)).filter(|&id| id != NONE);
+        let all = below.chain(is_waiting.then_some(at)).filter(|&id| id != NONE);
         let widest = all.max_by(|&a, &b| self.keys(a).end().cmp(&self.keys(b).end()));
         self.nodes[at as usize].widest = widest.unwrap_or(NONE);
     }
@@ -341,9 +342,9 @@ mod tests {
                 _ => {
                     let (key, mut taken) = (random.key(), Vec::new());
                     ranges.take(&key, &mut taken);
-                    let hit = model
-                        .iter_mut()
-                        .filter(|(_, (keys, waits))| *waits && keys.range().contains(&key));
+                    let hit = model.iter_mut().filter(|(_, (keys, is_waiting))| {
+                        *is_waiting && keys.range().contains(&key)
+                    });
                     let hit: Vec<u32> = hit.map(|(id, range)| (range.1 = false, *id).1).collect();
                     taken.sort_unstable();
                     assert_eq!(taken, hit, "{key:?}");
@@ -351,15 +352,17 @@ mod tests {
                 }
             }
             assert_eq!(ranges.len(), model.len());
-            assert_eq!(ranges.any_waits(), model.values().any(|(_, waits)| *waits));
-            assert!(model.iter().all(|(&id, (_, waits))| ranges.waits(id) == *waits));
+            assert_eq!(ranges.any_waiting(), model.values().any(|(_, is_waiting)| *is_waiting));
+            assert!(
+                model.iter().all(|(&id, (_, is_waiting))| ranges.is_waiting(id) == *is_waiting)
+            );
         }
         assert!(found > 10_000, "{found}");
         let (mut taken, mut none) = (Vec::new(), Vec::new());
         ranges.take_all(&mut taken);
-        assert_eq!(taken.len(), model.values().filter(|(_, waits)| *waits).count());
+        assert_eq!(taken.len(), model.values().filter(|(_, is_waiting)| *is_waiting).count());
         ranges.take(b"", &mut none);
-        assert!(none.is_empty() && !ranges.any_waits());
+        assert!(none.is_empty() && !ranges.any_waiting());
     }
 
     #[test]

@@ -34,7 +34,7 @@ const OPTIONS: Options = Options::new(512 << 20, 7);
 
 /// A change that the test made to the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Made {
+struct ModelChange {
     revision: Revision,
     key: Vec<u8>,
     now: Option<Vec<u8>>,
@@ -47,7 +47,7 @@ struct World {
     session: SessionId,
     seq: u64,
     state: BTreeMap<Vec<u8>, Vec<u8>>,
-    made: Vec<Made>,
+    history: Vec<ModelChange>,
 }
 
 impl World {
@@ -56,7 +56,7 @@ impl World {
         let index = store.applied_index().next();
         let opened = store.apply(index, Principal(1), &Command::OpenSession);
         let Outcome::SessionOpened(session) = opened else { panic!("{opened:?}") };
-        World { store, session, seq: 0, state: BTreeMap::new(), made: Vec::new() }
+        World { store, session, seq: 0, state: BTreeMap::new(), history: Vec::new() }
     }
 
     /// Changes these keys in one revision: `None` removes a key.
@@ -89,7 +89,7 @@ impl World {
         };
         if now.is_some() || before.is_some() {
             let revision = self.store.revision();
-            self.made.push(Made { revision, key: key.to_vec(), now, before });
+            self.history.push(ModelChange { revision, key: key.to_vec(), now, before });
         }
     }
 
@@ -141,14 +141,14 @@ struct Client {
     next: usize,
     until: Revision,
     /// Whether the watcher is caught up and has not been notified since.
-    waits: bool,
-    goes_on: bool,
+    is_waiting: bool,
+    is_fragment: bool,
 }
 
 impl Client {
     fn new(
         hub: &Arc<Hub>,
-        bell: &Arc<Bell>,
+        notifier: &Arc<Notifier>,
         number: u64,
         world: &World,
         random: &mut Random,
@@ -162,14 +162,14 @@ impl Client {
             2 => ChangeKinds::None,
             _ => ChangeKinds::All,
         };
-        let watched = Watched { keys: range(&keys), from, kinds, previous: random.below(2) == 0 };
-        let watcher = Watcher::new(hub, &watched, Arc::clone(bell), number);
+        let spec = WatchSpec { keys: range(&keys), from, kinds, previous: random.below(2) == 0 };
+        let watcher = Watcher::new(hub, &spec, Arc::clone(notifier), number);
         let until = Revision(from.0 - 1);
-        Client { watcher, keys, kinds, from, next: 0, until, waits: false, goes_on: false }
+        Client { watcher, keys, kinds, from, next: 0, until, is_waiting: false, is_fragment: false }
     }
 
     /// The next change that the watcher must report, if its revision is at most `last`.
-    fn expected<'w>(&mut self, made: &'w [Made], last: Revision) -> Option<&'w Made> {
+    fn expected<'w>(&mut self, made: &'w [ModelChange], last: Revision) -> Option<&'w ModelChange> {
         loop {
             let next = made.get(self.next).filter(|made| made.revision <= last)?;
             self.next += 1;
@@ -188,32 +188,32 @@ impl Client {
     /// Reads once, up to revision `at`. Returns false if the needed history is compacted.
     fn read(&mut self, world: &World, at: Revision) -> bool {
         let (reader, oldest) = (world.store.reader(), world.store.oldest());
-        let news = match self.watcher.read(&reader, at) {
-            Ok(news) => news,
+        let batch = match self.watcher.read(&reader, at) {
+            Ok(batch) => batch,
             Err(compacted) => {
                 assert_eq!(compacted.oldest, oldest);
-                assert!(!self.waits && self.until.next() < oldest, "{} {oldest}", self.until);
+                assert!(!self.is_waiting && self.until.next() < oldest, "{} {oldest}", self.until);
                 return false;
             }
         };
-        for change in &news.changes {
-            let expected = self.expected(&world.made, at).expect("one change too many");
-            let mut found = made(change);
+        for change in &batch.changes {
+            let expected = self.expected(&world.history, at).expect("one change too many");
+            let mut found = to_model(change);
             if expected.revision == oldest {
                 found.before.clone_from(&expected.before);
             }
             assert_eq!(found, *expected);
         }
-        let last = news.changes.last().map(|last| last.revision());
-        assert!(last.is_none_or(|last| last <= news.until));
-        assert!(!news.goes_on || last.is_none_or(|last| last == news.until));
-        assert_eq!(news.ends_divided, self.goes_on && !news.goes_on);
-        if !news.goes_on {
-            let missing = self.expected(&world.made, news.until);
-            assert_eq!(missing, None, "missing up to {}", news.until);
+        let last = batch.changes.last().map(|last| last.revision());
+        assert!(last.is_none_or(|last| last <= batch.until));
+        assert!(!batch.is_fragment || last.is_none_or(|last| last == batch.until));
+        assert_eq!(batch.ends_fragments, self.is_fragment && !batch.is_fragment);
+        if !batch.is_fragment {
+            let missing = self.expected(&world.history, batch.until);
+            assert_eq!(missing, None, "missing up to {}", batch.until);
         }
-        (self.waits, self.goes_on) = (!news.more, news.goes_on);
-        self.until = self.until.max(news.until);
+        (self.is_waiting, self.is_fragment) = (!batch.more, batch.is_fragment);
+        self.until = self.until.max(batch.until);
         true
     }
 }
@@ -226,18 +226,18 @@ fn range((from, to): &(Vec<u8>, Option<Vec<u8>>)) -> KeyRange<'_> {
     }
 }
 
-fn made(change: &Change<'_>) -> Made {
+fn to_model(change: &Change<'_>) -> ModelChange {
     let value = |found: crate::store::Versioned<'_>| found.value.to_vec();
     let (now, before) = (change.now().map(value), change.before().map(value));
-    Made { revision: change.revision(), key: change.key().to_vec(), now, before }
+    ModelChange { revision: change.revision(), key: change.key().to_vec(), now, before }
 }
 
 #[test]
-fn each_watcher_hears_each_change_of_its_keys_once_in_order_and_whole() {
+fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
     let (mut random, mut world) = (Random(11), World::new());
-    let (hub, bell) = (Arc::new(Hub::new(5)), Arc::new(Bell::default()));
+    let (hub, notifier) = (Arc::new(Hub::new(5)), Arc::new(Notifier::default()));
     let mut clients: BTreeMap<u64, Client> = BTreeMap::new();
-    let (mut compacted, mut rings, mut quiet) = (0, 0, 0);
+    let (mut compacted, mut notifications, mut quiet) = (0, 0, 0);
     let mut before = Revision(1);
     for round in 0..4000_u64 {
         for _ in 0..random.below(if round % 100 == 0 { 600 } else { 8 }) {
@@ -255,28 +255,28 @@ fn each_watcher_hears_each_change_of_its_keys_once_in_order_and_whole() {
         if random.below(60) == 0 {
             hub.wake_all();
         }
-        for number in bell.take() {
+        for number in notifier.take() {
             // The notified watcher may have been dropped.
             if let Some(client) = clients.get_mut(&number) {
-                client.waits = false;
-                rings += 1;
+                client.is_waiting = false;
+                notifications += 1;
             }
         }
         if clients.len() < 60 {
-            clients.insert(round, Client::new(&hub, &bell, round, &world, &mut random));
+            clients.insert(round, Client::new(&hub, &notifier, round, &world, &mut random));
         }
         let mut gone = Vec::new();
         for (&number, client) in &mut clients {
-            if client.waits {
+            if client.is_waiting {
                 quiet += 1;
                 let at = world.store.revision();
-                assert_eq!(client.expected(&world.made, at), None, "missed notification");
+                assert_eq!(client.expected(&world.history, at), None, "missed notification");
                 let progress = client.watcher.progress();
                 assert_eq!(progress, (client.from <= at.next()).then_some(at));
                 client.until = client.until.max(at);
             }
             // Some watchers read rarely, and some read even though nothing has changed.
-            if number % 5 == 0 && random.below(60) > 0 || client.waits && random.below(9) > 0 {
+            if number % 5 == 0 && random.below(60) > 0 || client.is_waiting && random.below(9) > 0 {
                 continue;
             }
             // A reader on another thread may still see the previous iteration's revision.
@@ -291,36 +291,45 @@ fn each_watcher_hears_each_change_of_its_keys_once_in_order_and_whole() {
         assert_eq!(hub.watchers(), clients.len());
         before = world.store.revision();
     }
-    assert!(compacted > 20 && rings > 1000 && quiet > 1000, "{compacted} {rings} {quiet}");
+    assert!(
+        compacted > 20 && notifications > 1000 && quiet > 1000,
+        "{compacted} {notifications} {quiet}"
+    );
 }
 
 /// Creates a watcher that starts at revision 1.
-fn client(hub: &Arc<Hub>, bell: &Arc<Bell>, keys: [&[u8]; 2], kinds: ChangeKinds) -> Client {
+fn client(
+    hub: &Arc<Hub>,
+    notifier: &Arc<Notifier>,
+    keys: [&[u8]; 2],
+    kinds: ChangeKinds,
+) -> Client {
     let (from, to) = (keys[0].to_vec(), (!keys[1].is_empty()).then(|| keys[1].to_vec()));
     let (keys, from) = ((from, to), Revision(1));
-    let watched = Watched { keys: range(&keys), from, kinds, previous: false };
-    let watcher = Watcher::new(hub, &watched, Arc::clone(bell), 0);
+    let spec = WatchSpec { keys: range(&keys), from, kinds, previous: false };
+    let watcher = Watcher::new(hub, &spec, Arc::clone(notifier), 0);
     let until = Revision(0);
-    Client { watcher, keys, kinds, from, next: 0, until, waits: false, goes_on: false }
+    Client { watcher, keys, kinds, from, next: 0, until, is_waiting: false, is_fragment: false }
 }
 
 /// Reads until the watcher is caught up. Returns the number of reads, and how many of them ended in
 /// the middle of a revision.
 fn read_all(client: &mut Client, world: &World) -> (usize, usize) {
-    let (mut reads, mut divided) = (0, 0);
-    client.waits = false;
-    while !client.waits {
+    let (mut reads, mut fragmented) = (0, 0);
+    client.is_waiting = false;
+    while !client.is_waiting {
         assert!(client.read(world, world.store.revision()));
         reads += 1;
-        divided += usize::from(client.goes_on);
+        fragmented += usize::from(client.is_fragment);
     }
-    assert_eq!(client.expected(&world.made, world.store.revision()), None);
-    (reads, divided)
+    assert_eq!(client.expected(&world.history, world.store.revision()), None);
+    (reads, fragmented)
 }
 
 #[test]
-fn a_long_revision_comes_in_parts_that_are_marked() {
-    let (hub, bell, mut world) = (Arc::new(Hub::new(5)), Arc::new(Bell::default()), World::new());
+fn a_large_revision_is_split_into_flagged_fragments() {
+    let (hub, notifier, mut world) =
+        (Arc::new(Hub::new(5)), Arc::new(Notifier::default()), World::new());
     let keys: Vec<Vec<u8>> = (0..20_000).map(|key| format!("{key:05}").into_bytes()).collect();
     for keys in keys.chunks(100) {
         let keys: Vec<_> = keys.iter().map(|key| (key.clone(), Some(Vec::new()))).collect();
@@ -329,13 +338,14 @@ fn a_long_revision_comes_in_parts_that_are_marked() {
     hub.advance(&world.store.reader(), world.store.revision());
     let cases = [([&b""[..], b"\xff"], ChangeKinds::All), ([b"19000", b""], ChangeKinds::All)];
     let cases = cases.into_iter().chain([([&b""[..], b"\xff"], ChangeKinds::Puts)]);
-    let mut clients: Vec<_> = cases.map(|(keys, kinds)| client(&hub, &bell, keys, kinds)).collect();
+    let mut clients: Vec<_> =
+        cases.map(|(keys, kinds)| client(&hub, &notifier, keys, kinds)).collect();
     for client in &mut clients {
         assert_eq!(read_all(client, &world).1, 0, "a small revision was fragmented");
     }
     world.clear(KeyRange::ALL);
     hub.advance(&world.store.reader(), world.store.revision());
-    assert_eq!(bell.take().len(), 2, "one watcher is unaffected");
+    assert_eq!(notifier.take().len(), 2, "one watcher is unaffected");
     let found = clients.iter_mut().map(|client| read_all(client, &world).1);
     assert_eq!(found.collect::<Vec<_>>(), [2, 0, 0]);
 
@@ -345,27 +355,29 @@ fn a_long_revision_comes_in_parts_that_are_marked() {
     (0..500).for_each(|_| world.change(&[(b"z".to_vec(), Some(Vec::new()))]));
     let hub = Arc::new(Hub::new(5));
     hub.advance(&world.store.reader(), world.store.revision());
-    let mut long = client(&hub, &bell, [b"a", b"f"], ChangeKinds::All);
+    let mut long = client(&hub, &notifier, [b"a", b"f"], ChangeKinds::All);
     assert_eq!(read_all(&mut long, &world), (4, 2));
 }
 
 #[test]
 fn a_watch_of_a_rarely_changed_key_does_not_read_through_all_changes() {
-    let (hub, bell, mut world) = (Arc::new(Hub::new(5)), Arc::new(Bell::default()), World::new());
+    let (hub, notifier, mut world) =
+        (Arc::new(Hub::new(5)), Arc::new(Notifier::default()), World::new());
     for number in 0..60_000_u32 {
         let key = if number % 20_000 == 7 { b"rare".to_vec() } else { vec![number as u8] };
         world.change(&[(key, Some(Vec::new()))]);
     }
     hub.advance(&world.store.reader(), world.store.revision());
-    let mut all = client(&hub, &bell, [b"", b"\xff"], ChangeKinds::All);
+    let mut all = client(&hub, &notifier, [b"", b"\xff"], ChangeKinds::All);
     assert!(read_all(&mut all, &world).0 > 7);
-    let mut rare = client(&hub, &bell, [b"rare", b""], ChangeKinds::All);
+    let mut rare = client(&hub, &notifier, [b"rare", b""], ChangeKinds::All);
     assert_eq!(read_all(&mut rare, &world).0, 1);
 }
 
 #[test]
-fn the_lag_is_that_of_the_watcher_which_is_the_furthest_behind() {
-    let (hub, bell, mut world) = (Arc::new(Hub::new(5)), Arc::new(Bell::default()), World::new());
+fn the_hub_reports_the_lag_of_the_slowest_watcher() {
+    let (hub, notifier, mut world) =
+        (Arc::new(Hub::new(5)), Arc::new(Notifier::default()), World::new());
     let put = |world: &mut World, key: &[u8], times| {
         for _ in 0..times {
             world.change(&[(key.to_vec(), Some(Vec::new()))]);
@@ -373,8 +385,8 @@ fn the_lag_is_that_of_the_watcher_which_is_the_furthest_behind() {
         }
     };
     put(&mut world, b"a", 1);
-    let mut quick = client(&hub, &bell, [b"a", b""], ChangeKinds::All);
-    let mut slow = client(&hub, &bell, [b"b", b""], ChangeKinds::All);
+    let mut quick = client(&hub, &notifier, [b"a", b""], ChangeKinds::All);
+    let mut slow = client(&hub, &notifier, [b"b", b""], ChangeKinds::All);
     read_all(&mut quick, &world);
     read_all(&mut slow, &world);
     put(&mut world, b"c", 3);

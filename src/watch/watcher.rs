@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::bell::Bell;
-use super::hub::{Hub, Seat};
+use super::bell::Notifier;
+use super::hub::{Hub, Subscription};
 use super::ranges::Keys;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
@@ -13,7 +13,7 @@ use crate::store::{Change, Changes, Reader};
 
 /// The parameters of a watch.
 #[derive(Clone, Copy, Debug)]
-pub struct Watched<'a> {
+pub struct WatchSpec<'a> {
     /// The watched keys, which must respect the key size limit. An empty range has no changes.
     pub keys: KeyRange<'a>,
     /// The first revision to report. It may be in the future.
@@ -31,29 +31,29 @@ pub struct Watcher {
     keys: Keys,
     kinds: ChangeKinds,
     previous: bool,
-    place: Place,
+    cursor: WatchCursor,
     /// Whether the last batch ended in the middle of a revision.
-    is_within: bool,
+    is_mid_revision: bool,
 }
 
 /// The position of a watch's next change: a revision, and how many of its changes were consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct WatchCursor {
     revision: Revision,
-    passed: usize,
+    consumed: usize,
 }
 
 /// The batch of changes returned by one read of a watch.
-pub struct News<'a> {
+pub struct ChangeBatch<'a> {
     /// The changes, in the order in which they were applied.
     pub changes: Vec<Change<'a>>,
     /// The revision up to which all changes were reported. If `is_fragment`, it is incomplete.
     pub until: Revision,
     /// Whether the next batch continues the revision of this batch's last change, possibly with no
     /// further changes. Only large revisions are fragmented.
-    pub goes_on: bool,
+    pub is_fragment: bool,
     /// Whether this batch completes a fragmented revision. If so, it must be sent even if empty.
-    pub ends_divided: bool,
+    pub ends_fragments: bool,
     /// Whether to read again. If not, the watcher is caught up and is notified of the next change.
     pub more: bool,
 }
@@ -67,26 +67,41 @@ pub struct Compacted {
 
 impl Watcher {
     /// Registers a watch, identified to `notifier` by `number`. It waits only after a first read.
-    pub fn new(hub: &Arc<Hub>, watched: &Watched<'_>, bell: Arc<Bell>, number: u64) -> Watcher {
-        let Watched { ref keys, from, kinds, previous } = *watched;
+    pub fn new(
+        hub: &Arc<Hub>,
+        spec: &WatchSpec<'_>,
+        notifier: Arc<Notifier>,
+        number: u64,
+    ) -> Watcher {
+        let WatchSpec { ref keys, from, kinds, previous } = *spec;
         let keys = Keys::new(keys);
-        let id = hub.add(keys.clone(), Seat { kinds, bell, number, next: from });
-        let place = Place { revision: from, passed: 0 };
-        Watcher { hub: Arc::clone(hub), id, keys, kinds, previous, place, is_within: false }
+        let id = hub.add(keys.clone(), Subscription { kinds, notifier, number, next: from });
+        let cursor = WatchCursor { revision: from, consumed: 0 };
+        Watcher { hub: Arc::clone(hub), id, keys, kinds, previous, cursor, is_mid_revision: false }
     }
 
     /// Reads the next batch of changes, up to revision `at`.
     ///
     /// # Errors
     /// [`Compacted`] if the next revision to report is no longer in the history.
-    pub fn read<'a>(&mut self, reader: &'a Reader, at: Revision) -> Result<News<'a>, Compacted> {
-        let next = self.hub.next(self.id, self.place.revision);
-        if next > self.place.revision {
-            self.place = Place { revision: next, passed: 0 };
+    pub fn read<'a>(
+        &mut self,
+        reader: &'a Reader,
+        at: Revision,
+    ) -> Result<ChangeBatch<'a>, Compacted> {
+        let next = self.hub.next(self.id, self.cursor.revision);
+        if next > self.cursor.revision {
+            self.cursor = WatchCursor { revision: next, consumed: 0 };
         }
-        let mut news = if next > at {
+        let mut batch = if next > at {
             let until = at;
-            News { changes: Vec::new(), until, goes_on: false, ends_divided: false, more: true }
+            ChangeBatch {
+                changes: Vec::new(),
+                until,
+                is_fragment: false,
+                ends_fragments: false,
+                more: true,
+            }
         } else {
             let Some(changes) = reader.changes_until(next, at) else {
                 return Err(Compacted { oldest: reader.oldest() });
@@ -94,15 +109,15 @@ impl Watcher {
             match self.revisions(reader, at) {
                 Some(revisions) => {
                     let revisions = revisions.into_iter();
-                    self.gather(OfRevisions { changes, revisions, at: None }, at)
+                    self.gather(RevisionChanges { changes, revisions, at: None }, at)
                 }
-                None => self.gather(changes.after(self.place.passed), at),
+                None => self.gather(changes.after(self.cursor.consumed), at),
             }
         };
-        if self.place.revision > at {
-            news.more = !self.hub.wait(self.id, self.place.revision);
+        if self.cursor.revision > at {
+            batch.more = !self.hub.wait(self.id, self.cursor.revision);
         }
-        Ok(news)
+        Ok(batch)
     }
 
     /// The revision up to which this watch has missed no change. `None` while it has changes to
@@ -112,49 +127,53 @@ impl Watcher {
     }
 
     /// Collects changes up to the limits of one read, and advances the cursor.
-    fn gather<'a>(&mut self, from: impl Iterator<Item = Change<'a>>, at: Revision) -> News<'a> {
+    fn gather<'a>(
+        &mut self,
+        from: impl Iterator<Item = Change<'a>>,
+        at: Revision,
+    ) -> ChangeBatch<'a> {
         let (mut changes, mut bytes, mut steps) = (Vec::new(), 0, STEPS_MAX);
-        let (keys, before, mut place) = (self.keys.range(), self.place, self.place);
-        let mut is_cut = false;
+        let (keys, before, mut cursor) = (self.keys.range(), self.cursor, self.cursor);
+        let mut hit_limit = false;
         for change in from {
             let revision = change.revision();
-            let is_new = revision != place.revision;
+            let is_new = revision != cursor.revision;
             if is_new {
-                place = Place { revision, passed: 0 };
+                cursor = WatchCursor { revision, consumed: 0 };
             }
             let is_reported = keys.contains(change.key()) && self.kinds.has(change.now().is_some());
             let more = if is_reported { self.bytes(&change) } else { 0 };
             // A response must fit in one frame, and its encoding is larger than this estimate.
             let is_full = !changes.is_empty() && bytes + more > VALUE_BYTES_CEILING / 2;
-            if steps == 0 || is_full || bytes >= PIECE_BYTES || is_new && bytes >= NEWS_BYTES {
-                is_cut = true;
+            if steps == 0 || is_full || bytes >= FRAGMENT_BYTES || is_new && bytes >= BATCH_BYTES {
+                hit_limit = true;
                 break;
             }
             steps -= 1;
-            place.passed += 1;
+            cursor.consumed += 1;
             if is_reported {
                 bytes += more;
                 changes.push(change);
             }
         }
-        if !is_cut {
-            place = Place { revision: at.next(), passed: 0 };
+        if !hit_limit {
+            cursor = WatchCursor { revision: at.next(), consumed: 0 };
         }
-        let has_begun = changes.last().is_some_and(|last| last.revision() == place.revision);
-        let is_same = self.is_within && place.revision == before.revision;
-        let goes_on = place.passed > 0 && (has_begun || is_same);
-        let ends_divided = self.is_within && !goes_on;
-        (self.place, self.is_within) = (place, goes_on);
-        let until = if goes_on { place.revision } else { Revision(place.revision.0 - 1) };
-        News { changes, until, goes_on, ends_divided, more: true }
+        let has_started = changes.last().is_some_and(|last| last.revision() == cursor.revision);
+        let is_same = self.is_mid_revision && cursor.revision == before.revision;
+        let is_fragment = cursor.consumed > 0 && (has_started || is_same);
+        let ends_fragments = self.is_mid_revision && !is_fragment;
+        (self.cursor, self.is_mid_revision) = (cursor, is_fragment);
+        let until = if is_fragment { cursor.revision } else { Revision(cursor.revision.0 - 1) };
+        ChangeBatch { changes, until, is_fragment, ends_fragments, more: true }
     }
 
     /// The revisions that changed the watched keys, if they can be found cheaply. This saves a
     /// watch on a rarely changed key from scanning all changes of a busy store.
     fn revisions(&self, reader: &Reader, at: Revision) -> Option<Vec<Revision>> {
-        let Place { revision, passed } = self.place;
+        let WatchCursor { revision, consumed } = self.cursor;
         let distance = at.0 - revision.0;
-        if passed > 0 || distance < FAR {
+        if consumed > 0 || distance < SEARCH_LAG_MIN {
             return None;
         }
         let steps = (distance / STEP_COST).min(SEARCH_STEPS_MAX) as usize;
@@ -176,13 +195,13 @@ impl Drop for Watcher {
 }
 
 /// An iterator over the changes of selected revisions.
-struct OfRevisions<'a> {
+struct RevisionChanges<'a> {
     changes: Changes<'a>,
     revisions: std::vec::IntoIter<Revision>,
     at: Option<Revision>,
 }
 
-impl<'a> Iterator for OfRevisions<'a> {
+impl<'a> Iterator for RevisionChanges<'a> {
     type Item = Change<'a>;
 
     fn next(&mut self) -> Option<Change<'a>> {
@@ -198,13 +217,13 @@ impl<'a> Iterator for OfRevisions<'a> {
 }
 
 /// A batch of this size ends at the next revision boundary.
-const NEWS_BYTES: usize = 64 << 10;
+const BATCH_BYTES: usize = 64 << 10;
 /// A batch of this size ends even mid-revision. Transactions with small values stay below it.
-const PIECE_BYTES: usize = 1 << 20;
+const FRAGMENT_BYTES: usize = 1 << 20;
 /// The most changes that one read examines, which takes less than a millisecond.
 const STEPS_MAX: usize = 8192;
 /// The lag, in revisions, at which a watch tries searching key versions instead of the change log.
-const FAR: u64 = 256;
+const SEARCH_LAG_MIN: u64 = 256;
 /// The cost of one step of the key version search, in change log entries scanned.
 const STEP_COST: u64 = 8;
 /// The most keys and versions that the key version search visits.

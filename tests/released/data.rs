@@ -104,8 +104,8 @@ impl Expected {
     pub(crate) fn record_tokens(&mut self, data: &Path) {
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
         let store = salvage(&disk, data).unwrap().store;
-        assert!(store.parts() > 1, "the snapshot has only one shard");
-        self.0[0]["tokens"] = store.users().newcomers.invitations.len().into();
+        assert!(store.shards() > 1, "the snapshot has only one shard");
+        self.0[0]["tokens"] = store.users().enrollment.invitations.len().into();
     }
 
     pub(crate) fn read(path: &Path) -> Expected {
@@ -124,7 +124,7 @@ impl Expected {
         let found = salvage(&disk, data).unwrap();
         let now = json!({
             "index": found.last.0.0, "state_hash": format!("{:016x}", found.store.state_hash()),
-            "tokens": found.store.users().newcomers.invitations.len(),
+            "tokens": found.store.users().enrollment.invitations.len(),
         });
         assert!(holds(&self.0[0], &now), "{}: {now}, expected {}", data.display(), self.0[0]);
     }

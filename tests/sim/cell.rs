@@ -25,8 +25,8 @@ use crate::watchers::Watches;
 pub(crate) const CLUSTER: [u8; 16] = *b"simulated world.";
 pub(crate) const STORE: store::Options = store::Options {
     // Small sizes, so that the store splits into several shards.
-    part_bytes: 8 << 10,
-    piece_bytes: 4 << 10,
+    shard_bytes: 8 << 10,
+    chunk_bytes: 4 << 10,
     ..store::Options::new(32 << 20, 7)
 };
 

@@ -10,7 +10,7 @@ use quicraft::proto::command::{Command, Op, Outcome, Principal, Revision, Sessio
 use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::limits::TXN_OPERATIONS_MAX_DEFAULT;
 use quicraft::proto::txn::{Step, Txn};
-use quicraft::store::{Reader, Transacted};
+use quicraft::store::{Reader, TxnOutcome};
 
 use crate::coverage::Coverage;
 use crate::history::{Record, Told, What};
@@ -364,7 +364,7 @@ fn name_of(outcome: Outcome) -> Result<&'static str, String> {
 /// The results of a transaction, if the responding node has applied its revision.
 fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<Shown>> {
     let Outcome::Transacted { revision, has_changed, .. } = outcome else { return None };
-    let done = Transacted { revision: Revision(revision), has_changed };
+    let done = TxnOutcome { revision: Revision(revision), has_changed };
     let results = (reader.latest() >= done.revision).then(|| reader.results(txn, done));
     Some(results??.iter().map(Shown::of).collect())
 }
@@ -375,7 +375,7 @@ fn look(txn: &Txn<'_>, ticket: &Ticket) -> Answer {
         Step::Select(select) => ticket.at(select.revision).is_ok(),
         _ => true,
     };
-    let done = Transacted { revision: ticket.at, has_changed: false };
+    let done = TxnOutcome { revision: ticket.at, has_changed: false };
     let all_are_there = txn.steps.iter().all(is_there);
     match all_are_there.then(|| ticket.reader.results(txn, done)).flatten() {
         Some(found) => {

@@ -8,7 +8,7 @@ use quicraft::node::{
     Promise, RequestBody, Transfer,
 };
 use quicraft::raft::NodeId;
-use quicraft::store::{Unread, snapshot};
+use quicraft::store::{UnusedArena, snapshot};
 use quicraft::wal::{self, Ordinal, Record, Writer};
 
 use crate::seats::Places;
@@ -32,7 +32,7 @@ pub(crate) struct Running {
     /// The node's snapshot directory, which tracks the files in use.
     pub(crate) snapshots: snapshot::Dir,
     /// Memory that the next compaction can reuse.
-    pub(crate) spare: Option<Unread>,
+    pub(crate) spare: Option<UnusedArena>,
     /// The snapshot being received, or the partial result of an interrupted transfer.
     pub(crate) transfer: Option<Transfer>,
     /// The ID of the snapshot transfer that is currently sending to this node.

@@ -50,7 +50,7 @@ impl World {
             }
             let parts = dir.list().ok().and_then(|all| {
                 let (_, path) = all.into_iter().find(|(index, _)| *index == at.index)?;
-                Some(Store::load(&dir, &path, STORE).ok()?.0.parts())
+                Some(Store::load(&dir, &path, STORE).ok()?.0.shards())
             });
             if parts.is_some_and(|parts| parts > 1) {
                 self.coverage.count("snapshot: several shards");

@@ -10,7 +10,7 @@ use quicraft::node::Ticket;
 use quicraft::proto::client::ChangeKinds;
 use quicraft::proto::command::Revision;
 use quicraft::proto::range::KeyRange;
-use quicraft::watch::{Bell, Compacted, Hub, Watched, Watcher};
+use quicraft::watch::{Compacted, Hub, Notifier, WatchSpec, Watcher};
 
 use crate::coverage::Coverage;
 use crate::event::Event;
@@ -40,7 +40,7 @@ struct Seat {
 /// The server-side watch state of a node.
 pub(crate) struct Watches {
     hub: Arc<Hub>,
-    bell: Arc<Bell>,
+    bell: Arc<Notifier>,
     /// The previous turn's read view, which a frontend may still use after the hub has advanced.
     earlier: Option<Ticket>,
 }
@@ -92,7 +92,7 @@ impl Watch {
         });
         let told: Vec<_> = told.collect();
         let until = news.until.0;
-        let is_divided = news.goes_on || news.ends_divided;
+        let is_divided = news.is_fragment || news.ends_fragments;
         let expected = state.changes(&self.keys(), self.next..=until, oldest.0);
         if told != expected || is_divided {
             let next = self.next;
@@ -155,7 +155,7 @@ impl World {
         if watch.seat.as_ref().is_some_and(|seat| seat.node != node) {
             self.coverage.count("watch: resumed on another node");
         }
-        let watched = Watched {
+        let watched = WatchSpec {
             keys: watch.keys(),
             from: Revision(watch.next),
             kinds: ChangeKinds::All,

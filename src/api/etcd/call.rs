@@ -18,7 +18,7 @@ use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::users::{AlarmKind, UsersOp};
 use crate::server::{Caller, Service, patiently};
-use crate::store::{Transacted, Users};
+use crate::store::{TxnOutcome, Users};
 
 /// The context of one etcd request.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ pub(super) struct User {
 }
 
 /// An applied transaction, and a read view from which to read its results.
-type Done<'a> = (Txn<'a>, Ticket, Transacted);
+type Done<'a> = (Txn<'a>, Ticket, TxnOutcome);
 
 impl Call {
     pub(super) fn new(shared: Arc<Shared>, caller: Arc<Caller>, held: Arc<Held>) -> Call {
@@ -189,7 +189,7 @@ impl Call {
         let Outcome::Transacted { revision, has_changed, .. } = outcome else {
             return Ok(Err(outcome));
         };
-        let done = Transacted { revision: Revision(revision), has_changed };
+        let done = TxnOutcome { revision: Revision(revision), has_changed };
         let ticket = self.catch_up(done.revision).await?;
         // The transaction is already applied, so the error must not claim a rejection.
         self.calm().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
@@ -202,7 +202,7 @@ impl Call {
         &self,
         txn: &Txn<'_>,
         serializable: bool,
-    ) -> Result<(Ticket, Transacted)> {
+    ) -> Result<(Ticket, TxnOutcome)> {
         let ticket = self.ticket(&accesses::of_txn(txn), serializable).await?;
         // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || ticket.reader.choose(txn, ticket.at);
@@ -217,7 +217,7 @@ impl Call {
                 revision(&ticket, at as i64)?;
             }
         }
-        let done = Transacted { revision: ticket.at, has_changed: false };
+        let done = TxnOutcome { revision: ticket.at, has_changed: false };
         Ok((ticket, done))
     }
 

@@ -324,9 +324,9 @@ async fn a_scan_that_nobody_takes_lets_its_reader_go() {
     // Replace the store's memory while the scan still holds a reader.
     door.store.replace(store_with_rows());
     door.service.publish(ticket(&door.store));
-    assert!(door.store.take_unread().is_empty(), "the scan pins the old memory");
+    assert!(door.store.take_unused().is_empty(), "the scan pins the old memory");
     let begun = Instant::now();
-    while door.store.take_unread().is_empty() {
+    while door.store.take_unused().is_empty() {
         assert!(begun.elapsed() < Duration::from_secs(10), "the scan did not release its reader");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

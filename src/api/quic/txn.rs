@@ -22,7 +22,7 @@ use crate::proto::limits::LARGE_BYTES;
 use crate::proto::txn::{Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
 use crate::server::{Caller, Service};
-use crate::store::{self, Transacted};
+use crate::store::{self, TxnOutcome};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
@@ -77,7 +77,7 @@ async fn answer(asked: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>
     })?;
     // A read-only query is evaluated against the newer view.
     let revision = if succeeded.is_none() { ticket.at } else { done.revision };
-    let applied = Applied { ticket, done: Transacted { revision, ..done }, succeeded };
+    let applied = Applied { ticket, done: TxnOutcome { revision, ..done }, succeeded };
     let stream = Arc::clone(stream);
     let told = beside(turn, move || {
         if let Ok(txn) = txn_of(&asked) {
@@ -105,7 +105,7 @@ fn is_long(txn: &Txn<'_>, ticket: &Ticket) -> bool {
 /// An applied transaction, whose results can be read.
 struct Applied {
     ticket: Ticket,
-    done: Transacted,
+    done: TxnOutcome,
     /// Whether the comparisons succeeded; `None` for a read-only query, which is evaluated later.
     succeeded: Option<bool>,
 }
@@ -151,7 +151,7 @@ async fn write(asked: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>
     let Outcome::Transacted { revision, succeeded, has_changed } = outcome else {
         return Err(Reply::Outcome(outcome));
     };
-    let done = Transacted { revision: Revision(revision), has_changed };
+    let done = TxnOutcome { revision: Revision(revision), has_changed };
     let ticket = service.read_from(caller, done.revision).await;
     let ticket = ticket.map_err(|_| Reply::Refused(APPLIED))?;
     Ok(Applied { ticket, done, succeeded: Some(succeeded) })
@@ -160,7 +160,7 @@ async fn write(asked: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>
 async fn read(query: &[u8], stream: &Stream) -> Result<Applied, Refusal> {
     let consistency = check_query(query, &stream.caller, &stream.service)?;
     let ticket = stream.service.read(&stream.caller, &[], consistency).await?;
-    let done = Transacted { revision: ticket.at, has_changed: false };
+    let done = TxnOutcome { revision: ticket.at, has_changed: false };
     Ok(Applied { ticket, done, succeeded: None })
 }
 
@@ -180,7 +180,7 @@ fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consi
 
 /// Builds the reply, or [`Reply::Large`] if the results are too large for a shared stream.
 fn reply<'a>(
-    done: Transacted,
+    done: TxnOutcome,
     succeeded: bool,
     results: Option<Vec<store::StepResult<'a>>>,
     is_shared: bool,

@@ -20,7 +20,7 @@ use crate::proto::command::Revision;
 use crate::proto::frame::Frame;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::store;
-use crate::watch::News;
+use crate::watch::ChangeBatch;
 
 /// Reports changes until the client or the node cancels the watch.
 pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
@@ -53,7 +53,7 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
         let turn = service.turn_to_report().await;
         subscription.read(service, |news| {
             let is_time = !news.more && last.elapsed() >= PROGRESS_EVERY;
-            let has_news = !news.changes.is_empty() || news.ends_divided;
+            let has_news = !news.changes.is_empty() || news.ends_fragments;
             if is_time || has_news {
                 last = Instant::now();
             }
@@ -77,9 +77,9 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
 }
 
 /// Appends a reply with these changes.
-fn tell(buffer: &mut Vec<u8>, number: u64, news: &News<'_>, previous: bool) {
+fn tell(buffer: &mut Vec<u8>, number: u64, news: &ChangeBatch<'_>, previous: bool) {
     let changes = news.changes.iter().map(|found| change(found, previous)).collect();
-    let (until, goes_on) = (news.until.0, news.goes_on);
+    let (until, goes_on) = (news.until.0, news.is_fragment);
     reply(buffer, number, &Reply::Changes { until, fragment: goes_on, changes });
 }
 

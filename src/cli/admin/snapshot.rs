@@ -24,7 +24,7 @@ use crate::cli::tools::{
 use crate::client::{Client, Error};
 use crate::config::SKIPPED_REVISIONS;
 use crate::disk::{PacedWriter, ReadDisk, parent};
-use crate::migration::Found;
+use crate::migration::ImportSummary;
 use crate::server;
 use crate::store::snapshot::{Description, Dir};
 
@@ -211,7 +211,7 @@ pub(crate) fn open(path: &Path, skip_hash_check: bool) -> Result<Dir> {
     Ok(dir)
 }
 
-fn open_any(path: &Path, skip_hash_check: bool) -> Result<(Dir, Option<Found>)> {
+fn open_any(path: &Path, skip_hash_check: bool) -> Result<(Dir, Option<ImportSummary>)> {
     if path.is_dir() {
         return Ok((dir_of(path, foreign::of_directory(path)?), None));
     }

@@ -248,7 +248,7 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
         );
     }
     let snapshots = node::snapshots_dir(&reading(), data);
-    let covered = snapshots.newest_sound().map_err(Failure::refused)?;
+    let covered = snapshots.newest_intact().map_err(Failure::refused)?;
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;
         return Err(Failure::refused(format!(

@@ -84,7 +84,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_store_comes_back_from_etcd_as_it_was(
+    fn a_store_round_trips_through_an_etcd_snapshot(
         acts in proptest::collection::vec(act(), 0..200),
     ) {
         let mut store = Store::new(OPTIONS).unwrap();

@@ -75,7 +75,7 @@ pub fn restore(
     let membership = Membership::initial(Bootstrap { members, origin });
     let mut encoded = Vec::new();
     proto::encode(&membership, &mut encoded);
-    let written = snapshots.adopt(from, file, skipped, |meta| SnapshotMeta {
+    let written = snapshots.restore_from(from, file, skipped, |meta| SnapshotMeta {
         cluster,
         term: Term(1),
         membership: encoded,

@@ -19,7 +19,7 @@ use crate::node::{Admission, Peer, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchedKeys};
 use crate::raft::{Bootstrap, Contact, Membership, NodeId, Payload};
-use crate::store::Mending;
+use crate::store::SnapshotRepair;
 use crate::wal::{self, Batch, CorruptLog};
 
 /// A repair in progress. Nothing on disk is changed until it finishes.
@@ -28,7 +28,7 @@ pub struct Repair {
     /// The corrupt WAL; `None` if the WAL is intact and the snapshot is corrupt.
     log: Option<CorruptLog>,
     /// The corrupt snapshot, if only some of its shards are affected.
-    snapshot: Option<Mending>,
+    snapshot: Option<SnapshotRepair>,
     /// Why repair is impossible, if that is already known.
     lost: Option<String>,
     /// The membership from the WAL if intact, else the newest snapshot, else the configuration.
@@ -112,7 +112,7 @@ pub(super) fn begin_snapshot(
     // Listing can fail here only if the directory is missing: other errors were reported earlier.
     let all = dir.list().unwrap_or_default();
     for (_, path) in all.iter().filter(|(index, _)| *index >= log_base) {
-        let snapshot = match Mending::open(&dir, path, options.store) {
+        let snapshot = match SnapshotRepair::open(&dir, path, options.store) {
             Err(error) if error.is_lost() => continue,
             snapshot => snapshot?,
         };
@@ -208,7 +208,7 @@ impl Repair {
     pub fn damages(&self) -> Vec<String> {
         let damages = self.log.iter().flat_map(CorruptLog::corruptions);
         let parts = self.snapshot.iter().map(|snapshot| {
-            let ((damaged, all), index) = (snapshot.parts(), snapshot.meta().index);
+            let ((damaged, all), index) = (snapshot.shards(), snapshot.meta().index);
             format!("{damaged} of {all} shards of the snapshot at index {index} are corrupt")
         });
         let all = self.lost.clone().into_iter().chain(parts);
@@ -233,7 +233,7 @@ impl Repair {
 
     /// The number of snapshot shards that are still missing.
     pub fn wanted_parts(&self) -> usize {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.parts().0)
+        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.shards().0)
     }
 
     /// Whether every peer has been tried and a majority lacks the missing entries. Silent peers may
@@ -355,7 +355,7 @@ impl Repair {
     /// If entries are still missing.
     pub fn mend(self) -> Result<Opening, Error> {
         if let Some(snapshot) = self.snapshot {
-            let (index, all) = (snapshot.meta().index, snapshot.parts().1);
+            let (index, all) = (snapshot.meta().index, snapshot.shards().1);
             snapshot.write(&snapshots_dir(&self.options.disk, &self.options.dir))?;
             let note = format!(
                 "the snapshot at index {index} was repaired: {} of its {all} shards were fetched \

@@ -43,7 +43,7 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     }
     let found = snapshots_dir(disk, dir).newest(STORE)?;
     let covered = found.loaded.as_ref().map(|(_, meta)| (meta.index, meta.term));
-    let (at, damaged) = (covered.unwrap_or_default(), &found.damaged[..]);
+    let (at, damaged) = (covered.unwrap_or_default(), &found.corrupt[..]);
     let mut store = match found.loaded {
         Some((store, _)) => store,
         None => Store::new(STORE)?,

@@ -10,12 +10,12 @@
 use std::time::{Duration, Instant};
 
 use crate::node::CompactionJob;
-use crate::store::{Compacted, Unread};
+use crate::store::{CompactedShards, UnusedArena};
 
 /// A retired arena that is kept for the next compaction.
 #[derive(Default)]
 pub(super) struct SpareMemory {
-    memory: Option<Unread>,
+    memory: Option<UnusedArena>,
     /// When the last shard was compacted, and its size.
     last: Option<(Instant, u64)>,
     /// Whether another compaction is expected soon: the current one was triggered by growth,
@@ -42,17 +42,17 @@ impl SpareMemory {
     }
 
     /// Records the time and size of a finished compaction.
-    pub(super) fn on_compacted(&mut self, part: &Compacted) {
+    pub(super) fn on_compacted(&mut self, part: &CompactedShards) {
         self.last = Some((Instant::now(), part.bytes()));
     }
 
     /// Records the new size of a compacted shard that has caught up with later writes.
-    pub(super) fn on_caught_up(&mut self, part: &Compacted) {
+    pub(super) fn on_caught_up(&mut self, part: &CompactedShards) {
         self.last = self.last.map(|(at, _)| (at, part.bytes()));
     }
 
     /// Retains enough of the freed memory for the next compaction, if one is expected soon.
-    pub(super) fn on_unread(&mut self, mut unread: Vec<Unread>) {
+    pub(super) fn on_unread(&mut self, mut unread: Vec<UnusedArena>) {
         let last = self.last.filter(|_| self.is_wanted);
         if let (Some((_, bytes)), Some(mut memory)) = (last, unread.pop()) {
             memory.shrink(bytes);
@@ -85,7 +85,7 @@ mod tests {
         let compacted = job.compaction.run(&Pace::default()).expect("there is enough memory");
         spare.on_compacted(&compacted);
         assert!(matches!(store.adopt(compacted), Adoption::Adopted));
-        spare.on_unread(store.take_unread());
+        spare.on_unread(store.take_unused());
     }
 
     #[test]

@@ -85,7 +85,7 @@ impl Service {
         for _ in 0..2 {
             // An earlier revocation may have been stamped by a node whose clock is ahead.
             let known = self.users().and_then(|users| {
-                users.newcomers.revocations.get(&owner).map(|known| known.before_ms + 1)
+                users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
             let before_ms = milliseconds(SystemTime::now()).max(known.unwrap_or_default());
             let (owner, revocation) = (owner.clone(), Revocation { before_ms, until_ms });
@@ -108,7 +108,7 @@ impl Service {
     pub fn change_authority(&self, step: &AuthorityStep) -> Result<Authorities, Refusal> {
         let state = self.desk.take_step(&self.credentials(), step).map_err(invalid)?;
         let users = self.users();
-        let revoked = users.iter().flat_map(|users| users.newcomers.revocations.iter());
+        let revoked = users.iter().flat_map(|users| users.enrollment.revocations.iter());
         let revoked =
             revoked.map(|(owner, it)| Revoked { owner: owner.clone(), before_ms: it.before_ms });
         Ok(Authorities { revoked: revoked.collect(), ..state })
@@ -136,7 +136,7 @@ pub(super) fn revoked_before(users: &Users, who: &Who) -> Option<SystemTime> {
         Who::Client { name, .. } => (false, name),
     };
     let owner = CertificateOwner { is_node, name: name.clone() };
-    let before_ms = users.newcomers.revocations.get(&owner)?.before_ms;
+    let before_ms = users.enrollment.revocations.get(&owner)?.before_ms;
     Some(SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms))
 }
 

@@ -89,7 +89,7 @@ impl Service {
             // Another node may have issued the token.
             self.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
             let users = self.users().ok_or(LEADERLESS)?;
-            let invitations = &users.newcomers.invitations;
+            let invitations = &users.enrollment.invitations;
             let known = invitations.get(&digest).ok_or(UNKNOWN)?;
             if wall_clock_ms() >= known.until_ms {
                 return Err(ENDED.to_owned());

@@ -17,7 +17,7 @@ use crate::proto::range::End;
 use crate::proto::txn::range_is_valid;
 use crate::server::limits::budget::WatchPlace;
 use crate::server::limits::pace::Turn;
-use crate::watch::{Bell, Watched, Watcher};
+use crate::watch::{Notifier, WatchSpec, Watcher};
 
 /// An active watch, which holds part of its client's watch quota.
 pub struct Watching {
@@ -38,7 +38,7 @@ impl Service {
         &self,
         caller: &Caller,
         watch: &Watch<'_>,
-        bell: Arc<Bell>,
+        bell: Arc<Notifier>,
         number: u64,
     ) -> Result<Watching, Refusal> {
         let Watch { keys, from, previous, kinds } = *watch;
@@ -63,7 +63,7 @@ impl Service {
             Some(from) => Revision(from),
             None => self.read(caller, &accesses, Consistency::Linearizable).await?.at.next(),
         };
-        let watched = Watched { keys, from, kinds, previous };
+        let watched = WatchSpec { keys, from, kinds, previous };
         let watcher = Watcher::new(&self.watches.hub, &watched, bell, number);
         Ok(Watching { watcher, from, _place: place })
     }

@@ -228,7 +228,7 @@ impl Driver {
         self.node.refresh(&mut self.status);
         let (ticket, numbers) = (self.node.ticket(), self.node.numbers());
         let (mut newest, mut users) = (Some(ticket.clone()), Some(Arc::clone(self.node.users())));
-        self.service.membership.set_revocations(&self.node.users().newcomers.revocations);
+        self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
         {
             // Frontends and probes contend for this lock, so new values are built before taking it
             // and old values are dropped after releasing it.

@@ -25,7 +25,7 @@ pub(crate) fn service(
 ) -> Service {
     let (metrics, membership) = (Arc::default(), Membership::new(admission));
     if let Some(users) = &published.users {
-        membership.set_revocations(&users.newcomers.revocations);
+        membership.set_revocations(&users.enrollment.revocations);
     }
     Service {
         inbox: Inbox::default(),

@@ -92,7 +92,7 @@ impl Service {
             text: format!("{}: {}", text::part(&status.name), warning.text),
         }));
         // Do not report an out-of-space failure if there is now enough space for the next snapshot.
-        let has_room = |needed_bytes| self.snapshots.dir.room_bytes() >= needed_bytes;
+        let has_room = |needed_bytes| self.snapshots.dir.available_bytes() >= needed_bytes;
         let failing = self.metrics.checkpoints.failing();
         let failing = failing.filter(|it| it.needed_bytes == 0 || !has_room(it.needed_bytes));
         let snapshot_failure = failing.map(|failing| Failure {

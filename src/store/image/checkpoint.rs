@@ -17,7 +17,7 @@ use super::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
 use crate::store::keys::count::Counts;
-use crate::store::keys::frozen::Frozen;
+use crate::store::keys::frozen::FrozenKeys;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::Once;
@@ -26,7 +26,7 @@ use crate::store::{Error, Store, Users};
 
 /// A point-in-time view of the store after one log entry.
 pub struct Checkpoint {
-    frozen: Frozen,
+    frozen: FrozenKeys,
     sessions: Sessions,
     once: Once,
     leases: Leases,
@@ -38,10 +38,10 @@ pub struct Checkpoint {
     state_hash: u64,
     counts: Counts,
     /// The oldest revision whose data is completely in the store.
-    held_from: Revision,
-    piece_bytes: u32,
+    retained_from: Revision,
+    chunk_bytes: u32,
     /// Set after corruption was found in a snapshot, so that all reused shared files are verified.
-    pub reads_all: bool,
+    pub verify_all: bool,
 }
 
 impl Store {
@@ -62,9 +62,9 @@ impl Store {
             revision: self.revision,
             state_hash: self.state_hash,
             counts: self.space.counts(),
-            held_from: Revision(self.space.parts().held_from()),
-            piece_bytes: self.options.piece_bytes,
-            reads_all: false,
+            retained_from: Revision(self.space.shards().retained_from()),
+            chunk_bytes: self.options.chunk_bytes,
+            verify_all: false,
         }
     }
 }
@@ -94,13 +94,13 @@ impl Checkpoint {
         dir: &Dir,
         meta: &SnapshotMeta,
         pace: &Pace,
-        meanwhile: &mut dyn FnMut(),
+        on_progress: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
         assert_eq!(meta.index, self.applied, "the metadata matches the checkpoint's index");
         let Checkpoint { sessions, once, leases, users, history, level, .. } = &self;
         let mut small = content::state(*level, sessions, once, leases, users, history);
-        if self.held_from > history.oldest() {
-            small.push((Tag::HELD, content::encode(&self.held_from.0)));
+        if self.retained_from > history.oldest() {
+            small.push((Tag::RETAINED, content::encode(&self.retained_from.0)));
         }
         let header = Header {
             meta: meta.clone(),
@@ -111,7 +111,11 @@ impl Checkpoint {
             sections: Vec::new(),
             has_files: false,
         };
-        let Checkpoint { frozen, level, piece_bytes, reads_all, .. } = self;
-        Image { header, small, frozen, level, piece_bytes, reads_all }.write(dir, pace, meanwhile)
+        let Checkpoint { frozen, level, chunk_bytes, verify_all, .. } = self;
+        Image { header, small, frozen, level, chunk_bytes, verify_all }.write(
+            dir,
+            pace,
+            on_progress,
+        )
     }
 }

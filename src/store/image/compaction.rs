@@ -18,17 +18,17 @@ mod choice;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::copying::{self, NewParts};
+use super::copying::{self, ShardBuilder};
 use super::files::Pace;
-use super::retired::Unread;
+use super::retired::UnusedArena;
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::keys::arena::Arena;
 use crate::store::keys::change_log::Entry;
 use crate::store::keys::changes::Changes;
 use crate::store::keys::count::Counts;
-use crate::store::keys::keyspace::NewPart;
-use crate::store::keys::parts::Parts;
+use crate::store::keys::keyspace::NewShard;
+use crate::store::keys::parts::Shards;
 use crate::store::keys::records;
 use crate::store::keys::tree::Tree;
 use crate::store::{Error, Store};
@@ -36,8 +36,8 @@ use crate::store::{Error, Store};
 /// A planned memory compaction of one or more adjacent shards.
 pub struct Compaction {
     /// All shards of the store. `range` selects the ones to compact.
-    parts: Arc<Parts>,
-    run: Range<usize>,
+    shards: Arc<Shards>,
+    range: Range<usize>,
     /// The oldest revision to keep. `newest` is the newest revision to copy.
     oldest: Revision,
     newest: Revision,
@@ -47,22 +47,22 @@ pub struct Compaction {
     /// The memory used by the selected shards.
     bytes: u64,
     /// The target size of the new shards, if the compaction is a split.
-    piece_bytes: Option<u64>,
+    split_bytes: Option<u64>,
     /// The shard's size when an attempt to split it last failed.
-    undivided_bytes: u64,
+    unsplit_bytes: u64,
     /// The address space to reserve for each new arena.
     arena_bytes: u64,
     uses_extents: bool,
     /// Whether to copy more long values to free more memory, because the store is nearly full.
-    squeezes: bool,
-    spare: Option<Unread>,
+    aggressive: bool,
+    spare: Option<UnusedArena>,
 }
 
 /// The output of a memory compaction: new shards that can replace the ones they were copied from.
-pub struct Compacted {
-    new: Vec<NewPart>,
-    parts: Arc<Parts>,
-    run: Range<usize>,
+pub struct CompactedShards {
+    new: Vec<NewShard>,
+    shards: Arc<Shards>,
+    range: Range<usize>,
     oldest: Revision,
     /// The newest revision in the copy. `changes` is the number of changes made in the old shards
     /// up to that revision.
@@ -74,12 +74,12 @@ pub struct Compacted {
     freed_bytes: u64,
     rounds: u32,
     /// Set if the store is full, so that the copy is adopted however little memory it frees.
-    pub is_wanted: bool,
+    pub force: bool,
 }
 
 /// A background job that replays recent changes into compacted shards.
 pub struct CatchUp {
-    compacted: Compacted,
+    compacted: CompactedShards,
     /// The last revision to replay, and the old shards' change count at that revision.
     until: (Revision, u64),
 }
@@ -102,34 +102,34 @@ impl Store {
     }
 
     /// The number of shards.
-    pub fn parts(&self) -> usize {
+    pub fn shards(&self) -> usize {
         self.space.trees().len()
     }
 
     /// Plans a compaction of adjacent shards at the current revision. If `split_bytes` is given,
     /// the output is split into shards of that size.
-    pub(crate) fn compaction(&self, run: Range<usize>, piece_bytes: Option<u64>) -> Compaction {
-        let trees = &self.space.trees()[run.clone()];
+    pub(crate) fn compaction(&self, range: Range<usize>, split_bytes: Option<u64>) -> Compaction {
+        let trees = &self.space.trees()[range.clone()];
         let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
-        let (bytes, is_whole) = (sum(Tree::bytes), run.len() == self.parts());
+        let (bytes, is_whole) = (sum(Tree::bytes), range.len() == self.shards());
         Compaction {
-            parts: Arc::clone(self.space.parts()),
-            oldest: Revision(self.space.parts().oldest()),
+            shards: Arc::clone(self.space.shards()),
+            oldest: Revision(self.space.shards().oldest()),
             newest: self.revision,
             changes: sum(Tree::changes),
             counts: counts(trees),
             bytes,
-            piece_bytes,
-            undivided_bytes: if let [only] = trees { only.undivided_bytes } else { 0 },
-            arena_bytes: part_address_bytes(
+            split_bytes,
+            unsplit_bytes: if let [only] = trees { only.unsplit_bytes } else { 0 },
+            arena_bytes: shard_address_bytes(
                 self.options.arena_bytes,
                 bytes,
-                is_whole && piece_bytes.is_none(),
+                is_whole && split_bytes.is_none(),
             ),
             uses_extents: self.level >= level::EXTENTS,
-            squeezes: false,
+            aggressive: false,
             spare: None,
-            run,
+            range,
         }
     }
 
@@ -138,9 +138,9 @@ impl Store {
     /// # Errors
     /// As [`Compaction::run`].
     pub fn compact_now(&mut self) -> Result<(), Error> {
-        for number in 0..self.parts() {
+        for number in 0..self.shards() {
             let compacted = self.compaction(number..number + 1, None).run(&Pace::default())?;
-            self.adopt(Compacted { is_wanted: true, ..compacted });
+            self.adopt(CompactedShards { force: true, ..compacted });
         }
         Ok(())
     }
@@ -149,14 +149,14 @@ impl Store {
     ///
     /// # Panics
     /// If the compacted shards and the store disagree on their contents, which is a bug.
-    pub fn adopt(&mut self, mut compacted: Compacted) -> Adoption {
-        let is_ours = Arc::ptr_eq(&compacted.parts, self.space.parts());
-        let run = compacted.run.clone();
-        let old = if is_ours { &self.space.trees()[run.clone()] } else { &[] };
+    pub fn adopt(&mut self, mut compacted: CompactedShards) -> Adoption {
+        let is_ours = Arc::ptr_eq(&compacted.shards, self.space.shards());
+        let range = compacted.range.clone();
+        let old = if is_ours { &self.space.trees()[range.clone()] } else { &[] };
         let until = (self.revision, old.iter().map(Tree::changes).sum());
-        let lacking = (is_ours && compacted.is_worth_it()).then(|| until.1 - compacted.changes);
+        let backlog = (is_ours && compacted.is_worth_it()).then(|| until.1 - compacted.changes);
         let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
-        match lacking {
+        match backlog {
             Some(count) if count > changes_max && compacted.rounds < ROUNDS_MAX => {
                 Adoption::Behind(Box::new(CatchUp { compacted, until }))
             }
@@ -171,7 +171,7 @@ impl Store {
                 self.compactions += 1;
                 let mut new = compacted.new;
                 new.iter_mut().for_each(|(_, tree)| tree.compaction = self.compactions);
-                let retired = self.space.replace(run, new, compacted.oldest);
+                let retired = self.space.replace(range, new, compacted.oldest);
                 self.space.use_extents(self.level >= level::EXTENTS);
                 self.retired.extend(retired);
                 Adoption::Adopted
@@ -179,10 +179,10 @@ impl Store {
             declined => {
                 self.compactions += 1;
                 if is_ours {
-                    let old = &mut self.space.trees_mut()[run];
+                    let old = &mut self.space.trees_mut()[range];
                     old.iter_mut().for_each(|tree| tree.compaction = self.compactions);
                     if let (None, [old], [(_, new)]) = (declined, old, &compacted.new[..]) {
-                        old.learn_dead(new);
+                        old.adopt_dead_stats(new);
                     }
                 }
                 let new = compacted.new.iter().map(|(_, tree)| Arc::clone(tree.arena()));
@@ -196,14 +196,14 @@ impl Store {
     pub fn replace(&mut self, store: Store) {
         let old = std::mem::replace(self, store);
         self.retired.extend(old.retired.iter().cloned());
-        self.retired.extend(old.space.parts().all().iter().map(|part| Arc::clone(&part.arena)));
+        self.retired.extend(old.space.shards().all().iter().map(|shard| Arc::clone(&shard.arena)));
     }
 }
 
 impl Compaction {
     /// Offers an unused arena for the copy, which is used if its capacity matches. Faulting in
     /// fresh memory accounts for much of a compaction's cost.
-    pub fn reuse(&mut self, spare: Unread) {
+    pub fn reuse(&mut self, spare: UnusedArena) {
         self.spare = Some(spare);
     }
 
@@ -211,46 +211,47 @@ impl Compaction {
     ///
     /// # Errors
     /// [`Error::Reserve`], or [`Error::Cancelled`] if `pace` is cancelled.
-    pub fn run(self, pace: &Pace) -> Result<Compacted, Error> {
-        let Compaction { parts, run, oldest, newest, changes, bytes, piece_bytes, .. } = self;
-        let old = &parts.all()[run.clone()];
-        let spare =
-            self.spare.filter(|it| it.arena.capacity_bytes() == Arena::fitting(self.arena_bytes));
-        let pieces = piece_bytes.map_or(1, |piece| bytes.div_ceil(piece.max(1)));
-        let used: u64 = old.iter().map(|part| part.arena.used_bytes()).sum();
-        let mut new = NewParts {
-            parts: Vec::new(),
-            keys: self.counts.keys.div_ceil(pieces),
-            bytes: used.div_ceil(pieces),
-            piece_bytes: piece_bytes.unwrap_or(u64::MAX),
+    pub fn run(self, pace: &Pace) -> Result<CompactedShards, Error> {
+        let Compaction { shards, range, oldest, newest, changes, bytes, split_bytes, .. } = self;
+        let old = &shards.all()[range.clone()];
+        let spare = self
+            .spare
+            .filter(|it| it.arena.capacity_bytes() == Arena::capacity_for(self.arena_bytes));
+        let outputs = split_bytes.map_or(1, |size| bytes.div_ceil(size.max(1)));
+        let used: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
+        let mut new = ShardBuilder {
+            shards: Vec::new(),
+            keys: self.counts.keys.div_ceil(outputs),
+            bytes: used.div_ceil(outputs),
+            split_bytes: split_bytes.unwrap_or(u64::MAX),
             hash_seed: records::seed(&old[0].arena),
             uses_extents: self.uses_extents,
-            spare: spare.and_then(|Unread { arena }| Arena::recycle(arena)),
+            spare: spare.and_then(|UnusedArena { arena }| Arena::recycle(arena)),
             arena_bytes: self.arena_bytes,
         };
-        copying::copy(old, &(oldest.0..=newest.0), &mut new, self.squeezes, pace)?;
-        let mut new = new.parts;
+        copying::copy(old, &(oldest.0..=newest.0), &mut new, self.aggressive, pace)?;
+        let mut new = new.shards;
         new.iter_mut().for_each(|(_, tree)| tree.complete());
         if let [(_, only)] = &mut new[..] {
-            only.undivided_bytes = piece_bytes.map_or(self.undivided_bytes, |_| only.bytes());
+            only.unsplit_bytes = split_bytes.map_or(self.unsplit_bytes, |_| only.bytes());
         }
         let new_bytes: u64 = new.iter().map(|(_, tree)| tree.bytes()).sum();
-        Ok(Compacted {
+        Ok(CompactedShards {
             new,
-            run,
+            range,
             oldest,
             newest,
             changes,
             old_bytes: bytes,
             freed_bytes: bytes.saturating_sub(new_bytes),
             rounds: 0,
-            is_wanted: false,
-            parts,
+            force: false,
+            shards,
         })
     }
 }
 
-impl Compacted {
+impl CompactedShards {
     /// The memory that switching to the new shards would free.
     pub fn freed_bytes(&self) -> u64 {
         self.freed_bytes
@@ -269,13 +270,13 @@ impl Compacted {
 
     fn is_worth_it(&self) -> bool {
         let (freed, least) = (self.freed_bytes, DEAD_BYTES_MIN.max(self.old_bytes / FREED_SHARE));
-        let is_division = self.run.len() > 1 || self.new.len() > 1;
-        is_division || self.is_wanted && freed > 0 || freed >= least
+        let is_resharding = self.range.len() > 1 || self.new.len() > 1;
+        is_resharding || self.force && freed > 0 || freed >= least
     }
 
     /// Replays the changes made to the old shards since the copy, up to the revision in `until`.
     fn add(&mut self, until: (Revision, u64)) {
-        let old = &self.parts.all()[self.run.clone()];
+        let old = &self.shards.all()[self.range.clone()];
         let mut changes = Changes::between(old, self.newest.next().0, until.0.0, 0);
         let mut group = Vec::with_capacity(CHANGES_PER_GROUP);
         loop {
@@ -292,9 +293,9 @@ impl Compacted {
                 let keys = group.iter().map(|change| change.node.key());
                 tree.warm_up(keys.filter(|key| number(key) == at));
             }
-            for Entry { moment, node, version } in group.drain(..) {
+            for Entry { id, node, version } in group.drain(..) {
                 let tree = &mut self.new[number(node.key())].1;
-                tree.add(node.key(), moment.count, version.header(), version.value());
+                tree.add(node.key(), id.sub, version.header(), version.value());
             }
         }
         (self.newest, self.changes) = until;
@@ -303,7 +304,7 @@ impl Compacted {
 
 impl CatchUp {
     /// Replays the missing changes. Can run on any thread.
-    pub fn run(mut self) -> Compacted {
+    pub fn run(mut self) -> CompactedShards {
         self.compacted.add(self.until);
         self.compacted.rounds += 1;
         self.compacted
@@ -311,8 +312,8 @@ impl CatchUp {
 }
 
 /// The address space to reserve for a shard of size `bytes`. A sole shard gets the whole limit.
-pub(crate) fn part_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
-    if is_only { all } else { (all / PART_SHARE).max(bytes.saturating_mul(4)).min(all) }
+pub(crate) fn shard_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
+    if is_only { all } else { (all / SHARD_SHARE).max(bytes.saturating_mul(4)).min(all) }
 }
 
 fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> Counts {
@@ -320,7 +321,7 @@ fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> Counts {
 }
 
 /// In a large store, a shard is split when it exceeds 1/8 of the store.
-const PART_SHARE: u64 = 8;
+const SHARD_SHARE: u64 = 8;
 /// The number of changes that are prefetched together during catch-up.
 const CHANGES_PER_GROUP: usize = 64;
 /// The minimum number of dead bytes for which a memory compaction is worthwhile.

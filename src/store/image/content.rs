@@ -12,17 +12,17 @@ use super::format::Output;
 use super::header::Header;
 use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::FileList;
-use super::shared::pieces::{self, Pieces};
-use super::shared::stored::Stored;
-use super::shared::writer::{Reads, Writer};
+use super::shared::pieces::{self, ChunkLayout};
+use super::shared::stored::FileId;
+use super::shared::writer::{Verify, Writer};
 use super::snapshot::{self, Dir, SnapshotInfo};
 use crate::proto::command::Level;
 use crate::proto::level;
 use crate::store::keys::count::Counts;
-use crate::store::keys::frozen::{Frozen, FrozenPart};
+use crate::store::keys::frozen::{FrozenKeys, FrozenShard};
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
-use crate::store::state::newcomers::Newcomers;
+use crate::store::state::newcomers::Enrollment;
 use crate::store::state::once::Once;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Users};
@@ -31,11 +31,11 @@ use crate::store::{Error, Users};
 pub(super) struct Image {
     /// The snapshot header. Its section table is filled in when the file is written.
     pub(super) header: Header,
-    pub(super) small: Vec<Small>,
-    pub(super) frozen: Frozen,
+    pub(super) small: Vec<SectionData>,
+    pub(super) frozen: FrozenKeys,
     pub(super) level: Level,
-    pub(super) piece_bytes: u32,
-    pub(super) reads_all: bool,
+    pub(super) chunk_bytes: u32,
+    pub(super) verify_all: bool,
 }
 
 impl Image {
@@ -44,9 +44,9 @@ impl Image {
         self,
         dir: &Dir,
         pace: &Pace,
-        meanwhile: &mut dyn FnMut(),
+        on_progress: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
-        let written = self.write_files(dir, pace, meanwhile);
+        let written = self.write_files(dir, pace, on_progress);
         if written.is_err() {
             // Ignore errors: the next snapshot removes any leftover files.
             let _ = dir.remove_unused();
@@ -58,84 +58,85 @@ impl Image {
         mut self,
         dir: &Dir,
         pace: &Pace,
-        meanwhile: &mut dyn FnMut(),
+        on_progress: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
         let file = NewFile::create(dir, &snapshot::name(self.header.meta.index), pace.clone())?;
         let has_values = self.frozen.extents().next().is_some();
-        let keys_bytes: u64 = self.frozen.parts.iter().map(FrozenPart::bytes).sum();
-        let is_cut =
-            self.level >= level::CHUNKS && (has_values || keys_bytes > self.piece_bytes.into());
+        let keys_bytes: u64 = self.frozen.shards.iter().map(FrozenShard::bytes).sum();
+        let is_chunked =
+            self.level >= level::CHUNKS && (has_values || keys_bytes > self.chunk_bytes.into());
         self.header.has_files =
-            dir.in_use.is_some() && (is_cut || self.level >= level::VALUE_FILES && has_values);
+            dir.in_use.is_some() && (is_chunked || self.level >= level::VALUE_FILES && has_values);
         if !self.header.has_files {
-            self.small.extend(keys(&self.frozen));
-            self.small.extend(extents(&self.frozen));
-            return self.write_own(file, None, meanwhile);
+            self.small.extend(stats_section(&self.frozen));
+            self.small.extend(extents_section(&self.frozen));
+            return self.write_main(file, None, on_progress);
         }
         let mut writer = self.writer(&file)?;
         let mut files = Vec::new();
         // Write the keys first: until they are read, the store must save each word it overwrites.
-        if is_cut {
-            let mut pieces = Pieces { piece_bytes: self.piece_bytes, arenas: Vec::new() };
-            for part in &self.frozen.parts {
+        if is_chunked {
+            let mut chunks = ChunkLayout { chunk_bytes: self.chunk_bytes, arenas: Vec::new() };
+            for shard in &self.frozen.shards {
                 let to = (&mut writer, &mut files);
-                pieces.arenas.push(pieces::write(part, self.piece_bytes, to, meanwhile)?);
+                chunks.arenas.push(pieces::write(shard, self.chunk_bytes, to, on_progress)?);
             }
-            self.small.extend([parts(&self.frozen), (Tag::PIECES, encode(&pieces))]);
+            self.small.extend([shards_section(&self.frozen), (Tag::CHUNKS, encode(&chunks))]);
         } else {
-            self.small.extend(keys(&self.frozen));
+            self.small.extend(stats_section(&self.frozen));
         }
-        self.write_own(file, Some((writer, files)), meanwhile)
+        self.write_main(file, Some((writer, files)), on_progress)
     }
 
     /// Creates the writer for the shared files. It pins the files that this snapshot reuses, so
     /// that they are not removed to free space on a full disk.
-    fn writer(&self, own: &NewFile) -> Result<Writer, Error> {
+    fn writer(&self, main: &NewFile) -> Result<Writer, Error> {
         let extents = self.frozen.extents().filter_map(|(extent, len)| {
-            Some(Stored { bytes: len as u32, hash: extent.known_hash(len)? })
+            Some(FileId { bytes: len as u32, hash: extent.cached_hash(len)? })
         });
-        let bases = self.frozen.parts.iter().flat_map(|it| pieces::bases(it, self.piece_bytes));
-        let known: Vec<Stored> = bases.chain(extents).collect();
-        let (group, index) = (own.group.clone(), self.header.meta.index);
+        let bases = self.frozen.shards.iter().flat_map(|it| pieces::bases(it, self.chunk_bytes));
+        let known: Vec<FileId> = bases.chain(extents).collect();
+        let (group, index) = (main.group.clone(), self.header.meta.index);
         let set = group.dir.next_set(index)?;
-        let reads = if self.reads_all { Reads::All } else { Reads::Some(index) };
-        Writer::new(group, set, "checkpoint.values", reads, &known)
+        let verify = if self.verify_all { Verify::All } else { Verify::Some(index) };
+        Writer::new(group, set, "checkpoint.values", verify, &known)
     }
 
     /// Writes the main snapshot file and the long values. If the snapshot has shared files,
     /// `shared` lists those written so far, and the extents are added to them.
-    fn write_own(
+    fn write_main(
         self,
         file: NewFile,
-        shared: Option<(Writer, Vec<Stored>)>,
-        meanwhile: &mut dyn FnMut(),
+        shared: Option<(Writer, Vec<FileId>)>,
+        on_progress: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
         let Image { mut header, small, frozen, .. } = self;
-        let is_cut = small.iter().any(|(tag, _)| *tag == Tag::PIECES);
-        let arenas = if is_cut { &[] } else { &frozen.parts[..] };
-        let unhashed = frozen.extents().map(|(_, len)| Stored { bytes: len as u32, hash: [0; 32] });
+        let is_chunked = small.iter().any(|(tag, _)| *tag == Tag::CHUNKS);
+        let arenas = if is_chunked { &[] } else { &frozen.shards[..] };
+        let unhashed = frozen.extents().map(|(_, len)| FileId { bytes: len as u32, hash: [0; 32] });
         let mut shared = shared.map(|(writer, mut files)| {
             files.extend(unhashed);
-            let list = FileList { set: writer.set, spread_bytes: frozen.spread_bytes(), files };
+            let list =
+                FileList { set: writer.set, fragmented_bytes: frozen.fragmented_bytes(), files };
             (writer, list)
         });
         header.sections = sections(&small, arenas, &frozen, shared.as_ref().map(|(_, list)| list));
-        let mut output = Output::begin(file, &header)?;
+        let mut output = Output::create(file, &header)?;
         let mut add = |block: &[u8]| {
-            meanwhile();
+            on_progress();
             output.block(block)
         };
         small.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)).try_for_each(&mut add)?;
-        arenas.iter().try_for_each(|part| part.read(BLOCK_BYTES, &mut add))?;
+        arenas.iter().try_for_each(|shard| shard.read(BLOCK_BYTES, &mut add))?;
         let Some((writer, list)) = &mut shared else {
             in_blocks(frozen.values(), add)?;
             return snapshot::finish(output, &header);
         };
         let first = list.files.len() - frozen.extents().count();
-        for ((extent, len), stored) in frozen.extents().zip(&mut list.files[first..]) {
-            meanwhile();
-            stored.hash = extent.hash(len);
-            writer.add(*stored, &extent.bytes()[..len])?;
+        for ((extent, len), file_id) in frozen.extents().zip(&mut list.files[first..]) {
+            on_progress();
+            file_id.hash = extent.hash(len);
+            writer.add(*file_id, &extent.bytes()[..len])?;
         }
         writer.sync()?;
         encode(list).chunks(BLOCK_BYTES).try_for_each(|block| output.block(block))?;
@@ -165,7 +166,7 @@ fn in_blocks<'a>(
 }
 
 /// The tag and contents of a section that contains neither arenas nor long values.
-pub(crate) type Small = (Tag, Vec<u8>);
+pub(crate) type SectionData = (Tag, Vec<u8>);
 
 /// Encodes the replicated state other than the keys as sections. The feature level comes first, so
 /// that an older release can report it even if a later section is unknown. It is omitted at the
@@ -177,7 +178,7 @@ pub(crate) fn state(
     leases: &Leases,
     users: &Users,
     history: &History,
-) -> Vec<Small> {
+) -> Vec<SectionData> {
     let mut state = Vec::new();
     if level > Level::FIRST {
         state.push((Tag::LEVEL, encode(&level)));
@@ -187,75 +188,75 @@ pub(crate) fn state(
     if leases.len() > 0 {
         state.push((Tag::LEASES, leases.encode()));
     }
-    state.extend(leases.encode_own().map(|own| (Tag::OWN_LEASES, own)));
+    state.extend(leases.encode_implicit().map(|main| (Tag::IMPLICIT_LEASES, main)));
     if *users != Users::default() {
         state.push((Tag::USERS, encode(users)));
     }
-    if users.newcomers != Newcomers::default() {
-        state.push((Tag::NEWCOMERS, encode(&users.newcomers)));
+    if users.enrollment != Enrollment::default() {
+        state.push((Tag::ENROLLMENT, encode(&users.enrollment)));
     }
     state.push((Tag::HISTORY, encode(history)));
     state
 }
 
-pub(crate) fn encode<T: serde::Serialize>(part: &T) -> Vec<u8> {
-    postcard::to_allocvec(part).expect("serializing to memory cannot fail")
+pub(crate) fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("serializing to memory cannot fail")
 }
 
 /// The statistics of one shard, as stored in a snapshot.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct StoredPart {
+pub(crate) struct ShardStats {
     pub(crate) nodes: u64,
     pub(crate) keys: u64,
     pub(crate) live_bytes: u64,
     pub(crate) dead_bytes: u64,
     /// The number of extents that belong to the shard.
     pub(crate) extents: u32,
-    pub(crate) spread_bytes: u64,
+    pub(crate) fragmented_bytes: u64,
 }
 
-impl StoredPart {
+impl ShardStats {
     pub(crate) fn counts(&self) -> Counts {
         Counts { nodes: self.nodes, keys: self.keys, live_bytes: self.live_bytes }
     }
 }
 
 /// The section with the shard statistics, if the snapshot needs one.
-fn keys(image: &Frozen) -> Option<Small> {
-    if let [only] = &image.parts[..] {
+fn stats_section(image: &FrozenKeys) -> Option<SectionData> {
+    if let [only] = &image.shards[..] {
         // Omit the section if there are too few dead bytes for a compaction.
         let has_dead = only.dead_bytes >= DEAD_BYTES_MIN;
         return has_dead.then(|| (Tag::DEAD, encode(&only.dead_bytes)));
     }
-    Some(parts(image))
+    Some(shards_section(image))
 }
 
 /// The `PART` section, which holds the statistics of each shard.
-fn parts(image: &Frozen) -> Small {
-    let stored = image.parts.iter().map(|part| StoredPart {
-        nodes: part.counts.nodes,
-        keys: part.counts.keys,
-        live_bytes: part.counts.live_bytes,
-        dead_bytes: part.dead_bytes,
-        extents: part.extents().count() as u32,
-        spread_bytes: part.spread_bytes,
+fn shards_section(image: &FrozenKeys) -> SectionData {
+    let stats = image.shards.iter().map(|shard| ShardStats {
+        nodes: shard.counts.nodes,
+        keys: shard.counts.keys,
+        live_bytes: shard.counts.live_bytes,
+        dead_bytes: shard.dead_bytes,
+        extents: shard.extents().count() as u32,
+        fragmented_bytes: shard.fragmented_bytes,
     });
-    (Tag::PARTS, encode(&stored.collect::<Vec<_>>()))
+    (Tag::SHARDS, encode(&stats.collect::<Vec<_>>()))
 }
 
 /// The `EXTE` section, which holds the extent lengths; `None` if there are no extents.
-fn extents(image: &Frozen) -> Option<Small> {
+fn extents_section(image: &FrozenKeys) -> Option<SectionData> {
     let lengths: Vec<usize> = image.values().map(<[u8]>::len).collect();
-    let part = (!lengths.is_empty()).then(|| encode(&(lengths, image.spread_bytes())));
-    part.map(|part| (Tag::EXTENTS, part))
+    let bytes = (!lengths.is_empty()).then(|| encode(&(lengths, image.fragmented_bytes())));
+    bytes.map(|bytes| (Tag::EXTENTS, bytes))
 }
 
 /// Builds the section table. The list of shared files comes after the arenas, because hashing the
 /// extents is slow; its length is known before the hashes are.
 fn sections(
-    small: &[Small],
-    arenas: &[FrozenPart],
-    image: &Frozen,
+    small: &[SectionData],
+    arenas: &[FrozenShard],
+    image: &FrozenKeys,
     list: Option<&FileList>,
 ) -> Vec<Section> {
     let small = small.iter().map(|(tag, bytes)| (*tag, bytes.len() as u64));
@@ -263,7 +264,7 @@ fn sections(
         Some(list) => Some(list.files.iter().map(|file| u64::from(file.bytes)).sum()),
         None => image.values().map(|values| values.len() as u64).reduce(|sum, len| sum + len),
     };
-    let all = small.chain(arenas.iter().map(|part| (Tag::IMAGE, part.bytes())));
+    let all = small.chain(arenas.iter().map(|shard| (Tag::IMAGE, shard.bytes())));
     let all = all.chain(list.map(|list| (Tag::EXTENTS, encode(list).len() as u64)));
     let all = all.chain(values.map(|bytes| (Tag::VALUES, bytes)));
     // `DEAD` is the only section that older releases may skip.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::in_use::InUse;
+use super::in_use::PinnedFiles;
 use crate::disk::{self, Disk, File, Reserve, ReserveLoan, Space};
 use crate::lock::Mutex;
 use crate::raft::Index;
@@ -42,10 +42,10 @@ impl Pace {
         if let Some(rate) = self.bytes_per_second.filter(|&rate| rate > 0) {
             let now = Instant::now();
             // Idle time earns no credit, because the rate is a limit and not a target.
-            let begin = next.map_or(now, |next| next.max(now));
+            let start = next.map_or(now, |next| next.max(now));
             let nanos = (bytes as u64).saturating_mul(1_000_000_000) / rate;
-            *next = Some(begin + Duration::from_nanos(nanos));
-            std::thread::sleep(begin - now);
+            *next = Some(start + Duration::from_nanos(nanos));
+            std::thread::sleep(start - now);
         }
         Ok(())
     }
@@ -58,15 +58,15 @@ pub struct Dir {
     pub(crate) path: PathBuf,
     reserve: Option<Arc<Reserve>>,
     /// The pinned shared files; `None` if new snapshots are written as single files.
-    pub(crate) in_use: Option<InUse>,
+    pub(crate) in_use: Option<PinnedFiles>,
     /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
-    gives_way: bool,
+    low_priority: bool,
 }
 
 impl Dir {
     /// Returns a handle to the directory at `path`, without accessing the disk.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Dir {
-        Dir { disk, path, reserve: None, in_use: None, gives_way: false }
+        Dir { disk, path, reserve: None, in_use: None, low_priority: false }
     }
 
     /// Allows new snapshots to use the given reserved space when the disk is full.
@@ -79,17 +79,17 @@ impl Dir {
     /// pinned; other handles to the same path do not.
     #[must_use]
     pub fn sharing_files(self) -> Dir {
-        Dir { in_use: Some(InUse::default()), ..self }
+        Dir { in_use: Some(PinnedFiles::default()), ..self }
     }
 
     /// Returns a handle that does I/O in small steps, so a WAL fsync waits for at most one step.
-    pub(crate) fn giving_way(&self) -> Dir {
-        Dir { gives_way: true, ..self.clone() }
+    pub(crate) fn with_low_priority(&self) -> Dir {
+        Dir { low_priority: true, ..self.clone() }
     }
 
     /// The maximum size of a single read or write.
     fn step_bytes(&self) -> usize {
-        if self.gives_way { SHORT_STEP_BYTES } else { STEP_BYTES }
+        if self.low_priority { SHORT_STEP_BYTES } else { STEP_BYTES }
     }
 
     pub fn path(&self) -> &Path {
@@ -107,23 +107,23 @@ impl Dir {
     }
 
     /// Estimates the space for a new snapshot: free space, reserved space and older snapshots.
-    pub fn room_bytes(&self) -> u64 {
-        let place = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
+    pub fn available_bytes(&self) -> u64 {
+        let disk_space = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
         let older = self.list().unwrap_or_default().into_iter().skip(1);
-        let older = older.filter_map(|(_, path)| self.whole_bytes(&path).ok());
-        let held = self.reserve.as_ref().map_or(0, |reserve| reserve.reserved_bytes());
-        let free = place.map_or(u64::MAX, |space| space.free_bytes);
-        free.saturating_add(held).saturating_add(older.sum())
+        let older = older.filter_map(|(_, path)| self.total_bytes(&path).ok());
+        let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.reserved_bytes());
+        let free = disk_space.map_or(u64::MAX, |space| space.free_bytes);
+        free.saturating_add(reserved).saturating_add(older.sum())
     }
 
     /// Removes all but the newest snapshot, if that one is intact. Returns whether any was removed.
     fn remove_older(&self) -> Result<bool, Error> {
         let all = self.list()?;
-        let is_sound = all.len() > 1 && self.verify(&all[0].1).is_ok();
-        if is_sound {
+        let is_intact = all.len() > 1 && self.verify(&all[0].1).is_ok();
+        if is_intact {
             self.retain(1)?;
         }
-        Ok(is_sound)
+        Ok(is_intact)
     }
 
     /// Removes temporary files. Complete shared files that no snapshot references are kept, so that
@@ -187,11 +187,11 @@ pub(crate) struct NewFile {
 pub(crate) struct FileGroup {
     pub(crate) dir: Dir,
     pub(crate) pace: Pace,
-    spent: Arc<Mutex<Spent>>,
+    state: Arc<Mutex<GroupState>>,
 }
 
 #[derive(Default)]
-struct Spent {
+struct GroupState {
     /// The earliest time at which the rate limit allows more I/O.
     next: Option<Instant>,
     /// The reserved disk space, once this snapshot has had to borrow it.
@@ -208,12 +208,12 @@ impl FileGroup {
 
     /// Sleeps until the rate limit allows `bytes` more to be read or written.
     pub(crate) fn spend(&self, bytes: usize) -> Result<(), Error> {
-        self.pace.spend(bytes, &mut self.spent.lock().next)
+        self.pace.spend(bytes, &mut self.state.lock().next)
     }
 
     /// Frees disk space for this snapshot. Returns false if nothing is left to free.
-    fn make_room(&self) -> Result<bool, Error> {
-        let lent = &mut self.spent.lock().lent;
+    fn free_space(&self) -> Result<bool, Error> {
+        let lent = &mut self.state.lock().lent;
         if lent.is_none() {
             *lent = self.dir.reserve.as_ref().and_then(Reserve::lend);
             if lent.is_some() {
@@ -228,9 +228,9 @@ impl NewFile {
     /// Starts a new [`FileGroup`] and creates its first file.
     pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
         // Under heavy write load, finishing the snapshot soon matters more than fsync latency.
-        let gives_way = pace.bytes_per_second.is_some() && !pace.is_short_lived;
-        let dir = if gives_way { dir.giving_way() } else { dir.clone() };
-        FileGroup { dir, pace, spent: Arc::default() }.create(name)
+        let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
+        let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
+        FileGroup { dir, pace, state: Arc::default() }.create(name)
     }
 
     /// Appends to the file.
@@ -242,7 +242,7 @@ impl NewFile {
         self.group.spend(bytes.len())?;
         loop {
             match self.file.write_at(self.offset, bytes) {
-                Err(disk::Error::NoSpace { .. }) if self.group.make_room()? => {}
+                Err(disk::Error::NoSpace { .. }) if self.group.free_space()? => {}
                 written => break written?,
             }
         }
@@ -250,7 +250,7 @@ impl NewFile {
         let pending = self.offset - self.written_back;
         if pending >= self.group.dir.step_bytes() as u64 {
             let is_sync_due = self.written_back / SYNC_BYTES != self.offset / SYNC_BYTES;
-            if self.group.dir.gives_way && is_sync_due {
+            if self.group.dir.low_priority && is_sync_due {
                 self.file.sync()?;
             } else {
                 self.file.write_back(self.written_back, pending)?;
@@ -264,7 +264,7 @@ impl NewFile {
     }
 
     /// Opens the data written so far for reading, as the prefix of a file of length `len`.
-    pub(crate) fn beginning(&self, len: u64) -> Result<Source, Error> {
+    pub(crate) fn open_prefix(&self, len: u64) -> Result<Source, Error> {
         Ok(Source { len, ..Source::open(&self.group.dir, &self.temporary)? })
     }
 
@@ -273,7 +273,7 @@ impl NewFile {
         self.file.sync()?;
         self.file.drop_cache()?;
         let mut source = Source::open(&self.group.dir, &self.temporary)?;
-        source.forgets = self.group.pace.is_short_lived;
+        source.is_uncached = self.group.pace.is_short_lived;
         Ok(source)
     }
 
@@ -312,23 +312,30 @@ pub(crate) struct Source {
     pub(crate) offset: u64,
     pub(crate) len: u64,
     /// Whether to evict data from the page cache after reading it.
-    forgets: bool,
+    is_uncached: bool,
 }
 
 impl Source {
     pub(crate) fn open(dir: &Dir, path: &Path) -> Result<Source, Error> {
         let file = dir.disk.open(path)?;
         let len = file.bytes()?;
-        if dir.gives_way {
+        if dir.low_priority {
             file.disable_readahead();
         }
-        Ok(Source { dir: dir.clone(), file, path: path.to_owned(), offset: 0, len, forgets: false })
+        Ok(Source {
+            dir: dir.clone(),
+            file,
+            path: path.to_owned(),
+            offset: 0,
+            len,
+            is_uncached: false,
+        })
     }
 
     /// Makes the reader fetch from the device instead of the page cache.
     pub(crate) fn uncached(self) -> Result<Source, Error> {
         self.file.drop_cache()?;
-        Ok(Source { forgets: true, ..self })
+        Ok(Source { is_uncached: true, ..self })
     }
 
     /// Reads exactly enough to fill `bytes`.
@@ -341,8 +348,8 @@ impl Source {
         for (at, step) in (self.offset..).step_by(step_bytes).zip(bytes.chunks_mut(step_bytes)) {
             self.file.read_at(at, step)?;
         }
-        let is_step = self.offset / FORGET_BYTES != end / FORGET_BYTES;
-        if self.forgets && (is_step || end == self.len) {
+        let is_step = self.offset / EVICT_BYTES != end / EVICT_BYTES;
+        if self.is_uncached && (is_step || end == self.len) {
             self.file.drop_cache()?;
         }
         self.offset = end;
@@ -350,14 +357,14 @@ impl Source {
     }
 
     /// Splits off a reader for the next `bytes` bytes, and advances this reader past them.
-    pub(crate) fn part(&mut self, bytes: u64) -> Result<Source, Error> {
+    pub(crate) fn split_off(&mut self, bytes: u64) -> Result<Source, Error> {
         let end = self.offset + bytes;
         if end > self.len {
             return Err(self.corrupt(self.len, "unexpected end of file"));
         }
-        let part = Source { len: end, ..self.clone() };
+        let source = Source { len: end, ..self.clone() };
         self.offset = end;
-        Ok(part)
+        Ok(source)
     }
 
     pub(crate) fn corrupt(&self, offset: u64, reason: &'static str) -> Error {
@@ -366,7 +373,7 @@ impl Source {
 }
 
 /// The file extension given to a corrupt snapshot.
-pub(super) const DAMAGED: &str = "damaged";
+pub(super) const CORRUPT_EXTENSION: &str = "damaged";
 /// Free space that counts as ample: enough for a WAL repair to rewrite the entire WAL.
 const AMPLE_BYTES: u64 = 8 << 30;
 /// The suffix of a file that is still being written.
@@ -379,4 +386,4 @@ const SHORT_STEP_BYTES: usize = 128 << 10;
 /// write cache, regardless of the file it belongs to.
 const SYNC_BYTES: u64 = 256 << 10;
 /// The interval at which an uncached reader evicts its file from the page cache.
-const FORGET_BYTES: u64 = 8 << 20;
+const EVICT_BYTES: u64 = 8 << 20;

@@ -52,7 +52,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    pub(crate) fn begin(file: NewFile, header: &Header) -> Result<Output, Error> {
+    pub(crate) fn create(file: NewFile, header: &Header) -> Result<Output, Error> {
         let mut output = Output { file, digest: Digest::default(), block: 0, bytes: 0 };
         output.put(&header.encode())?;
         Ok(output)
@@ -67,7 +67,7 @@ impl Output {
     }
 
     /// Writes a shared file inline. It is covered by its hash in the `EXTE` section.
-    pub(crate) fn file_inside(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(crate) fn inline_file(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.bytes += bytes.len() as u64;
         self.file.write(bytes)
     }
@@ -92,12 +92,12 @@ pub(crate) struct Input {
     digest: Digest,
     block: u64,
     /// Whether the shared files are inlined in the snapshot file. Valid once the header is read.
-    pub(crate) has_files_inside: bool,
+    pub(crate) has_inline_files: bool,
 }
 
 impl From<Source> for Input {
     fn from(source: Source) -> Input {
-        Input { source, digest: Digest::default(), block: 0, has_files_inside: true }
+        Input { source, digest: Digest::default(), block: 0, has_inline_files: true }
     }
 }
 
@@ -107,17 +107,17 @@ impl Input {
     }
 
     pub(crate) fn header(&mut self) -> Result<Header, Error> {
-        let (begin, version) = self.begin()?;
-        if !OWN_VERSIONS.contains(&version) {
-            return Err(self.other_version(begin, version));
+        let (prefix, version) = self.read_prefix()?;
+        if !SUPPORTED_VERSIONS.contains(&version) {
+            return Err(self.other_version(prefix, version));
         }
-        let (content, table_at) = self.whole_header(begin)?;
+        let (content, table_at) = self.read_header(prefix)?;
         let header = Header::decode(&content, table_at);
         // This check also makes it safe to allocate buffers based on the section lengths.
-        let (whole, apart) = (header.file_bytes(), header.shared_bytes());
-        self.has_files_inside = whole == Some(self.source.len);
-        let rest = whole.map(|whole| whole - apart).filter(|_| apart > 0);
-        if !self.has_files_inside && rest != Some(self.source.len) {
+        let (total, shared) = (header.file_bytes(), header.shared_bytes());
+        self.has_inline_files = total == Some(self.source.len);
+        let rest = total.map(|total| total - shared).filter(|_| shared > 0);
+        if !self.has_inline_files && rest != Some(self.source.len) {
             return Err(self
                 .source
                 .corrupt(self.source.len, "the file length does not match the header"));
@@ -128,11 +128,11 @@ impl Input {
         for section in &header.sections {
             if section.is_required && !section.is_known() {
                 let (path, tag) = (self.source.path.clone(), section.tag.to_string());
-                let level = self.level_ahead(&header)?;
+                let level = self.read_level(&header)?;
                 return Err(Error::Section { path, tag, level });
             }
-            let is_whole = section.bytes.is_multiple_of(UNIT_BYTES as u64);
-            if section.tag == Tag::IMAGE && !is_whole {
+            let is_aligned = section.bytes.is_multiple_of(UNIT_BYTES as u64);
+            if section.tag == Tag::IMAGE && !is_aligned {
                 return Err(self.source.corrupt(table_at as u64, "invalid arena section length"));
             }
         }
@@ -140,28 +140,28 @@ impl Input {
     }
 
     /// Determines whether an unexpected format version is genuine or the result of corruption.
-    fn other_version(&mut self, begin: Vec<u8>, version: u32) -> Error {
-        let is_whole = match version {
+    fn other_version(&mut self, prefix: Vec<u8>, version: u32) -> Error {
+        let is_genuine = match version {
             // In older formats, the header ends with the membership.
             1..FORMAT_VERSION => self
-                .membership_bytes(&begin)
-                .and_then(|bytes| self.rest_of_header(begin, HEADER_BYTES + bytes))
+                .membership_bytes(&prefix)
+                .and_then(|bytes| self.rest_of_header(prefix, HEADER_BYTES + bytes))
                 .is_ok(),
-            FORMAT_VERSION..=VERSION_MAX => OWN_VERSIONS.iter().all(|own| {
-                let mut begin = begin.clone();
-                begin[8..12].copy_from_slice(&own.to_le_bytes());
-                Input::from(self.source.clone()).whole_header(begin).is_err()
+            FORMAT_VERSION..=VERSION_MAX => SUPPORTED_VERSIONS.iter().all(|own| {
+                let mut prefix = prefix.clone();
+                prefix[8..12].copy_from_slice(&own.to_le_bytes());
+                Input::from(self.source.clone()).read_header(prefix).is_err()
             }),
             _ => false,
         };
-        match is_whole {
+        match is_genuine {
             true => Error::Version { path: self.source.path.clone(), version },
             false => self.source.corrupt(8, "invalid format version or header"),
         }
     }
 
     /// Reads the fixed-size prefix of the header, and returns it with the format version.
-    pub(crate) fn begin(&mut self) -> Result<(Vec<u8>, u32), Error> {
+    pub(crate) fn read_prefix(&mut self) -> Result<(Vec<u8>, u32), Error> {
         let mut bytes = vec![0; HEADER_BYTES];
         self.source.read(&mut bytes)?;
         if !bytes.starts_with(MAGIC) {
@@ -172,19 +172,19 @@ impl Input {
     }
 
     /// Reads the header after `prefix`. Returns the full header and its section table's offset.
-    fn whole_header(&mut self, begin: Vec<u8>) -> Result<(Vec<u8>, usize), Error> {
-        let table_at = HEADER_BYTES + self.membership_bytes(&begin)?;
-        let count = number(&begin, SECTIONS_AT, 8);
+    fn read_header(&mut self, prefix: Vec<u8>) -> Result<(Vec<u8>, usize), Error> {
+        let table_at = HEADER_BYTES + self.membership_bytes(&prefix)?;
+        let count = number(&prefix, SECTIONS_AT, 8);
         if count > SECTIONS_MAX {
             return Err(self.source.corrupt(SECTIONS_AT as u64, "too many sections"));
         }
-        let header = self.rest_of_header(begin, table_at + count as usize * SECTION_BYTES)?;
+        let header = self.rest_of_header(prefix, table_at + count as usize * SECTION_BYTES)?;
         Ok((header, table_at))
     }
 
     /// Extracts and validates the membership length from the header prefix.
-    pub(crate) fn membership_bytes(&self, begin: &[u8]) -> Result<usize, Error> {
-        let bytes = number(begin, 12, 4) as usize;
+    pub(crate) fn membership_bytes(&self, prefix: &[u8]) -> Result<usize, Error> {
+        let bytes = number(prefix, 12, 4) as usize;
         match bytes > MEMBERSHIP_BYTES_MAX {
             true => Err(self.source.corrupt(12, "the membership is too long")),
             false => Ok(bytes),
@@ -194,10 +194,10 @@ impl Input {
     /// Reads the rest of a header that is `bytes` long in total, and verifies its checksum.
     pub(crate) fn rest_of_header(
         &mut self,
-        begin: Vec<u8>,
+        prefix: Vec<u8>,
         bytes: usize,
     ) -> Result<Vec<u8>, Error> {
-        let mut header = begin;
+        let mut header = prefix;
         header.resize(bytes + 4, 0);
         self.source.read(&mut header[HEADER_BYTES..])?;
         self.digest.add(&header);
@@ -210,9 +210,11 @@ impl Input {
     }
 
     /// Reads the feature level if it is the first section. The header must just have been read.
-    pub(crate) fn level_ahead(&mut self, header: &Header) -> Result<Option<Level>, Error> {
+    pub(crate) fn read_level(&mut self, header: &Header) -> Result<Option<Level>, Error> {
         match header.sections.first() {
-            Some(&Section { tag: Tag::LEVEL, bytes, .. }) => Ok(decode_level(&self.whole(bytes)?)),
+            Some(&Section { tag: Tag::LEVEL, bytes, .. }) => {
+                Ok(decode_level(&self.read_section(bytes)?))
+            }
             Some(_) | None => Ok(None),
         }
     }
@@ -238,7 +240,7 @@ impl Input {
     }
 
     /// Reads the next section, which is `bytes` long, into a new buffer.
-    pub(crate) fn whole(&mut self, bytes: u64) -> Result<Vec<u8>, Error> {
+    pub(crate) fn read_section(&mut self, bytes: u64) -> Result<Vec<u8>, Error> {
         // The length is safe to allocate, because it was checked against the file length.
         let mut section = vec![0; bytes as usize];
         self.section(&mut section)?;
@@ -250,18 +252,18 @@ impl Input {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let blocks = section.len().div_ceil(BLOCK_BYTES);
         let per_thread = blocks.div_ceil(threads).max(BLOCKS_PER_THREAD_MIN);
-        let mut pieces = Vec::new();
-        for piece in section.chunks_mut(per_thread * BLOCK_BYTES) {
-            let source = self.source.part(self.block_end(piece.len()))?;
+        let mut batches = Vec::new();
+        for buffer in section.chunks_mut(per_thread * BLOCK_BYTES) {
+            let source = self.source.split_off(self.block_end(buffer.len()))?;
             let block = self.block;
-            self.block += piece.len().div_ceil(BLOCK_BYTES) as u64;
-            pieces.push((Input { block, ..Input::from(source) }, piece));
+            self.block += buffer.len().div_ceil(BLOCK_BYTES) as u64;
+            batches.push((Input { block, ..Input::from(source) }, buffer));
         }
-        let last = pieces.pop();
+        let last = batches.pop();
         let checked = std::thread::scope(|scope| {
-            let run = |(mut input, piece): (Input, &mut [u8])| input.piece(piece);
+            let run = |(mut input, buffer): (Input, &mut [u8])| input.read_blocks(buffer);
             let others: Vec<_> =
-                pieces.into_iter().map(|work| scope.spawn(move || run(work))).collect();
+                batches.into_iter().map(|work| scope.spawn(move || run(work))).collect();
             let last = last.map(run);
             let others = others.into_iter().map(|other| match other.join() {
                 Ok(result) => result,
@@ -277,9 +279,9 @@ impl Input {
 
     /// Reads consecutive blocks into `buffer`. Returns the hashes of each block and its checksum,
     /// in file order, for the digest.
-    fn piece(&mut self, piece: &mut [u8]) -> Result<Vec<[u64; 2]>, Error> {
-        let mut hashes = Vec::with_capacity(2 * piece.len().div_ceil(BLOCK_BYTES));
-        for block in piece.chunks_mut(BLOCK_BYTES) {
+    fn read_blocks(&mut self, buffer: &mut [u8]) -> Result<Vec<[u64; 2]>, Error> {
+        let mut hashes = Vec::with_capacity(2 * buffer.len().div_ceil(BLOCK_BYTES));
+        for block in buffer.chunks_mut(BLOCK_BYTES) {
             let crc = self.checked_block(block)?;
             hashes.extend([Digest::hash(block), Digest::hash(&crc)]);
         }
@@ -295,11 +297,11 @@ impl Input {
     pub(crate) fn skip(&mut self, bytes: u64) -> Result<(), Error> {
         let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
         self.block += blocks;
-        self.source.part(bytes + 4 * blocks).map(drop)
+        self.source.split_off(bytes + 4 * blocks).map(drop)
     }
 
     /// Reads and verifies a section, and passes its blocks to `each`.
-    pub(crate) fn pass(
+    pub(crate) fn for_each_block(
         &mut self,
         bytes: u64,
         mut each: impl FnMut(&[u8]) -> Result<(), Error>,
@@ -343,7 +345,7 @@ fn block_crc(block: u64, bytes: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-const OWN_VERSIONS: [u32; 2] = [FORMAT_VERSION, FILES_VERSION];
+const SUPPORTED_VERSIONS: [u32; 2] = [FORMAT_VERSION, FILES_VERSION];
 /// The highest format version that will ever be used. Higher values indicate corruption.
 const VERSION_MAX: u32 = 255;
 /// The minimum number of blocks that justifies a separate reader thread.

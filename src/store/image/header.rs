@@ -53,12 +53,12 @@ impl Header {
     }
 
     /// The header's length, including its crc, as far as it can be determined from `prefix`.
-    pub(crate) fn bytes_of(begin: &[u8]) -> usize {
-        if begin.len() < HEADER_BYTES {
+    pub(crate) fn bytes_of(prefix: &[u8]) -> usize {
+        if prefix.len() < HEADER_BYTES {
             return HEADER_BYTES;
         }
-        let membership = number(begin, 12, 4).min(MEMBERSHIP_BYTES_MAX as u64);
-        let table = number(begin, SECTIONS_AT, 8).min(SECTIONS_MAX) * SECTION_BYTES as u64;
+        let membership = number(prefix, 12, 4).min(MEMBERSHIP_BYTES_MAX as u64);
+        let table = number(prefix, SECTIONS_AT, 8).min(SECTIONS_MAX) * SECTION_BYTES as u64;
         HEADER_BYTES + (membership + table) as usize + 4
     }
 
@@ -66,8 +66,8 @@ impl Header {
     pub(crate) fn of(bytes: &[u8]) -> Option<Header> {
         let (content, crc) = bytes.split_last_chunk()?;
         let table_at = HEADER_BYTES + number(content.get(..HEADER_BYTES)?, 12, 4) as usize;
-        let is_sound = crc32fast::hash(content).to_le_bytes() == *crc && table_at <= content.len();
-        is_sound.then(|| Header::decode(content, table_at))
+        let is_intact = crc32fast::hash(content).to_le_bytes() == *crc && table_at <= content.len();
+        is_intact.then(|| Header::decode(content, table_at))
     }
 
     /// Decodes a header whose crc has been verified. The section table starts at `table_at`.
@@ -108,8 +108,8 @@ impl Header {
         let table = self.sections.len() * SECTION_BYTES;
         let mut sum = (HEADER_BYTES + self.meta.membership.len() + table + 4) as u64;
         for section in &self.sections {
-            let is_cut = !self.has_files || section.tag != Tag::VALUES;
-            let blocks = if is_cut { section.bytes.div_ceil(BLOCK_BYTES as u64) } else { 0 };
+            let has_blocks = !self.has_files || section.tag != Tag::VALUES;
+            let blocks = if has_blocks { section.bytes.div_ceil(BLOCK_BYTES as u64) } else { 0 };
             sum = sum.checked_add(section.bytes)?.checked_add(blocks * 4)?;
         }
         sum.checked_add((DIGEST_BYTES + END_MAGIC.len()) as u64)

@@ -7,7 +7,7 @@ use crate::lock::Mutex;
 
 /// The set of pinned files in one directory. Clones share the same set.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct InUse(Arc<Files>);
+pub(crate) struct PinnedFiles(Arc<Files>);
 
 #[derive(Debug, Default)]
 struct Files {
@@ -18,17 +18,17 @@ struct Files {
 }
 
 /// A guard that keeps files pinned until it is dropped.
-pub(crate) struct Used {
-    in_use: InUse,
+pub(crate) struct PinGuard {
+    in_use: PinnedFiles,
     names: Vec<String>,
 }
 
-impl InUse {
-    pub(crate) fn keep(&self, names: Vec<String>) -> Used {
-        let _begun = self.0.removal.lock();
+impl PinnedFiles {
+    pub(crate) fn pin(&self, names: Vec<String>) -> PinGuard {
+        let _removal = self.0.removal.lock();
         let mut counts = self.0.counts.lock();
         names.iter().for_each(|name| *counts.entry(name.clone()).or_default() += 1);
-        Used { in_use: self.clone(), names }
+        PinGuard { in_use: self.clone(), names }
     }
 
     /// Returns the pinned files, and a guard that blocks new pins until it is dropped.
@@ -39,7 +39,7 @@ impl InUse {
     }
 }
 
-impl Drop for Used {
+impl Drop for PinGuard {
     fn drop(&mut self) {
         let mut counts = self.in_use.0.counts.lock();
         for name in &self.names {

@@ -17,15 +17,15 @@ use super::files::{Dir, NewFile, Pace};
 use super::format::Input;
 use super::header::{END_BYTES, Header};
 use super::sections::Tag;
-use super::shared::stored::Stored;
-use super::shared::writer::{Reads, Writer};
+use super::shared::stored::FileId;
+use super::shared::writer::{Verify, Writer};
 use super::snapshot::{self, SnapshotMeta};
 use crate::store::{Error, Options, Store};
 
 /// A snapshot being received. Dropping it before [`Incoming::finish`] leaves only complete shared
 /// files, which [`Dir::remove_unused`] removes.
 pub struct Incoming {
-    own: NewFile,
+    main: NewFile,
     /// The stream offset of the next byte.
     offset: u64,
     stage: Stage,
@@ -39,21 +39,21 @@ enum Stage {
     /// Receiving the shared files and the footer.
     Files(Box<Files>),
     /// Writing all remaining bytes to the main snapshot file.
-    Whole,
+    SingleFile,
 }
 
 struct Files {
     writer: Writer,
     /// The remaining files, each with its end offset and whether the directory already has it.
-    next: VecDeque<(Stored, u64, bool)>,
+    next: VecDeque<(FileId, u64, bool)>,
     /// The partially received shared file. `hasher` covers its contents so far.
-    begun: Option<NewFile>,
+    current: Option<NewFile>,
     hasher: blake3::Hasher,
     /// The files that the directory already had. `arrived` lists those received in this transfer.
-    present: Vec<Stored>,
-    arrived: Vec<Stored>,
+    present: Vec<FileId>,
+    arrived: Vec<FileId>,
     /// The stream byte ranges of the files that the directory already had.
-    needless: Vec<Range<u64>>,
+    skippable: Vec<Range<u64>>,
 }
 
 impl Incoming {
@@ -64,9 +64,10 @@ impl Incoming {
     /// [`Error::Disk`] if the file cannot be created.
     pub fn create(dir: &Dir) -> Result<Incoming, Error> {
         dir.create()?;
-        let own = NewFile::create(dir, "incoming", Pace::default())?;
-        let stage = if dir.in_use.is_some() { Stage::Header(Vec::new()) } else { Stage::Whole };
-        Ok(Incoming { own, offset: 0, stage })
+        let main = NewFile::create(dir, "incoming", Pace::default())?;
+        let stage =
+            if dir.in_use.is_some() { Stage::Header(Vec::new()) } else { Stage::SingleFile };
+        Ok(Incoming { main, offset: 0, stage })
     }
 
     /// Writes the next bytes of the stream.
@@ -80,7 +81,7 @@ impl Incoming {
             (next, bytes) = bytes.split_at(bytes.len().min(step));
             self.add(next)?;
             self.offset += next.len() as u64;
-            self.go_on()?;
+            self.advance()?;
         }
         Ok(())
     }
@@ -108,14 +109,14 @@ impl Incoming {
         let allowed = self.offset..=self.wanted();
         assert!(allowed.contains(&offset), "skipping to {offset}, outside of {allowed:?}");
         self.offset = offset;
-        self.go_on()
+        self.advance()
     }
 
     /// The byte ranges that need not be sent, ascending, or `None` until the file list has arrived.
     /// Some of these bytes may already have arrived together with the list.
-    pub fn needless(&self) -> Option<&[Range<u64>]> {
+    pub fn skippable(&self) -> Option<&[Range<u64>]> {
         let Stage::Files(files) = &self.stage else { return None };
-        Some(&files.needless)
+        Some(&files.skippable)
     }
 
     /// Verifies every byte, makes the files durable, and gives the snapshot its final name.
@@ -148,19 +149,21 @@ impl Incoming {
         cluster: &[u8; 16],
         read: impl FnOnce(&Dir, &Path) -> Result<(T, SnapshotMeta), Error>,
     ) -> Result<(T, SnapshotMeta, PathBuf), Error> {
-        let own = self.own.sync()?;
+        let main = self.main.sync()?;
         let (content, meta) = match &mut self.stage {
             Stage::Files(files) if files.next.is_empty() => {
                 files.complete()?;
-                read(&own.dir, &own.path).map_err(|error| files.blame(error))?
+                read(&main.dir, &main.path).map_err(|error| files.diagnose(error))?
             }
-            Stage::Files(_) => return Err(own.corrupt(own.len, "unexpected end of file")),
-            Stage::Header(_) | Stage::Sections(_) | Stage::Whole => read(&own.dir, &own.path)?,
+            Stage::Files(_) => return Err(main.corrupt(main.len, "unexpected end of file")),
+            Stage::Header(_) | Stage::Sections(_) | Stage::SingleFile => {
+                read(&main.dir, &main.path)?
+            }
         };
         if meta.cluster != *cluster {
-            return Err(own.corrupt(0, "the snapshot belongs to another cluster"));
+            return Err(main.corrupt(0, "the snapshot belongs to another cluster"));
         }
-        let path = self.own.publish_as(&snapshot::name(meta.index))?;
+        let path = self.main.publish_as(&snapshot::name(meta.index))?;
         Ok((content, meta, path))
     }
 
@@ -170,7 +173,7 @@ impl Incoming {
             Stage::Header(header) => Header::bytes_of(header) as u64,
             Stage::Sections(end) => *end,
             Stage::Files(files) => files.next.front().map_or(u64::MAX, |&(_, end, _)| end),
-            Stage::Whole => u64::MAX,
+            Stage::SingleFile => u64::MAX,
         }
     }
 
@@ -183,105 +186,105 @@ impl Incoming {
                 Some((.., false)) => return files.add(bytes),
                 None => {}
             },
-            Stage::Sections(_) | Stage::Whole => {}
+            Stage::Sections(_) | Stage::SingleFile => {}
         }
-        self.own.write(bytes)
+        self.main.write(bytes)
     }
 
     /// Advances past completed stages and files. [`Incoming::finish`] detects invalid data.
-    fn go_on(&mut self) -> Result<(), Error> {
+    fn advance(&mut self) -> Result<(), Error> {
         while self.offset >= self.step_end() {
             match &mut self.stage {
                 Stage::Header(header) => {
-                    self.stage = files_offset(header).map_or(Stage::Whole, Stage::Sections);
+                    self.stage = files_offset(header).map_or(Stage::SingleFile, Stage::Sections);
                 }
-                Stage::Sections(_) => self.stage = self.begin_files()?,
+                Stage::Sections(_) => self.stage = self.start_files()?,
                 Stage::Files(files) => files.end_file()?,
-                Stage::Whole => break,
+                Stage::SingleFile => break,
             }
         }
         Ok(())
     }
 
     /// Parses the file list, which has just arrived, and returns the next stage.
-    fn begin_files(&mut self) -> Result<Stage, Error> {
-        let input = Input::from(self.own.beginning(self.offset + END_BYTES)?);
-        let list = match input.files_beside() {
+    fn start_files(&mut self) -> Result<Stage, Error> {
+        let input = Input::from(self.main.open_prefix(self.offset + END_BYTES)?);
+        let list = match input.external_files() {
             Ok(Some(list)) => list,
             Err(error @ Error::Disk(_)) => return Err(error),
-            Ok(None) | Err(_) => return Ok(Stage::Whole),
+            Ok(None) | Err(_) => return Ok(Stage::SingleFile),
         };
-        let group = self.own.group.clone();
-        let writer = Writer::new(group, list.set, "incoming.values", Reads::None, &list.files)?;
+        let group = self.main.group.clone();
+        let writer = Writer::new(group, list.set, "incoming.values", Verify::None, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
-        self.own.group.dir.remove_unused()?;
+        self.main.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(Files::new(writer, list.files, self.offset))))
     }
 }
 
 impl Files {
     /// Prepares to receive the files in `all`, the first of which starts at stream offset `offset`.
-    fn new(writer: Writer, all: Vec<Stored>, mut offset: u64) -> Files {
+    fn new(writer: Writer, all: Vec<FileId>, mut offset: u64) -> Files {
         let (mut next, mut present) = (VecDeque::new(), Vec::new());
-        let mut needless: Vec<Range<u64>> = Vec::new();
-        for stored in all {
-            let (is_present, end) = (writer.has(&stored), offset + u64::from(stored.bytes));
-            next.push_back((stored, end, is_present));
+        let mut skippable: Vec<Range<u64>> = Vec::new();
+        for file_id in all {
+            let (is_present, end) = (writer.has(&file_id), offset + u64::from(file_id.bytes));
+            next.push_back((file_id, end, is_present));
             if is_present {
-                present.push(stored);
-                match needless.last_mut() {
+                present.push(file_id);
+                match skippable.last_mut() {
                     Some(last) if last.end == offset => last.end = end,
-                    Some(_) | None => needless.push(offset..end),
+                    Some(_) | None => skippable.push(offset..end),
                 }
             }
             offset = end;
         }
         let hasher = blake3::Hasher::new();
-        Files { writer, next, begun: None, hasher, present, arrived: Vec::new(), needless }
+        Files { writer, next, current: None, hasher, present, arrived: Vec::new(), skippable }
     }
 
     /// Appends to the shared file that is being received.
     fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let file = self.take_begun()?;
+        let file = self.take_current()?;
         self.hasher.update(bytes);
-        self.begun.insert(file).write(bytes)
+        self.current.insert(file).write(bytes)
     }
 
-    fn take_begun(&mut self) -> Result<NewFile, Error> {
-        self.begun.take().map_or_else(|| self.writer.create(), Ok)
+    fn take_current(&mut self) -> Result<NewFile, Error> {
+        self.current.take().map_or_else(|| self.writer.create(), Ok)
     }
 
     /// Completes the current file. On a hash mismatch it is discarded, and verification fails.
     fn end_file(&mut self) -> Result<(), Error> {
-        let Some((stored, _, false)) = self.next.pop_front() else { return Ok(()) };
-        let mut file = self.take_begun()?;
-        self.arrived.push(stored);
-        if std::mem::take(&mut self.hasher).finalize() != stored.hash {
+        let Some((file_id, _, false)) = self.next.pop_front() else { return Ok(()) };
+        let mut file = self.take_current()?;
+        self.arrived.push(file_id);
+        if std::mem::take(&mut self.hasher).finalize() != file_id.hash {
             return Ok(());
         }
         file.sync()?;
-        self.writer.name(file, &stored)
+        self.writer.name(file, &file_id)
     }
 
     /// Copies the existing files into the snapshot's file set. Verification detects corrupt ones.
     fn complete(&mut self) -> Result<(), Error> {
-        self.present.iter().try_for_each(|stored| self.writer.add_again(stored).map(drop))?;
+        self.present.iter().try_for_each(|file_id| self.writer.reuse(file_id).map(drop))?;
         self.writer.sync()
     }
 
     /// Removes corrupt files after a failed verification, so that the next transfer fetches them.
     /// If only preexisting files were corrupt, the error reports a local fault, not the sender's.
-    fn blame(&self, error: Error) -> Error {
+    fn diagnose(&self, error: Error) -> Error {
         if !error.is_lost() {
             return error;
         }
-        let remove = |files: &[Stored]| {
-            let mut removed = files.iter().map(|stored| self.writer.remove_damaged(stored));
+        let remove = |files: &[FileId]| {
+            let mut removed = files.iter().map(|file_id| self.writer.remove_corrupt(file_id));
             removed.try_fold(None, |first, next| Ok(first.or(next?)))
         };
         match (remove(&self.arrived), remove(&self.present)) {
             (Err(error), _) | (_, Err(error)) => error,
-            (Ok(None), Ok(Some(path))) => Error::Lacking { path },
+            (Ok(None), Ok(Some(path))) => Error::LocalCopyCorrupt { path },
             (Ok(_), Ok(_)) => error,
         }
     }
@@ -293,6 +296,6 @@ fn files_offset(header: &[u8]) -> Option<u64> {
     let header = Header::of(header)?;
     let has = |tag| header.sections.iter().any(|section| section.tag == tag);
     let are_last = header.sections.last().is_some_and(|section| section.tag == Tag::VALUES);
-    let end = header.file_bytes().filter(|_| header.has_files && has(Tag::PIECES) && are_last)?;
+    let end = header.file_bytes().filter(|_| header.has_files && has(Tag::CHUNKS) && are_last)?;
     Some(end - END_BYTES - header.shared_bytes())
 }

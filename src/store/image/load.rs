@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::compaction::part_address_bytes;
-use super::content::{Small, StoredPart};
+use super::compaction::shard_address_bytes;
+use super::content::{SectionData, ShardStats};
 use super::files::Dir;
 use super::format::{self, Input};
 use super::header::Header;
 use super::sections::{Section, Tag};
-use super::shared::pieces::{self, PieceSource, Pieces};
+use super::shared::pieces::{self, ChunkLayout, ChunkSource};
 use super::shared::stored::{self, FileSource};
 use super::snapshot::SnapshotMeta;
 use crate::proto::command::{Level, Revision};
@@ -17,7 +17,7 @@ use crate::proto::level;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::count::Counts;
 use crate::store::keys::extents::{Extent, Extents};
-use crate::store::keys::keyspace::{Keyspace, NewPart};
+use crate::store::keys::keyspace::{Keyspace, NewShard};
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
 use crate::store::state::history::History;
@@ -29,7 +29,7 @@ use crate::store::{Error, Options, Store, Users};
 impl Store {
     /// Loads a store from a snapshot, verifying every byte.
     pub fn load(dir: &Dir, path: &Path, options: Options) -> Result<(Store, SnapshotMeta), Error> {
-        Content::read(dir, path, options, Damage::Fails)?.store()
+        Content::read(dir, path, options, OnCorruption::Fail)?.store()
     }
 }
 
@@ -39,14 +39,14 @@ pub(super) struct Content {
     pub(super) header: Header,
     pub(super) options: Options,
     /// The sections that contain neither arenas nor long values.
-    small: Vec<Small>,
-    pub(super) parts: Vec<LoadedPart>,
+    small: Vec<SectionData>,
+    pub(super) shards: Vec<LoadedShard>,
     /// The oldest revision whose data is completely in the shards.
-    pub(super) held_from: Revision,
+    pub(super) retained_from: Revision,
 }
 
 /// A shard read from a snapshot.
-pub(super) struct LoadedPart {
+pub(super) struct LoadedShard {
     /// The inclusive lower bound of the shard's key range.
     pub(super) from: Box<[u8]>,
     pub(super) counts: Counts,
@@ -56,9 +56,9 @@ pub(super) struct LoadedPart {
 
 /// How a load handles a corrupt shared file of a shard.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Damage {
-    Fails,
-    LeavesOutPart,
+pub(super) enum OnCorruption {
+    Fail,
+    SkipShard,
 }
 
 /// The long values of a snapshot whose arenas are in the main file.
@@ -66,7 +66,7 @@ pub(super) enum Damage {
 struct Values {
     all: Vec<Arc<Extent>>,
     /// The dead bytes in extents that are too densely used to be worth compacting.
-    spread_bytes: u64,
+    fragmented_bytes: u64,
 }
 
 impl Content {
@@ -74,43 +74,44 @@ impl Content {
         dir: &Dir,
         path: &Path,
         options: Options,
-        damage: Damage,
+        on_corruption: OnCorruption,
     ) -> Result<Content, Error> {
         let mut input = Input::open(dir, path)?;
         let header = input.header()?;
-        let (small, parts, held_from) = (Vec::new(), Vec::new(), header.oldest);
-        let mut content = Content { input, header, options, small, parts, held_from };
-        content.read_sections(damage)?;
-        if let Some(held_from) = content.section(Tag::HELD) {
-            let held_from = postcard::from_bytes(held_from).ok().map(Revision);
-            let held_from = held_from.filter(|it| *it <= content.header.revision);
-            content.held_from =
-                content.held_from.max(held_from.ok_or_else(|| content.senseless())?);
+        let (small, shards, retained_from) = (Vec::new(), Vec::new(), header.oldest);
+        let mut content = Content { input, header, options, small, shards, retained_from };
+        content.read_sections(on_corruption)?;
+        if let Some(retained_from) = content.section(Tag::RETAINED) {
+            let retained_from = postcard::from_bytes(retained_from).ok().map(Revision);
+            let retained_from = retained_from.filter(|it| *it <= content.header.revision);
+            content.retained_from =
+                content.retained_from.max(retained_from.ok_or_else(|| content.invalid())?);
         }
         Ok(content)
     }
 
     /// Builds the store. Fails if a shard is missing or a section is invalid.
     pub(super) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
-        let parts = std::mem::take(&mut self.parts).into_iter();
-        let parts: Option<Vec<NewPart>> = parts.map(|it| Some((it.from, it.tree?))).collect();
-        let store = parts.filter(|parts| !parts.is_empty()).and_then(|parts| self.with(parts));
-        Ok((store.ok_or_else(|| self.senseless())?, self.header.meta))
+        let shards = std::mem::take(&mut self.shards).into_iter();
+        let shards: Option<Vec<NewShard>> = shards.map(|it| Some((it.from, it.tree?))).collect();
+        let store =
+            shards.filter(|shards| !shards.is_empty()).and_then(|shards| self.build_store(shards));
+        Ok((store.ok_or_else(|| self.invalid())?, self.header.meta))
     }
 
-    fn read_sections(&mut self, damage: Damage) -> Result<(), Error> {
+    fn read_sections(&mut self, on_corruption: OnCorruption) -> Result<(), Error> {
         let sections = self.header.sections.clone();
         let count = |tag| sections.iter().filter(|section| section.tag == tag).count();
-        let (images, is_cut) = (count(Tag::IMAGE), count(Tag::PIECES) > 0);
-        let is_misplaced = is_cut && (images > 0 || !self.header.has_files);
-        if count(Tag::EXTENTS) != count(Tag::VALUES) || is_misplaced {
-            return Err(self.senseless());
+        let (images, is_chunked) = (count(Tag::IMAGE), count(Tag::CHUNKS) > 0);
+        let is_inconsistent = is_chunked && (images > 0 || !self.header.has_files);
+        if count(Tag::EXTENTS) != count(Tag::VALUES) || is_inconsistent {
+            return Err(self.invalid());
         }
         let (mut arenas, mut values) = (Vec::<ArenaWriter>::new(), Values::default());
         for section in &sections {
             let &Section { tag, bytes, .. } = section;
             match tag {
-                _ if !section.is_known() => self.input.pass(bytes, |_| Ok(()))?,
+                _ if !section.is_known() => self.input.for_each_block(bytes, |_| Ok(()))?,
                 Tag::IMAGE => {
                     let mut writer = self.reserve(bytes, images)?;
                     self.input.section(writer.restore(bytes)?)?;
@@ -118,24 +119,24 @@ impl Content {
                 }
                 Tag::VALUES => {
                     // Patches use no memory once applied, and make up at most 1/9 of the files.
-                    let patches = if is_cut { bytes / 9 } else { 0 };
+                    let patches = if is_chunked { bytes / 9 } else { 0 };
                     let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
                     let (all, needed) =
                         (self.options.arena_bytes, (bytes - patches).saturating_add(keys.sum()));
                     if needed > all {
                         return Err(Error::ArenaTooSmall { bytes: all, needed });
                     }
-                    match is_cut {
-                        true => self.parts = self.read_parts(damage)?,
+                    match is_chunked {
+                        true => self.shards = self.read_shards(on_corruption)?,
                         false => values = self.read_values(bytes)?,
                     }
                 }
-                _ => self.small.push((tag, self.input.whole(bytes)?)),
+                _ => self.small.push((tag, self.input.read_section(bytes)?)),
             }
         }
         self.input.end()?;
-        if !is_cut {
-            self.parts = self.join(arenas, &values).ok_or_else(|| self.senseless())?;
+        if !is_chunked {
+            self.shards = self.join(arenas, &values).ok_or_else(|| self.invalid())?;
         }
         Ok(())
     }
@@ -146,57 +147,58 @@ impl Content {
 
     /// Reserves an arena for an image of size `bytes`, in a snapshot that has `images` arenas.
     fn reserve(&self, bytes: u64, images: usize) -> Result<ArenaWriter, Error> {
-        let Options { arena_bytes, part_bytes, .. } = self.options;
-        Arena::reserve(match images == 1 || part_bytes < u64::MAX {
-            true => part_address_bytes(arena_bytes, bytes, images == 1),
+        let Options { arena_bytes, shard_bytes, .. } = self.options;
+        Arena::reserve(match images == 1 || shard_bytes < u64::MAX {
+            true => shard_address_bytes(arena_bytes, bytes, images == 1),
             // Sharding is disabled, so these shards will soon be merged.
             false => bytes.saturating_mul(2).saturating_add(SPARE_BYTES),
         })
     }
 
     /// Reads the shards from their shared files, one shard at a time.
-    fn read_parts(&mut self, damage: Damage) -> Result<Vec<LoadedPart>, Error> {
-        let list = self.section(Tag::EXTENTS).ok_or_else(|| self.senseless())?.to_vec();
+    fn read_shards(&mut self, on_corruption: OnCorruption) -> Result<Vec<LoadedShard>, Error> {
+        let list = self.section(Tag::EXTENTS).ok_or_else(|| self.invalid())?.to_vec();
         let files = self.input.files(&self.header, &list)?;
-        let layout = self.decode::<Pieces>(Tag::PIECES).zip(self.decode::<Vec<_>>(Tag::PARTS));
-        let layout = layout.filter(|(pieces, parts)| pieces.arenas.len() == parts.len());
-        let (Pieces { piece_bytes, arenas }, parts) = layout.ok_or_else(|| self.senseless())?;
+        let layout =
+            self.decode::<ChunkLayout>(Tag::CHUNKS).zip(self.decode::<Vec<_>>(Tag::SHARDS));
+        let layout = layout.filter(|(chunks, shards)| chunks.arenas.len() == shards.len());
+        let (ChunkLayout { chunk_bytes, arenas }, shards) = layout.ok_or_else(|| self.invalid())?;
         let mut files = &files[..];
-        let pieces = arenas.iter().map(|arena| arena.take(piece_bytes, &mut files));
-        let pieces: Vec<_> = pieces.collect::<Option<_>>().ok_or_else(|| self.senseless())?;
-        let extents: u64 = parts.iter().map(|part: &StoredPart| u64::from(part.extents)).sum();
+        let chunks = arenas.iter().map(|arena| arena.take(chunk_bytes, &mut files));
+        let chunks: Vec<_> = chunks.collect::<Option<_>>().ok_or_else(|| self.invalid())?;
+        let extents: u64 = shards.iter().map(|shard: &ShardStats| u64::from(shard.extents)).sum();
         if extents != files.len() as u64 || !arenas.is_sorted_by(|a, b| a.from < b.from) {
-            return Err(self.senseless());
+            return Err(self.invalid());
         }
         let mut loaded = Vec::new();
-        for ((arena, pieces), part) in arenas.iter().zip(pieces).zip(&parts) {
+        for ((arena, chunks), shard) in arenas.iter().zip(chunks).zip(&shards) {
             let extents;
-            (extents, files) = files.split_at(part.extents as usize);
-            let room = (self.reserve(arena.bytes, arenas.len())?, arena.bytes);
-            let tree = match self.read_part(room, part, (piece_bytes, &pieces), extents) {
-                Err(error) if error.is_lost() && damage == Damage::LeavesOutPart => None,
+            (extents, files) = files.split_at(shard.extents as usize);
+            let reserved = (self.reserve(arena.bytes, arenas.len())?, arena.bytes);
+            let tree = match self.read_shard(reserved, shard, (chunk_bytes, &chunks), extents) {
+                Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
                 tree => Some(tree?),
             };
             // The first shard covers all keys below the second.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
-            loaded.push(LoadedPart { from, counts: part.counts(), tree });
+            loaded.push(LoadedShard { from, counts: shard.counts(), tree });
         }
         Ok(loaded)
     }
 
-    fn read_part(
+    fn read_shard(
         &self,
         (mut writer, bytes): (ArenaWriter, u64),
-        part: &StoredPart,
-        (piece_bytes, pieces): (u32, &[PieceSource<'_>]),
+        shard: &ShardStats,
+        (chunk_bytes, chunks): (u32, &[ChunkSource<'_>]),
         extents: &[FileSource],
     ) -> Result<Tree, Error> {
-        let saved = pieces::restore(pieces, piece_bytes, writer.restore(bytes)?)?;
+        let baseline = pieces::restore(chunks, chunk_bytes, writer.restore(bytes)?)?;
         let mut tree =
-            tree(writer, part, &read_extents(extents)?).ok_or_else(|| self.senseless())?;
+            tree(writer, shard, &read_extents(extents)?).ok_or_else(|| self.invalid())?;
         // If the chunk size differs, the next snapshot must write new chunks.
-        if piece_bytes == self.options.piece_bytes {
-            tree.is_saved(saved);
+        if chunk_bytes == self.options.chunk_bytes {
+            tree.set_baseline(baseline);
         }
         Ok(tree)
     }
@@ -204,64 +206,66 @@ impl Content {
     /// Reads the long values, which total `bytes` bytes.
     fn read_values(&mut self, bytes: u64) -> Result<Values, Error> {
         if self.header.has_files {
-            let list = self.section(Tag::EXTENTS).ok_or_else(|| self.senseless())?.to_vec();
-            let spread_bytes = self.input.file_list(&self.header, &list)?.spread_bytes;
+            let list = self.section(Tag::EXTENTS).ok_or_else(|| self.invalid())?.to_vec();
+            let fragmented_bytes = self.input.file_list(&self.header, &list)?.fragmented_bytes;
             let all = read_extents(&self.input.files(&self.header, &list)?)?;
-            return Ok(Values { all, spread_bytes });
+            return Ok(Values { all, fragmented_bytes });
         }
-        let extents = self.decode::<(Vec<u32>, u64)>(Tag::EXTENTS).filter(|(lengths, spread)| {
-            lengths.iter().map(|&len| u64::from(len)).sum::<u64>() == bytes && *spread <= bytes
-        });
-        let (lengths, spread_bytes) = extents.ok_or_else(|| self.senseless())?;
+        let extents =
+            self.decode::<(Vec<u32>, u64)>(Tag::EXTENTS).filter(|(lengths, fragmented)| {
+                lengths.iter().map(|&len| u64::from(len)).sum::<u64>() == bytes
+                    && *fragmented <= bytes
+            });
+        let (lengths, fragmented_bytes) = extents.ok_or_else(|| self.invalid())?;
         let all = Extents::restore(&lengths, |memory| self.input.section(memory))?;
-        Ok(Values { all, spread_bytes })
+        Ok(Values { all, fragmented_bytes })
     }
 
     /// Combines the arenas and extents into shards. Returns `None` if they are inconsistent.
-    fn join(&self, arenas: Vec<ArenaWriter>, values: &Values) -> Option<Vec<LoadedPart>> {
-        let stored = match self.section(Tag::PARTS) {
-            Some(_) => self.decode(Tag::PARTS)?,
-            None => vec![self.only_part(values)?],
+    fn join(&self, arenas: Vec<ArenaWriter>, values: &Values) -> Option<Vec<LoadedShard>> {
+        let stats = match self.section(Tag::SHARDS) {
+            Some(_) => self.decode(Tag::SHARDS)?,
+            None => vec![self.only_shard(values)?],
         };
-        let (mut parts, mut extents) = (Vec::new(), &values.all[..]);
-        if arenas.len() != stored.len() {
+        let (mut shards, mut extents) = (Vec::new(), &values.all[..]);
+        if arenas.len() != stats.len() {
             return None;
         }
-        for (writer, part) in arenas.into_iter().zip(&stored) {
-            let tree = tree(writer, part, extents.split_off(..part.extents as usize)?)?;
+        for (writer, shard) in arenas.into_iter().zip(&stats) {
+            let tree = tree(writer, shard, extents.split_off(..shard.extents as usize)?)?;
             // The first shard covers all keys below the second.
-            let from = match parts.is_empty() {
+            let from = match shards.is_empty() {
                 true => Box::default(),
                 false => skiplist::first(tree.arena())?.key().into(),
             };
-            parts.push(LoadedPart { from, counts: part.counts(), tree: Some(tree) });
+            shards.push(LoadedShard { from, counts: shard.counts(), tree: Some(tree) });
         }
-        extents.is_empty().then_some(parts)
+        extents.is_empty().then_some(shards)
     }
 
     /// The statistics of the only shard in a snapshot that has no `PART` section.
-    fn only_part(&self, values: &Values) -> Option<StoredPart> {
+    fn only_shard(&self, values: &Values) -> Option<ShardStats> {
         let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
         let Counts { nodes, keys, live_bytes } = self.header.counts;
-        let (extents, spread_bytes) = (values.all.len() as u32, values.spread_bytes);
-        Some(StoredPart { nodes, keys, live_bytes, dead_bytes, extents, spread_bytes })
+        let (extents, fragmented_bytes) = (values.all.len() as u32, values.fragmented_bytes);
+        Some(ShardStats { nodes, keys, live_bytes, dead_bytes, extents, fragmented_bytes })
     }
 
     /// Builds a store from the given shards. Returns `None` if a section is missing or invalid.
-    fn with(&self, parts: Vec<NewPart>) -> Option<Store> {
+    fn build_store(&self, shards: Vec<NewShard>) -> Option<Store> {
         let header = &self.header;
         let index = header.meta.index.0;
         let sessions = Sessions::decode(self.section(Tag::SESSIONS)?, index)?;
         let once = Once::decode(self.section(Tag::ONCE)?, index)?;
         let leases = match self.section(Tag::LEASES) {
-            Some(leases) => Leases::decode(leases, self.section(Tag::OWN_LEASES))?,
+            Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),
         };
-        let users = Users::decode(self.section(Tag::USERS), self.section(Tag::NEWCOMERS))?;
+        let users = Users::decode(self.section(Tag::USERS), self.section(Tag::ENROLLMENT))?;
         let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
         let history = self.section(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;
-        let mut space = Keyspace::of(parts, self.held_from);
+        let mut space = Keyspace::of(shards, self.retained_from);
         space.use_extents(level >= level::EXTENTS);
         space.publish(header.revision);
         Some(Store {
@@ -285,25 +289,25 @@ impl Content {
         postcard::from_bytes(self.section(tag)?).ok()
     }
 
-    fn senseless(&self) -> Error {
+    fn invalid(&self) -> Error {
         self.input.source.corrupt(0, "a section is missing or invalid")
     }
 }
 
 /// Builds a tree from a restored arena and its extents. `None` if there are too many extents.
-fn tree(writer: ArenaWriter, part: &StoredPart, extents: &[Arc<Extent>]) -> Option<Tree> {
-    let mut tree = Tree::of_image(writer, part.counts());
+fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[Arc<Extent>]) -> Option<Tree> {
+    let mut tree = Tree::of_image(writer, shard.counts());
     if !extents.is_empty() {
-        tree.restore_values(extents, part.spread_bytes)?;
+        tree.restore_values(extents, shard.fragmented_bytes)?;
     }
-    tree.has_dead(part.dead_bytes);
+    tree.add_dead(shard.dead_bytes);
     Some(tree)
 }
 
 fn read_extents(files: &[FileSource]) -> Result<Vec<Arc<Extent>>, Error> {
-    let lengths: Vec<u32> = files.iter().map(|file| file.stored.bytes).collect();
+    let lengths: Vec<u32> = files.iter().map(|file| file.file_id.bytes).collect();
     let all = Extents::restore(&lengths, |memory| stored::fill(files, memory))?;
-    all.iter().zip(files).for_each(|(extent, file)| extent.know_hash(file.stored.hash));
+    all.iter().zip(files).for_each(|(extent, file)| extent.set_hash(file.file_id.hash));
     Ok(all)
 }
 

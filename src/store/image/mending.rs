@@ -15,41 +15,41 @@ use std::ops::Bound;
 use std::path::Path;
 
 use super::files::{Dir, Pace};
-use super::load::{Content, Damage};
+use super::load::{Content, OnCorruption};
 use super::snapshot::SnapshotMeta;
 use crate::proto::Malformed;
 use crate::proto::command::Revision;
 use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchKeys, FetchedKeys, KeyVersion};
 use crate::store::keys::arena::Arena;
-use crate::store::keys::change_log::{Entry, Moment};
+use crate::store::keys::change_log::{ChangeId, Entry};
 use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{self, Version, VersionHeader};
 use crate::store::{Error, Options, Range, Reader};
 
 /// The repair of a snapshot whose main file is intact. Holds the intact shards in memory.
-pub struct Mending {
+pub struct SnapshotRepair {
     content: Content,
     /// The partially received replacement for the first corrupt shard.
-    filling: Option<Filling>,
+    partial: Option<PartialShard>,
 }
 
-struct Filling {
+struct PartialShard {
     want: FetchKeys,
     tree: Tree,
     /// The last received key whose version predates the oldest revision, for checking the order.
     last_key: Vec<u8>,
-    last_change: Option<Moment>,
+    last_change: Option<ChangeId>,
 }
 
-impl Mending {
+impl SnapshotRepair {
     /// Loads the intact shards of the snapshot at `path`.
     ///
     /// # Errors
     /// As [`Store::load`](crate::store::Store::load), except for corrupt files of a shard.
-    pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<Mending, Error> {
-        let content = Content::read(dir, path, options, Damage::LeavesOutPart)?;
-        Ok(Mending { content, filling: None })
+    pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<SnapshotRepair, Error> {
+        let content = Content::read(dir, path, options, OnCorruption::SkipShard)?;
+        Ok(SnapshotRepair { content, partial: None })
     }
 
     pub fn meta(&self) -> &SnapshotMeta {
@@ -57,19 +57,19 @@ impl Mending {
     }
 
     /// The number of shards that are still corrupt, and the total number of shards.
-    pub fn parts(&self) -> (usize, usize) {
-        let parts = &self.content.parts;
-        (parts.iter().filter(|part| part.tree.is_none()).count(), parts.len())
+    pub fn shards(&self) -> (usize, usize) {
+        let shards = &self.content.shards;
+        (shards.iter().filter(|shard| shard.tree.is_none()).count(), shards.len())
     }
 
     /// The request for the keys of the first corrupt shard, or `None` if all shards are intact.
     pub fn wanted(&self) -> Option<FetchKeys> {
-        let Content { parts, header, held_from, .. } = &self.content;
-        let number = self.first_damaged()?;
+        let Content { shards, header, retained_from, .. } = &self.content;
+        let number = self.first_corrupt()?;
         Some(FetchKeys {
-            from: parts[number].from.to_vec(),
-            before: parts.get(number + 1).map(|next| next.from.to_vec()),
-            oldest: held_from.0,
+            from: shards[number].from.to_vec(),
+            before: shards.get(number + 1).map(|next| next.from.to_vec()),
+            oldest: retained_from.0,
             newest: header.revision.0,
         })
     }
@@ -79,19 +79,19 @@ impl Mending {
     /// # Errors
     /// If the message does not match the request. The shard must then be fetched from the start.
     pub fn supply(&mut self, fetched: &FetchedKeys<'_>) -> Result<(), Malformed> {
-        let unasked = Malformed("shard repair response");
-        match (fetched, self.filling.take()) {
-            (&FetchedKeys::Start { oldest }, begun) => {
-                drop(begun);
-                self.filling = Some(self.begin(oldest).ok_or(unasked)?);
+        let unexpected = Malformed("shard repair response");
+        match (fetched, self.partial.take()) {
+            (&FetchedKeys::Start { oldest }, previous) => {
+                drop(previous);
+                self.partial = Some(self.start_shard(oldest).ok_or(unexpected)?);
             }
-            (FetchedKeys::Versions(versions), Some(mut filling)) => {
-                versions.iter().try_for_each(|version| filling.add(version)).ok_or(unasked)?;
-                self.filling = Some(filling);
+            (FetchedKeys::Versions(versions), Some(mut partial)) => {
+                versions.iter().try_for_each(|version| partial.add(version)).ok_or(unexpected)?;
+                self.partial = Some(partial);
             }
-            (FetchedKeys::End, Some(filling)) => self.end(filling).ok_or(unasked)?,
+            (FetchedKeys::End, Some(partial)) => self.finish_shard(partial).ok_or(unexpected)?,
             (FetchedKeys::Versions(_) | FetchedKeys::End | FetchedKeys::Unavailable, _) => {
-                return Err(unasked);
+                return Err(unexpected);
             }
         }
         Ok(())
@@ -105,45 +105,46 @@ impl Mending {
         let (mut store, meta) = self.content.store()?;
         let mut checkpoint = store.checkpoint();
         // Verify reused files: a repaired shard's file may have the same name as a corrupt file.
-        checkpoint.reads_all = true;
+        checkpoint.verify_all = true;
         checkpoint.write(dir, &meta, &Pace::default(), &mut || ()).map(drop)
     }
 
-    fn first_damaged(&self) -> Option<usize> {
-        self.content.parts.iter().position(|part| part.tree.is_none())
+    fn first_corrupt(&self) -> Option<usize> {
+        self.content.shards.iter().position(|shard| shard.tree.is_none())
     }
 
-    fn begin(&self, oldest: u64) -> Option<Filling> {
+    fn start_shard(&self, oldest: u64) -> Option<PartialShard> {
         let want = self.wanted().filter(|want| (want.oldest..=want.newest).contains(&oldest))?;
         let Options { arena_bytes, hash_seed, .. } = self.content.options;
-        let keys = self.content.parts[self.first_damaged()?].counts.keys;
-        let mut tree = Tree::with_room(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
+        let keys = self.content.shards[self.first_corrupt()?].counts.keys;
+        let mut tree = Tree::with_capacity(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
         tree.use_extents(true);
         let want = FetchKeys { oldest, ..want };
-        Some(Filling { want, tree, last_key: Vec::new(), last_change: None })
+        Some(PartialShard { want, tree, last_key: Vec::new(), last_change: None })
     }
 
-    fn end(&mut self, Filling { want, tree, .. }: Filling) -> Option<()> {
-        let number = self.first_damaged()?;
-        let part = &mut self.content.parts[number];
-        let (found, expected) = (tree.counts(), part.counts);
+    fn finish_shard(&mut self, PartialShard { want, tree, .. }: PartialShard) -> Option<()> {
+        let number = self.first_corrupt()?;
+        let shard = &mut self.content.shards[number];
+        let (found, expected) = (tree.counts(), shard.counts);
         if (found.keys, found.live_bytes) != (expected.keys, expected.live_bytes) {
             return None;
         }
-        part.tree = Some(tree);
-        self.content.held_from = Revision(want.oldest);
+        shard.tree = Some(tree);
+        self.content.retained_from = Revision(want.oldest);
         Some(())
     }
 }
 
-impl Filling {
+impl PartialShard {
     /// Adds a received version. Returns `None` if it is invalid, unrequested or out of order.
     fn add(&mut self, sent: &KeyVersion<'_>) -> Option<()> {
         let &KeyVersion { key, value, revision, count, create_revision, version, lease } = sent;
         let (tombstone, value) = (value.is_none(), value.unwrap_or_default());
         let header = VersionHeader { revision, create_revision, version, lease, tombstone };
-        let room = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
-        let fits = value.len() <= VALUE_BYTES_CEILING && value.len() as u64 + SPARE_BYTES <= room;
+        let free_bytes = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
+        let fits =
+            value.len() <= VALUE_BYTES_CEILING && value.len() as u64 + SPARE_BYTES <= free_bytes;
         let is_wanted =
             key_is_valid(key) && self.want.contains(key) && revision <= self.want.newest;
         if !fits || !is_wanted || version > revision {
@@ -158,11 +159,11 @@ impl Filling {
             self.tree.add_new(key, std::iter::once(only), |_, _| ());
             return Some(());
         }
-        let moment = Some(Moment { revision, count });
-        if moment <= self.last_change || count == u32::MAX || self.tree.revision(key) >= revision {
+        let id = Some(ChangeId { revision, sub: count });
+        if id <= self.last_change || count == u32::MAX || self.tree.revision(key) >= revision {
             return None;
         }
-        self.last_change = moment;
+        self.last_change = id;
         self.tree.add(key, count, header, value);
         Some(())
     }
@@ -174,7 +175,7 @@ impl Reader {
     /// slow, so only the shards that overlap the requested keys are kept alive.
     pub fn export(self, want: &FetchKeys, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
         let reader = self.narrow(&want.from, want.before.as_deref());
-        let oldest = want.oldest.max(reader.held_from().0);
+        let oldest = want.oldest.max(reader.retained_from().0);
         if want.newest > reader.latest().0 {
             return;
         }
@@ -183,17 +184,17 @@ impl Reader {
             return;
         }
         let mut versions = reader.versions(want, oldest).peekable();
-        let mut goes_on = send(&FetchedKeys::Start { oldest });
-        while goes_on && versions.peek().is_some() {
+        let mut is_open = send(&FetchedKeys::Start { oldest });
+        while is_open && versions.peek().is_some() {
             let mut bytes = 0;
             let page = std::iter::from_fn(|| {
                 let fits =
                     |next: &KeyVersion<'_>| bytes == 0 || bytes + next.bytes() <= FETCH_BYTES_MAX;
                 versions.next_if(fits).inspect(|next| bytes += next.bytes())
             });
-            goes_on = send(&FetchedKeys::Versions(page.collect()));
+            is_open = send(&FetchedKeys::Versions(page.collect()));
         }
-        if goes_on {
+        if is_open {
             send(&FetchedKeys::End);
         }
     }
@@ -219,16 +220,14 @@ impl Reader {
         let mut changes = self.changes_within(Revision(oldest)..=Revision(want.newest));
         let changes = std::iter::from_fn(move || changes.next_entry());
         let changes = changes.filter(|change| want.contains(change.node.key()));
-        rows.chain(
-            changes.map(|Entry { moment, node, version }| change(node.key(), moment, version)),
-        )
+        rows.chain(changes.map(|Entry { id, node, version }| change(node.key(), id, version)))
     }
 }
 
-fn change<'a>(key: &'a [u8], moment: Moment, made: Version<'a>) -> KeyVersion<'a> {
-    let VersionHeader { revision, create_revision, version, lease, tombstone } = made.header();
-    let value = (!tombstone).then(|| made.value());
-    KeyVersion { key, value, revision, count: moment.count, create_revision, version, lease }
+fn change<'a>(key: &'a [u8], id: ChangeId, stored: Version<'a>) -> KeyVersion<'a> {
+    let VersionHeader { revision, create_revision, version, lease, tombstone } = stored.header();
+    let value = (!tombstone).then(|| stored.value());
+    KeyVersion { key, value, revision, count: id.sub, create_revision, version, lease }
 }
 
 /// The worst-case memory for one version, excluding its value: its key, a change-log chunk and a

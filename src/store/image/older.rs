@@ -29,12 +29,12 @@ use super::sections::BLOCK_BYTES;
 use crate::proto::command::{Outcome, Principal, Revision, SessionId};
 use crate::raft::{INDEX_MAX, Index, Term};
 use crate::store::keys::arena::UNIT_BYTES;
-use crate::store::meta::{FORMAT_VERSION, RESTORED_MIN};
+use crate::store::meta::{FORMAT_VERSION, RESTORE_VERSION_MIN};
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Import, Options, Row, Store};
 
 /// The contents of a snapshot in a legacy format.
-pub struct Older {
+pub struct LegacySnapshot {
     /// The ID of the cluster that wrote the snapshot.
     pub cluster: [u8; 16],
     /// The state after the last included log entry, whose index is also the store's revision.
@@ -43,19 +43,19 @@ pub struct Older {
     pub term: Term,
 }
 
-impl Older {
+impl LegacySnapshot {
     /// Reads a legacy snapshot. Returns `None` if its format version is not 3 or 4.
     ///
     /// # Errors
     /// [`Error::Corrupt`], [`Error::Disk`], [`Error::Reserve`].
-    pub fn load(dir: &Dir, path: &Path) -> Result<Option<Older>, Error> {
+    pub fn load(dir: &Dir, path: &Path) -> Result<Option<LegacySnapshot>, Error> {
         let mut input = Input::open(dir, path)?;
-        let (begin, version) = input.begin()?;
-        if !(RESTORED_MIN..FORMAT_VERSION).contains(&version) {
+        let (prefix, version) = input.read_prefix()?;
+        if !(RESTORE_VERSION_MIN..FORMAT_VERSION).contains(&version) {
             return Ok(None);
         }
-        let header_bytes = HEADER_BYTES + input.membership_bytes(&begin)?;
-        let header = input.rest_of_header(begin, header_bytes)?;
+        let header_bytes = HEADER_BYTES + input.membership_bytes(&prefix)?;
+        let header = input.rest_of_header(prefix, header_bytes)?;
         let cluster = *header[16..].first_chunk().expect("the header contains the cluster ID");
         let [index, term, nodes, state_bytes, image_bytes] =
             [32, 40, 64, 88, 96].map(|offset| number(&header, offset, 8));
@@ -68,26 +68,26 @@ impl Older {
         if length != Some(input.source.len) || index >= INDEX_MAX {
             return Err(input.source.corrupt(88, "the file length does not match the header"));
         }
-        let state = input.whole(state_bytes)?;
-        let image = Image(input.whole(image_bytes)?);
+        let state = input.read_section(state_bytes)?;
+        let image = Image(input.read_section(image_bytes)?);
         input.end()?;
-        let senseless = |what| input.source.corrupt(header_bytes as u64 + 4, what);
+        let invalid = |what| input.source.corrupt(header_bytes as u64 + 4, what);
         let sessions = sessions(&state, version, index);
-        let sessions = sessions.ok_or_else(|| senseless("invalid session table"))?;
-        let mut rows = image.rows(nodes).ok_or_else(|| senseless("invalid arena image"))?;
+        let sessions = sessions.ok_or_else(|| invalid("invalid session table"))?;
+        let mut rows = image.rows(nodes).ok_or_else(|| invalid("invalid arena image"))?;
         rows.sort_unstable_by_key(|row| row.revision);
         // Reuse the hash seed, so that all nodes of the new cluster build an identical store.
         let seed =
-            image.word(ROOT, 0).ok_or_else(|| senseless("the arena image has no root record"))?;
+            image.word(ROOT, 0).ok_or_else(|| invalid("the arena image has no root record"))?;
         // Set no size limit, because the WAL after the snapshot may hold any number of writes.
-        let mut import = Import::begin(Options::new(u64::MAX, seed))?;
+        let mut import = Import::new(Options::new(u64::MAX, seed))?;
         for row in &rows {
-            import.put(row).map_err(|misfit| senseless(misfit.0))?;
+            import.put(row).map_err(|error| invalid(error.0))?;
         }
         let mut store = import.finish(Revision(index));
         store.sessions = sessions;
         store.applied = Index(index);
-        Ok(Some(Older { cluster, store, term: Term(term) }))
+        Ok(Some(LegacySnapshot { cluster, store, term: Term(term) }))
     }
 }
 
@@ -122,17 +122,17 @@ impl Image {
     /// invalid.
     fn rows(&self, nodes: u64) -> Option<Vec<Row<'_>>> {
         let mut rows = Vec::new();
-        let [mut node, _] = self.halves(ROOT, TOWER)?;
+        let [mut node, _] = self.half_words(ROOT, TOWER)?;
         let mut left = nodes;
         while node != 0 {
             left = left.checked_sub(1)?;
-            let ([newest, _], [_, meta]) = (self.halves(node, 0)?, self.halves(node, 1)?);
+            let ([newest, _], [_, meta]) = (self.half_words(node, 0)?, self.half_words(node, 1)?);
             let (key_bytes, height) = (meta & 0xffff, (meta >> 16 & 0xff) as usize);
             let key = self.bytes(node, TOWER + height, key_bytes)?;
             if newest != 0 {
                 rows.extend(self.row(key, newest)?);
             }
-            [node, _] = self.halves(node, TOWER)?;
+            [node, _] = self.half_words(node, TOWER)?;
         }
         Some(rows)
     }
@@ -141,7 +141,7 @@ impl Image {
     #[expect(clippy::option_option, reason = "the outer `None` signals an error")]
     fn row<'s>(&'s self, key: &'s [u8], at: u32) -> Option<Option<Row<'s>>> {
         let revision = Revision(self.word(at, 0)?);
-        let [_, meta] = self.halves(at, 1)?;
+        let [_, meta] = self.half_words(at, 1)?;
         if meta & TOMBSTONE != 0 {
             return Some(None);
         }
@@ -161,7 +161,7 @@ impl Image {
     }
 
     /// Reads a word as its low and high halves.
-    fn halves(&self, at: u32, word: usize) -> Option<[u32; 2]> {
+    fn half_words(&self, at: u32, word: usize) -> Option<[u32; 2]> {
         let word = self.word(at, word)?;
         Some([word as u32, (word >> 32) as u32])
     }

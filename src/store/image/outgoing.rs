@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::digest::DIGEST_BYTES;
 use super::files::Dir;
 use super::header::END_BYTES;
-use super::in_use::Used;
+use super::in_use::PinGuard;
 use super::shared::stored::FileSource;
 use crate::disk::File;
 use crate::lock::Mutex;
@@ -29,7 +29,7 @@ struct Shared {
     ends: Vec<u64>,
     /// The index and contents of the last file read. Each file is verified whole before it is sent.
     last: Mutex<Option<(usize, Vec<u8>)>>,
-    _used: Used,
+    _pin: PinGuard,
 }
 
 impl Outgoing {
@@ -46,14 +46,14 @@ impl Outgoing {
         let Some((list, used)) = dir.used_files(&path)? else {
             return Ok(Some(Outgoing { bytes: file.bytes()?, digest, file, index, shared: None }));
         };
-        let files = list.beside(&dir.giving_way(), &path);
+        let files = list.external_sources(&dir.with_low_priority(), &path);
         let ends = list.files.iter().scan(0, |end, file| {
             *end += u64::from(file.bytes);
             Some(*end)
         });
         let ends: Vec<u64> = ends.collect();
         let bytes = file.bytes()? + ends.last().copied().unwrap_or(0);
-        let shared = Some(Shared { files, ends, last: Mutex::default(), _used: used });
+        let shared = Some(Shared { files, ends, last: Mutex::default(), _pin: used });
         Ok(Some(Outgoing { file, index, bytes, digest, shared }))
     }
 
@@ -82,11 +82,11 @@ impl Outgoing {
         };
         let shared_bytes = shared.ends.last().copied().unwrap_or(0);
         let shared_end = self.bytes - END_BYTES;
-        let shared_begin = shared_end - shared_bytes;
-        if offset < shared_begin {
-            self.read_file(offset, shared_begin - offset, bytes_max)
+        let shared_start = shared_end - shared_bytes;
+        if offset < shared_start {
+            self.read_file(offset, shared_start - offset, bytes_max)
         } else if offset < shared_end {
-            shared.read(offset - shared_begin, bytes_max)
+            shared.read(offset - shared_start, bytes_max)
         } else {
             self.read_file(offset - shared_bytes, self.bytes.saturating_sub(offset), bytes_max)
         }
@@ -103,13 +103,13 @@ impl Outgoing {
 impl Shared {
     fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
         let number = self.ends.partition_point(|&end| end <= offset);
-        let begin = if number == 0 { 0 } else { self.ends[number - 1] };
+        let start = if number == 0 { 0 } else { self.ends[number - 1] };
         let mut last = self.last.lock();
         let file = match last.take().filter(|(known, _)| *known == number) {
             Some((_, file)) => file,
             None => self.files[number].bytes()?,
         };
-        let rest = &file[(offset - begin) as usize..];
+        let rest = &file[(offset - start) as usize..];
         let bytes = rest[..bytes_max.min(rest.len())].to_vec();
         *last = Some((number, file));
         Ok(bytes)

@@ -6,7 +6,7 @@ use crate::store::Store;
 use crate::store::keys::arena::Arena;
 
 /// A retired arena without readers. Dropping it is slow, because the kernel frees each page.
-pub struct Unread {
+pub struct UnusedArena {
     pub(super) arena: Arc<Arena>,
 }
 
@@ -17,13 +17,13 @@ impl Store {
     }
 
     /// Removes and returns the retired arenas that have no readers left.
-    pub fn take_unread(&mut self) -> Vec<Unread> {
-        let unread = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);
-        unread.map(|arena| Unread { arena }).collect()
+    pub fn take_unused(&mut self) -> Vec<UnusedArena> {
+        let unused = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);
+        unused.map(|arena| UnusedArena { arena }).collect()
     }
 }
 
-impl Unread {
+impl UnusedArena {
     /// Frees all but the first `keep` bytes of the arena.
     pub fn shrink(&mut self, keep: u64) {
         Arena::shrink(&mut self.arena, keep);

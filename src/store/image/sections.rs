@@ -55,22 +55,22 @@ impl Tag {
     pub(crate) const SESSIONS: Tag = Tag(*b"SESS");
     pub(crate) const ONCE: Tag = Tag(*b"ONCE");
     pub(crate) const LEASES: Tag = Tag(*b"LEAS");
-    pub(crate) const OWN_LEASES: Tag = Tag(*b"OWNL");
+    pub(crate) const IMPLICIT_LEASES: Tag = Tag(*b"OWNL");
     pub(crate) const USERS: Tag = Tag(*b"USER");
-    pub(crate) const NEWCOMERS: Tag = Tag(*b"NEWC");
+    pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
-    pub(crate) const PARTS: Tag = Tag(*b"PART");
-    pub(crate) const PIECES: Tag = Tag(*b"PIEC");
-    pub(crate) const HELD: Tag = Tag(*b"HELD");
+    pub(crate) const SHARDS: Tag = Tag(*b"PART");
+    pub(crate) const CHUNKS: Tag = Tag(*b"PIEC");
+    pub(crate) const RETAINED: Tag = Tag(*b"HELD");
     pub(crate) const IMAGE: Tag = Tag(*b"KEYS");
     pub(crate) const VALUES: Tag = Tag(*b"VALS");
 
     fn is_known(self) -> bool {
         let state = [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY];
-        let others = [Tag::LEASES, Tag::OWN_LEASES, Tag::NEWCOMERS, Tag::DEAD];
-        let keys = [Tag::PARTS, Tag::PIECES, Tag::HELD, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];
+        let others = [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::DEAD];
+        let keys = [Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];
         state.contains(&self) || others.contains(&self) || keys.contains(&self)
     }
 }

@@ -22,7 +22,7 @@ pub(crate) struct Sharing {
 }
 
 /// The size and utilization of one extent.
-struct Measured<'a> {
+struct ExtentUsage<'a> {
     number: usize,
     extent: &'a Arc<Extent>,
     bytes: u64,
@@ -30,7 +30,7 @@ struct Measured<'a> {
     readable: u64,
 }
 
-impl Measured<'_> {
+impl ExtentUsage<'_> {
     /// The readable share in per mille. Short extents count as empty, so that they do not pile up.
     fn share(&self) -> u64 {
         if self.bytes < SHORT_BYTES { 0 } else { self.readable * 1000 / self.bytes }
@@ -44,27 +44,27 @@ impl Sharing {
         arena: &Arena,
         readable: &[u64],
         tree: &mut Tree,
-        squeezes: bool,
+        aggressive: bool,
     ) -> Sharing {
-        let full_share = if squeezes { SQUEEZED_SHARE } else { FULL_SHARE };
+        let full_share = if aggressive { AGGRESSIVE_SHARE } else { FULL_SHARE };
         let extents = arena.extents().iter().zip(readable).enumerate();
-        let mut extents: Vec<Measured<'_>> = extents
+        let mut extents: Vec<ExtentUsage<'_>> = extents
             .map(|(number, (extent, &readable))| {
                 let bytes = extent.bytes().len() as u64;
-                Measured { number, extent, bytes, readable }
+                ExtentUsage { number, extent, bytes, readable }
             })
             .collect();
-        extents.sort_by_key(Measured::share);
-        let mut left = copied_bytes(extents.iter().map(|extent| extent.bytes).sum(), squeezes);
+        extents.sort_by_key(ExtentUsage::share);
+        let mut left = copied_bytes(extents.iter().map(|extent| extent.bytes).sum(), aggressive);
         let mut numbers = vec![None; extents.len()];
-        for measured in extents {
-            if measured.share() <= full_share && measured.readable <= left {
-                left -= measured.readable;
+        for usage in extents {
+            if usage.share() <= full_share && usage.readable <= left {
+                left -= usage.readable;
                 continue;
             }
-            let dead = measured.bytes.saturating_sub(measured.readable);
-            let is_full = measured.share() > FULL_SHARE;
-            numbers[measured.number] = tree.share(measured.extent, dead, is_full);
+            let dead = usage.bytes.saturating_sub(usage.readable);
+            let is_full = usage.share() > FULL_SHARE;
+            numbers[usage.number] = tree.share(usage.extent, dead, is_full);
         }
         Sharing { numbers }
     }
@@ -76,15 +76,15 @@ impl Sharing {
             Some(ValueAt { extent, ..at })
         });
         match shared {
-            Some(at) => Content::Apart(at, version.value_bytes()),
+            Some(at) => Content::InExtent(at, version.value_bytes()),
             None => Content::Bytes([version.value(), &[]]),
         }
     }
 }
 
 /// The maximum that a compaction copies out of extents that total `bytes` bytes.
-pub(crate) fn copied_bytes(bytes: u64, squeezes: bool) -> u64 {
-    let share = if squeezes { 2 } else { COPIED_SHARE };
+pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
+    let share = if aggressive { 2 } else { COPIED_SHARE };
     (bytes / share).max(COPIED_BYTES_MIN).min(bytes)
 }
 
@@ -95,5 +95,5 @@ const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
 /// The utilization, in per mille, above which an extent is considered full and not worth copying.
 const FULL_SHARE: u64 = 875;
 /// The utilization, in per mille, up to which an aggressive compaction copies an extent.
-const SQUEEZED_SHARE: u64 = 999;
+const AGGRESSIVE_SHARE: u64 = 999;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;

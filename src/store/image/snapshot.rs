@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 use super::digest::DIGEST_BYTES;
 pub use super::files::Dir;
-use super::files::{DAMAGED, NewFile, Pace, Source};
+use super::files::{CORRUPT_EXTENSION, NewFile, Pace, Source};
 use super::format::{self, Input, Output};
 use super::header::END_BYTES;
 pub(crate) use super::header::Header;
@@ -50,7 +50,7 @@ pub struct Recovery {
     /// The store and metadata of the newest intact snapshot, if there is one.
     pub loaded: Option<(Store, SnapshotMeta)>,
     /// The errors of the newer snapshots that were skipped as corrupt, newest first.
-    pub damaged: Vec<Error>,
+    pub corrupt: Vec<Error>,
 }
 
 /// A summary of a snapshot's contents, for display.
@@ -85,7 +85,7 @@ impl Dir {
     ///
     /// # Errors
     /// [`Error::Disk`], [`Error::Version`].
-    pub fn newest_sound(&self) -> Result<Option<(Index, Term)>, Error> {
+    pub fn newest_intact(&self) -> Result<Option<(Index, Term)>, Error> {
         for (_, path) in self.list()? {
             match self.verify(&path) {
                 Ok(meta) => return Ok(Some((meta.index, meta.term))),
@@ -119,7 +119,7 @@ impl Dir {
     pub fn level(&self, path: &Path) -> Result<Level, Error> {
         let mut input = Input::open(self, path)?;
         let header = input.header()?;
-        Ok(input.level_ahead(&header)?.unwrap_or(Level::FIRST))
+        Ok(input.read_level(&header)?.unwrap_or(Level::FIRST))
     }
 
     /// The metadata of an already verified snapshot. Reads only the header.
@@ -128,7 +128,7 @@ impl Dir {
     }
 
     /// A snapshot's size including all its shared files, according to its header.
-    pub(crate) fn whole_bytes(&self, path: &Path) -> Result<u64, Error> {
+    pub(crate) fn total_bytes(&self, path: &Path) -> Result<u64, Error> {
         let header = Input::open(self, path)?.header()?;
         Ok(header.file_bytes().expect("the header was validated"))
     }
@@ -154,7 +154,7 @@ impl Dir {
     ///
     /// # Errors
     /// As [`Dir::verify`].
-    pub fn adopt(
+    pub fn restore_from(
         &self,
         from: &Dir,
         path: &Path,
@@ -170,16 +170,16 @@ impl Dir {
             header.oldest = header.revision;
         }
         let file = NewFile::create(self, &name(header.meta.index), Pace::default())?;
-        let mut output = Output::begin(file, &header)?;
+        let mut output = Output::create(file, &header)?;
         let mut extents = Vec::new();
         for section in &header.sections {
             match section.tag {
                 Tag::VALUES if header.has_files => {
                     for source in input.files(&header, &extents)? {
-                        output.file_inside(&source.bytes()?)?;
+                        output.inline_file(&source.bytes()?)?;
                     }
                 }
-                tag => input.pass(section.bytes, |block| {
+                tag => input.for_each_block(section.bytes, |block| {
                     if tag == Tag::EXTENTS {
                         extents.extend_from_slice(block);
                     }
@@ -205,15 +205,15 @@ impl Dir {
     /// # Errors
     /// As [`Dir::load_newest`].
     pub fn newest(&self, options: Options) -> Result<Recovery, Error> {
-        let mut damaged = Vec::new();
+        let mut corrupt = Vec::new();
         for (_, path) in self.list()? {
             match Store::load(self, &path, options) {
-                Ok(loaded) => return Ok(Recovery { loaded: Some(loaded), damaged }),
-                Err(error) if error.is_lost() => damaged.push(error),
+                Ok(loaded) => return Ok(Recovery { loaded: Some(loaded), corrupt }),
+                Err(error) if error.is_lost() => corrupt.push(error),
                 Err(error) => return Err(error),
             }
         }
-        Ok(Recovery { loaded: None, damaged })
+        Ok(Recovery { loaded: None, corrupt })
     }
 
     /// Renames the corrupt snapshots that [`Dir::load_newest`] found, so that they are no longer
@@ -221,12 +221,12 @@ impl Dir {
     ///
     /// # Errors
     /// [`Error::Disk`].
-    pub fn set_aside(&self, damaged: &[Error]) -> Result<(), Error> {
-        for error in damaged {
+    pub fn quarantine(&self, corrupt: &[Error]) -> Result<(), Error> {
+        for error in corrupt {
             // Leave unreadable files alone, since they may be intact.
             if let Error::Corrupt { path, .. } = error {
-                self.remove_damaged_files(path)?;
-                self.rename(path, &path.with_extension(DAMAGED))?;
+                self.remove_corrupt_files(path)?;
+                self.rename(path, &path.with_extension(CORRUPT_EXTENSION))?;
             }
         }
         Ok(())
@@ -257,14 +257,14 @@ fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
     let (mut level, mut extents) = (Some(Level::FIRST), Vec::new());
     for section in &header.sections {
         match section.tag {
-            Tag::LEVEL => level = format::decode_level(&input.whole(section.bytes)?),
-            Tag::EXTENTS => extents = input.whole(section.bytes)?,
+            Tag::LEVEL => level = format::decode_level(&input.read_section(section.bytes)?),
+            Tag::EXTENTS => extents = input.read_section(section.bytes)?,
             Tag::VALUES if header.has_files => {
                 let sources = input.files(&header, &extents)?;
-                let read = sources.iter().filter(|_| with_files || input.has_files_inside);
+                let read = sources.iter().filter(|_| with_files || input.has_inline_files);
                 in_parallel(read.collect(), section.bytes, FileSource::check)?;
             }
-            _ => input.pass(section.bytes, |_| Ok(()))?,
+            _ => input.for_each_block(section.bytes, |_| Ok(()))?,
         }
     }
     input.end()?;

@@ -25,7 +25,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use super::extents::{Extents, prefetch};
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
-use super::overwritten::Overwritten;
+use super::overwritten::OldWords;
 use super::saved::{LINE_UNITS, Lines};
 use crate::store::Error;
 
@@ -49,7 +49,7 @@ pub(crate) struct Arena {
 pub(crate) struct ArenaWriter {
     arena: Arc<Arena>,
     /// The old contents of overwritten words, saved for the reader of a frozen image.
-    overwritten: Option<Arc<Overwritten>>,
+    overwritten: Option<Arc<OldWords>>,
     /// The length in units of the last frozen or restored image. `changed` tracks which of its
     /// lines have been written since.
     image_units: u32,
@@ -59,7 +59,7 @@ pub(crate) struct ArenaWriter {
 impl Arena {
     /// Reserves address space for an arena. Pages consume memory only once they are written.
     pub(crate) fn reserve(bytes: u64) -> Result<ArenaWriter, Error> {
-        let bytes = Arena::fitting(bytes);
+        let bytes = Arena::capacity_for(bytes);
         let fail = |source| Error::Reserve { bytes, source };
         let len =
             usize::try_from(bytes).map_err(|_| fail(std::io::ErrorKind::OutOfMemory.into()))?;
@@ -73,7 +73,7 @@ impl Arena {
     }
 
     /// The actual capacity of an arena that is reserved with the size `bytes`.
-    pub(crate) fn fitting(bytes: u64) -> u64 {
+    pub(crate) fn capacity_for(bytes: u64) -> u64 {
         bytes.clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX) & !(UNIT_BYTES as u64 - 1)
     }
 
@@ -202,7 +202,7 @@ impl ArenaWriter {
         let words_bytes = size_of_val(words);
         let bytes = words_bytes + payload[0].len() + payload[1].len();
         let units = bytes.div_ceil(UNIT_BYTES);
-        let (at, record) = self.take(units)?;
+        let (at, record) = self.bump(units)?;
         // SAFETY: `record` points to `units` units, enough for the words and the payload. They were
         // just allocated, so no other record, reference or payload slice overlaps them, and
         // `&mut self` excludes concurrent allocations.
@@ -212,9 +212,9 @@ impl ArenaWriter {
             }
             std::ptr::copy_nonoverlapping(words.as_ptr().cast(), record, words_bytes);
             let mut to = record.add(words_bytes);
-            for part in payload {
-                std::ptr::copy_nonoverlapping(part.as_ptr(), to, part.len());
-                to = to.add(part.len());
+            for slice in payload {
+                std::ptr::copy_nonoverlapping(slice.as_ptr(), to, slice.len());
+                to = to.add(slice.len());
             }
         }
         Some(at)
@@ -223,7 +223,7 @@ impl ArenaWriter {
     /// Allocates a record of `words` zeroed words. Fresh pages consume no memory until they are
     /// written. Returns `None` if the arena is full.
     pub(crate) fn alloc_zeros(&mut self, words: usize) -> Option<Offset> {
-        let (at, record) = self.take(words)?;
+        let (at, record) = self.bump(words)?;
         if at.bytes() < self.arena.stale {
             // SAFETY: as in `alloc`.
             unsafe { record.write_bytes(0, words * UNIT_BYTES) };
@@ -233,7 +233,7 @@ impl ArenaWriter {
 
     /// Allocates `units` units and returns their offset and address.
     #[inline]
-    fn take(&mut self, units: usize) -> Option<(Offset, *mut u8)> {
+    fn bump(&mut self, units: usize) -> Option<(Offset, *mut u8)> {
         let used = self.arena.used.load(Ordering::Relaxed);
         let end = used.checked_add(u32::try_from(units).ok()?)?;
         if Offset(end).bytes() > self.arena.map.len() {
@@ -247,7 +247,7 @@ impl ArenaWriter {
     #[inline]
     pub(crate) fn set_half(&mut self, at: Offset, index: usize, value: u32) {
         if at.0 < self.image_units {
-            self.keep(at, index / 2);
+            self.before_store(at, index / 2);
         }
         self.arena.half_ref(at, index).store(value, Ordering::Release);
     }
@@ -256,14 +256,14 @@ impl ArenaWriter {
     #[inline]
     pub(crate) fn set_word(&mut self, at: Offset, index: usize, value: u64) {
         if at.0 < self.image_units {
-            self.keep(at, index);
+            self.before_store(at, index);
         }
         self.arena.word_ref(at, index).store(value, Ordering::Release);
     }
 
     /// Prepares to overwrite a word that belongs to the last image: marks its line as changed, and
     /// saves the old contents for the image's reader.
-    fn keep(&mut self, at: Offset, index: usize) {
+    fn before_store(&mut self, at: Offset, index: usize) {
         let unit = Offset(at.0 + index as u32);
         self.changed.insert(unit.0 / LINE_UNITS);
         if let Some(words) = &self.overwritten {
@@ -276,11 +276,11 @@ impl ArenaWriter {
     ///
     /// # Panics
     /// If the previous image is still being read.
-    pub(crate) fn keep_image(&mut self) -> (Arc<Overwritten>, Lines) {
+    pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, Lines) {
         let is_free = self.overwritten.as_ref().is_none_or(|earlier| earlier.is_read());
         assert!(is_free, "only one image of an arena is read at a time");
         self.image_units = self.arena.used.load(Ordering::Relaxed);
-        let overwritten = self.overwritten.insert(Arc::new(Overwritten::new(self.image_units)));
+        let overwritten = self.overwritten.insert(Arc::new(OldWords::new(self.image_units)));
         (Arc::clone(overwritten), std::mem::take(&mut self.changed))
     }
 

@@ -13,7 +13,7 @@ use loom::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::extents::Extents;
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
-use super::overwritten::Overwritten;
+use super::overwritten::OldWords;
 use super::saved::Lines;
 use crate::store::Error;
 
@@ -40,7 +40,7 @@ unsafe impl Send for Payload {}
 /// The only handle that can allocate and store.
 pub(crate) struct ArenaWriter {
     arena: Arc<Arena>,
-    overwritten: Option<Arc<Overwritten>>,
+    overwritten: Option<Arc<OldWords>>,
 }
 
 impl Arena {
@@ -207,9 +207,9 @@ impl ArenaWriter {
     }
 
     /// Freezes the image. Changed lines are not modeled, because readers never use them.
-    pub(crate) fn keep_image(&mut self) -> (Arc<Overwritten>, Lines) {
+    pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, Lines) {
         let units = self.arena.used.load(Ordering::Relaxed);
-        (Arc::clone(self.overwritten.insert(Arc::new(Overwritten::new(units)))), Lines::default())
+        (Arc::clone(self.overwritten.insert(Arc::new(OldWords::new(units)))), Lines::default())
     }
 
     #[cfg(test)]

@@ -112,18 +112,18 @@ pub(crate) fn split(
     moves: impl Fn(u64) -> bool,
 ) {
     let arena = std::sync::Arc::clone(writer.arena());
-    let mut fillings = [from, to].map(Filling::new);
+    let mut builders = [from, to].map(BucketBuilder::new);
     // Rebuilding `from` in place is safe: its builder never writes more entries than have already
     // been read.
     for node in Bucket::new(&arena, from).nodes() {
         let hash = Key::new(&arena, node.key()).hash;
-        fillings[usize::from(moves(hash))].add(writer, node.at, hash);
+        builders[usize::from(moves(hash))].add(writer, node.at, hash);
     }
-    fillings.into_iter().for_each(|filling| filling.finish(writer));
+    builders.into_iter().for_each(|builder| builder.finish(writer));
 }
 
 /// Rebuilds the contents of a bucket during a split.
-struct Filling {
+struct BucketBuilder {
     at: Offset,
     tags: Tags,
     /// The number of inline entries in use.
@@ -132,9 +132,9 @@ struct Filling {
     last: Option<Offset>,
 }
 
-impl Filling {
-    fn new(at: Offset) -> Filling {
-        Filling { at, tags: Tags(0), len: 0, last: None }
+impl BucketBuilder {
+    fn new(at: Offset) -> BucketBuilder {
+        BucketBuilder { at, tags: Tags(0), len: 0, last: None }
     }
 
     fn add(&mut self, writer: &mut ArenaWriter, node: Offset, hash: u64) {

@@ -30,48 +30,48 @@ use super::versions::Version;
 
 /// A change's position in the global order of changes: its revision and sub-revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment {
+pub(crate) struct ChangeId {
     pub(crate) revision: u64,
     /// The sub-revision: the number of earlier changes in the same revision.
-    pub(crate) count: u32,
+    pub(crate) sub: u32,
 }
 
-impl Moment {
+impl ChangeId {
     /// The ID of the next change, given that it belongs to `revision`.
     #[inline]
-    pub(crate) fn next(self, revision: u64) -> Moment {
-        let count = if revision == self.revision { self.count + 1 } else { 0 };
-        Moment { revision, count }
+    pub(crate) fn next(self, revision: u64) -> ChangeId {
+        let count = if revision == self.revision { self.sub + 1 } else { 0 };
+        ChangeId { revision, sub: count }
     }
 }
 
 /// The arena offsets of a change's skiplist node and version.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Place {
+pub(crate) struct ChangeRef {
     pub(crate) node: Offset,
     pub(crate) version: Offset,
 }
 
 /// The writer's handle for appending to a shard's change log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Log {
+pub(crate) struct ChangeLog {
     chunk: Offset,
     /// The number of used slots in the newest chunk, out of `capacity`.
     used: u32,
-    room: u32,
+    capacity: u32,
     /// The number of changes appended through this handle.
     count: u64,
     /// The ID of the last appended change.
-    last: Moment,
+    last: ChangeId,
 }
 
-impl Log {
+impl ChangeLog {
     /// Opens the change log of a new or restored arena for appending. The newest chunk, if any,
     /// must be full, and the next change must start a new revision.
-    pub(crate) fn find(arena: &Arena) -> Log {
+    pub(crate) fn find(arena: &Arena) -> ChangeLog {
         let chunk = records::newest_changes(arena);
-        let room = if chunk.is_null() { 0 } else { room(arena, chunk) };
-        Log { chunk, used: room, room, count: 0, last: Moment::default() }
+        let capacity = if chunk.is_null() { 0 } else { chunk_capacity(arena, chunk) };
+        ChangeLog { chunk, used: capacity, capacity, count: 0, last: ChangeId::default() }
     }
 
     /// The number of changes appended through this handle.
@@ -84,70 +84,70 @@ impl Log {
     pub(crate) fn add(
         &mut self,
         writer: &mut ArenaWriter,
-        moment: Moment,
-        place: Place,
+        id: ChangeId,
+        change: ChangeRef,
     ) -> Option<()> {
-        if let Some(mark) = self.mark(writer, moment)? {
+        if let Some(mark) = self.mark(writer, id)? {
             self.push(writer, mark)?;
         }
-        self.push(writer, place)?;
+        self.push(writer, change)?;
         self.count += 1;
         Some(())
     }
 
     #[inline]
-    fn push(&mut self, writer: &mut ArenaWriter, place: Place) -> Option<()> {
-        if self.used == self.room {
-            let room = self.room.saturating_mul(2).clamp(ROOM_MIN, ROOM_MAX);
-            let chunk = writer.alloc_zeros(CHUNK_WORDS + room as usize)?;
-            writer.set_half(chunk, ROOM_HALF, room);
+    fn push(&mut self, writer: &mut ArenaWriter, change: ChangeRef) -> Option<()> {
+        if self.used == self.capacity {
+            let capacity = self.capacity.saturating_mul(2).clamp(CAPACITY_MIN, CAPACITY_MAX);
+            let chunk = writer.alloc_zeros(CHUNK_WORDS + capacity as usize)?;
+            writer.set_half(chunk, CAPACITY_HALF, capacity);
             self.link(writer, chunk);
-            (self.used, self.room) = (0, room);
+            (self.used, self.capacity) = (0, capacity);
         }
-        writer.set_word(self.chunk, CHUNK_WORDS + self.used as usize, place.word());
+        writer.set_word(self.chunk, CHUNK_WORDS + self.used as usize, change.word());
         self.used += 1;
         Some(())
     }
 
     /// Allocates a mark if the change's ID cannot be inferred. `None` if the arena is full.
     #[inline]
-    fn mark(&mut self, writer: &mut ArenaWriter, moment: Moment) -> Option<Option<Place>> {
-        let follows = moment == self.last.next(moment.revision);
-        self.last = moment;
+    fn mark(&mut self, writer: &mut ArenaWriter, id: ChangeId) -> Option<Option<ChangeRef>> {
+        let follows = id == self.last.next(id.revision);
+        self.last = id;
         if follows {
             return Some(None);
         }
-        let version = writer.alloc(&[moment.revision, moment.count.into()], [&[], &[]])?;
-        Some(Some(Place { node: Offset::NULL, version }))
+        let version = writer.alloc(&[id.revision, id.sub.into()], [&[], &[]])?;
+        Some(Some(ChangeRef { node: Offset::NULL, version }))
     }
 
     /// Appends all changes as one exactly sized chunk. Returns `None` if the arena is full.
     pub(crate) fn add_all(
         &mut self,
         writer: &mut ArenaWriter,
-        changes: impl ExactSizeIterator<Item = (Moment, Place)>,
+        changes: impl ExactSizeIterator<Item = (ChangeId, ChangeRef)>,
     ) -> Option<()> {
         let mut words = Vec::with_capacity(CHUNK_WORDS + changes.len());
         words.extend([0; CHUNK_WORDS]);
-        for (moment, place) in changes {
-            words.extend(self.mark(writer, moment)?.map(Place::word));
-            words.push(place.word());
+        for (id, change) in changes {
+            words.extend(self.mark(writer, id)?.map(ChangeRef::word));
+            words.push(change.word());
         }
-        let room = u32::try_from(words.len() - CHUNK_WORDS).ok()?;
-        if room > 0 {
-            words[0] = word_of([0, room]);
+        let capacity = u32::try_from(words.len() - CHUNK_WORDS).ok()?;
+        if capacity > 0 {
+            words[0] = word_of([0, capacity]);
             let chunk = writer.alloc(&words, [&[], &[]])?;
             self.link(writer, chunk);
-            (self.used, self.room) = (room, room);
+            (self.used, self.capacity) = (capacity, capacity);
         }
         Some(())
     }
 
     /// Truncates the newest chunk after its last change, so that it is full.
     pub(crate) fn end_chunk(&mut self, writer: &mut ArenaWriter) {
-        if self.used < self.room {
-            writer.set_half(self.chunk, ROOM_HALF, self.used);
-            self.room = self.used;
+        if self.used < self.capacity {
+            writer.set_half(self.chunk, CAPACITY_HALF, self.used);
+            self.capacity = self.used;
         }
     }
 
@@ -161,7 +161,7 @@ impl Log {
     }
 }
 
-impl Place {
+impl ChangeRef {
     fn word(self) -> u64 {
         u64::from(self.version.0) << 32 | u64::from(self.node.0)
     }
@@ -169,39 +169,39 @@ impl Place {
 
 /// An iterator over one shard's changes in a range of revisions, oldest first.
 #[derive(Clone, Copy)]
-pub(crate) struct Run<'a> {
+pub(crate) struct Cursor<'a> {
     arena: &'a Arena,
     /// The last revision to return.
     last: u64,
     chunk: Offset,
     next: u32,
     /// The ID of the previous change, from which the next ID is inferred.
-    before: Moment,
+    before: ChangeId,
 }
 
 /// A change read from the change log, with its ID.
 #[derive(Clone, Copy)]
 pub(crate) struct Entry<'a> {
-    pub(crate) moment: Moment,
+    pub(crate) id: ChangeId,
     pub(crate) node: Node<'a>,
     pub(crate) version: Version<'a>,
 }
 
-impl<'a> Run<'a> {
+impl<'a> Cursor<'a> {
     /// Returns a cursor over this arena's changes in the revisions `first..=last`.
-    pub(crate) fn between(arena: &'a Arena, first: u64, last: u64) -> Run<'a> {
-        let run = |chunk| Run { arena, last, chunk, next: 0, before: Moment::default() };
+    pub(crate) fn between(arena: &'a Arena, first: u64, last: u64) -> Cursor<'a> {
+        let cursor = |chunk| Cursor { arena, last, chunk, next: 0, before: ChangeId::default() };
         let mut chunk = records::newest_changes(arena);
         while !chunk.is_null() && !is_before(arena, (chunk, 0), first) {
             let before = Offset(arena.half(chunk, BEFORE_HALF));
             if before.is_null() {
-                return run(chunk);
+                return cursor(chunk);
             }
             chunk = before;
         }
-        let mut run = run(chunk);
-        run.search(first);
-        run
+        let mut cursor = cursor(chunk);
+        cursor.search(first);
+        cursor
     }
 
     /// Advances to the first change at or after revision `first`. Never moves backward.
@@ -218,7 +218,7 @@ impl<'a> Run<'a> {
 
     /// Binary-searches the current chunk for the first change at or after revision `first`.
     fn search(&mut self, first: u64) {
-        let end = if self.chunk.is_null() { 0 } else { room(self.arena, self.chunk) };
+        let end = if self.chunk.is_null() { 0 } else { chunk_capacity(self.arena, self.chunk) };
         let (mut low, mut high) = (self.next, end);
         while low < high {
             let middle = low + (high - low) / 2;
@@ -234,32 +234,32 @@ impl<'a> Run<'a> {
     #[inline]
     pub(crate) fn peek(&mut self) -> Option<Entry<'a>> {
         loop {
-            let (node, version) = self.place()?;
+            let (node, version) = self.slot()?;
             let revision = version.revision();
             if revision > self.last {
                 return None;
             }
             if let Some(node) = node {
-                return Some(Entry { moment: self.before.next(revision), node, version });
+                return Some(Entry { id: self.before.next(revision), node, version });
             }
             let count = self.arena.word(version.at, 1) as u32;
-            self.before = Moment { revision, count: count.saturating_sub(1) };
+            self.before = ChangeId { revision, sub: count.saturating_sub(1) };
             self.next += 1;
         }
     }
 
     /// Consumes the next change, whose ID the caller obtained from `peek`.
     #[inline]
-    pub(crate) fn pass(&mut self, moment: Moment) {
-        (self.before, self.next) = (moment, self.next + 1);
+    pub(crate) fn advance(&mut self, id: ChangeId) {
+        (self.before, self.next) = (id, self.next + 1);
     }
 
     /// Skips `count` consecutive changes of one revision, in constant time per chunk.
-    pub(crate) fn pass_all(&mut self, mut count: u32) {
-        let Some(Entry { moment, .. }) = self.peek().filter(|_| count > 0) else { return };
-        self.before = Moment { count: moment.count + count - 1, ..moment };
+    pub(crate) fn advance_by(&mut self, mut count: u32) {
+        let Some(Entry { id, .. }) = self.peek().filter(|_| count > 0) else { return };
+        self.before = ChangeId { sub: id.sub + count - 1, ..id };
         while !self.chunk.is_null() {
-            let left = room(self.arena, self.chunk) - self.next;
+            let left = chunk_capacity(self.arena, self.chunk) - self.next;
             if count <= left {
                 self.next += count;
                 break;
@@ -271,42 +271,42 @@ impl<'a> Run<'a> {
 
     /// Reads the current slot, moving to the next chunk if necessary. A mark has no node.
     #[inline]
-    fn place(&mut self) -> Option<(Option<Node<'a>>, Version<'a>)> {
+    fn slot(&mut self) -> Option<(Option<Node<'a>>, Version<'a>)> {
         if self.chunk.is_null() {
             return None;
         }
-        if self.next == room(self.arena, self.chunk) {
+        if self.next == chunk_capacity(self.arena, self.chunk) {
             let after = Offset(self.arena.half(self.chunk, AFTER_HALF));
             if after.is_null() {
                 return None;
             }
             (self.chunk, self.next) = (after, 0);
         }
-        place(self.arena, self.chunk, self.next)
+        slot(self.arena, self.chunk, self.next)
     }
 }
 
-impl<'a> Iterator for Run<'a> {
+impl<'a> Iterator for Cursor<'a> {
     type Item = Entry<'a>;
 
     #[inline]
     fn next(&mut self) -> Option<Entry<'a>> {
         let entry = self.peek()?;
-        self.pass(entry.moment);
+        self.advance(entry.id);
         Some(entry)
     }
 }
 
 /// The change IDs stored in all marks of the arena's change log, ascending.
-pub(crate) fn marks(arena: &Arena) -> Vec<Moment> {
+pub(crate) fn marks(arena: &Arena) -> Vec<ChangeId> {
     let (mut marks, mut chunk) = (Vec::new(), records::newest_changes(arena));
     while !chunk.is_null() {
-        for number in (0..room(arena, chunk)).rev() {
+        for number in (0..chunk_capacity(arena, chunk)).rev() {
             let word = arena.word(chunk, CHUNK_WORDS + number as usize);
             if word != 0 && word as u32 == 0 {
                 let at = Offset((word >> 32) as u32);
                 let (revision, count) = (arena.word(at, 0), arena.word(at, 1) as u32);
-                marks.push(Moment { revision, count });
+                marks.push(ChangeId { revision, sub: count });
             }
         }
         chunk = Offset(arena.half(chunk, BEFORE_HALF));
@@ -317,27 +317,27 @@ pub(crate) fn marks(arena: &Arena) -> Vec<Moment> {
 
 /// Reads a slot of a change-log chunk. Returns `None` if the slot is unused.
 #[inline]
-fn place(arena: &Arena, chunk: Offset, place: u32) -> Option<(Option<Node<'_>>, Version<'_>)> {
-    let word = arena.word(chunk, CHUNK_WORDS + place as usize);
+fn slot(arena: &Arena, chunk: Offset, index: u32) -> Option<(Option<Node<'_>>, Version<'_>)> {
+    let word = arena.word(chunk, CHUNK_WORDS + index as usize);
     let [node, version] = [word as u32, (word >> 32) as u32].map(Offset);
     (word != 0).then_some((Node::at(arena, node), Version { arena, at: version }))
 }
 
 /// Whether the given slot holds a change with a revision before `first`.
 fn is_before(arena: &Arena, (chunk, at): (Offset, u32), first: u64) -> bool {
-    place(arena, chunk, at).is_some_and(|(_, version)| version.revision() < first)
+    slot(arena, chunk, at).is_some_and(|(_, version)| version.revision() < first)
 }
 
-fn room(arena: &Arena, chunk: Offset) -> u32 {
-    arena.half(chunk, ROOM_HALF)
+fn chunk_capacity(arena: &Arena, chunk: Offset) -> u32 {
+    arena.half(chunk, CAPACITY_HALF)
 }
 
 /// The size of a change-log chunk's header, in words.
 const CHUNK_WORDS: usize = 2;
 const BEFORE_HALF: usize = 0;
-const ROOM_HALF: usize = 1;
+const CAPACITY_HALF: usize = 1;
 const AFTER_HALF: usize = 2;
 /// The capacity of the first chunk. Capacities then double, so a small store has a small log.
-const ROOM_MIN: u32 = 64;
+const CAPACITY_MIN: u32 = 64;
 /// The maximum chunk capacity, which makes a 64 KiB chunk that is quick to allocate.
-const ROOM_MAX: u32 = 8190;
+const CAPACITY_MAX: u32 = 8190;

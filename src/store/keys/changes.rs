@@ -6,8 +6,8 @@
 
 use std::ops::RangeInclusive;
 
-use super::change_log::{Entry, Moment, Run};
-use super::parts::Part;
+use super::change_log::{ChangeId, Cursor, Entry};
+use super::parts::Shard;
 use super::reader::{Reader, Versioned};
 use super::records::Node;
 use super::versions::Version;
@@ -27,29 +27,29 @@ pub struct Change<'a> {
 #[derive(Clone)]
 pub struct Changes<'a> {
     /// The cursor of the shard that has the next change, once [`Changes::settle`] has run.
-    front: Run<'a>,
+    front: Cursor<'a>,
     /// The cursors of the other shards that have changes left, each with its next change ID.
-    others: Vec<(Moment, Run<'a>)>,
+    others: Vec<(ChangeId, Cursor<'a>)>,
     /// The smallest next change ID in `others`.
-    until: Option<Moment>,
+    until: Option<ChangeId>,
     /// The oldest readable revision.
     oldest: u64,
 }
 
 impl<'a> Changes<'a> {
     /// Returns an iterator over the given shards' changes in the revisions `first..=last`.
-    pub(crate) fn between(parts: &'a [Part], first: u64, last: u64, oldest: u64) -> Changes<'a> {
-        let run = |part: &'a Part| Run::between(&part.arena, first, last);
+    pub(crate) fn between(shards: &'a [Shard], first: u64, last: u64, oldest: u64) -> Changes<'a> {
+        let cursor = |shard: &'a Shard| Cursor::between(&shard.arena, first, last);
         let mut changes =
-            Changes { front: run(&parts[0]), others: Vec::new(), until: None, oldest };
-        parts[1..].iter().for_each(|part| changes.add(run(part)));
+            Changes { front: cursor(&shards[0]), others: Vec::new(), until: None, oldest };
+        shards[1..].iter().for_each(|shard| changes.add(cursor(shard)));
         changes
     }
 
-    fn add(&mut self, mut run: Run<'a>) {
-        if let Some(Entry { moment, .. }) = run.peek() {
-            self.others.push((moment, run));
-            self.until = Some(self.until.map_or(moment, |until| until.min(moment)));
+    fn add(&mut self, mut cursor: Cursor<'a>) {
+        if let Some(Entry { id, .. }) = cursor.peek() {
+            self.others.push((id, cursor));
+            self.until = Some(self.until.map_or(id, |until| until.min(id)));
         }
     }
 
@@ -58,9 +58,9 @@ impl<'a> Changes<'a> {
         self.front.skip_to(first.0);
         if self.until.is_some_and(|until| until.revision < first.0) {
             self.until = None;
-            for (_, mut run) in std::mem::take(&mut self.others) {
-                run.skip_to(first.0);
-                self.add(run);
+            for (_, mut cursor) in std::mem::take(&mut self.others) {
+                cursor.skip_to(first.0);
+                self.add(cursor);
             }
         }
     }
@@ -70,14 +70,14 @@ impl<'a> Changes<'a> {
     #[must_use]
     pub fn after(mut self, count: usize) -> Changes<'a> {
         self.settle();
-        let Some(Entry { moment, .. }) = self.front.peek() else { return self };
-        let (mut at, end) = (moment.count, moment.count + count as u32);
+        let Some(Entry { id, .. }) = self.front.peek() else { return self };
+        let (mut at, end) = (id.sub, id.sub + count as u32);
         while at < end {
             self.settle();
             // All changes before the next change of another shard are in the front shard.
-            let until = self.until.filter(|until| until.revision == moment.revision);
-            let next = until.map_or(end, |until| until.count.clamp(at + 1, end));
-            self.front.pass_all(next - at);
+            let until = self.until.filter(|until| until.revision == id.revision);
+            let next = until.map_or(end, |until| until.sub.clamp(at + 1, end));
+            self.front.advance_by(next - at);
             at = next;
         }
         self
@@ -86,7 +86,7 @@ impl<'a> Changes<'a> {
     /// Returns the next change if it belongs to `revision`.
     pub fn next_of(&mut self, revision: Revision) -> Option<Change<'a>> {
         self.settle();
-        let next = self.front.peek().filter(|next| next.moment.revision == revision.0);
+        let next = self.front.peek().filter(|next| next.id.revision == revision.0);
         next.and_then(|_| self.next())
     }
 
@@ -101,21 +101,21 @@ impl<'a> Changes<'a> {
     #[inline]
     fn settle(&mut self) {
         if self.until.is_some() {
-            self.settle_parts();
+            self.settle_shards();
         }
     }
 
-    fn settle_parts(&mut self) {
-        let next = self.front.peek().map(|next| next.moment);
+    fn settle_shards(&mut self) {
+        let next = self.front.peek().map(|next| next.id);
         if next.is_some_and(|next| self.until.is_none_or(|until| next < until)) {
             return;
         }
-        let first = self.others.iter().position(|(moment, _)| Some(*moment) == self.until);
+        let first = self.others.iter().position(|(id, _)| Some(*id) == self.until);
         if let Some(first) = first {
-            let (_, run) = self.others.swap_remove(first);
-            let front = std::mem::replace(&mut self.front, run);
+            let (_, cursor) = self.others.swap_remove(first);
+            let front = std::mem::replace(&mut self.front, cursor);
             self.others.extend(next.map(|next| (next, front)));
-            self.until = self.others.iter().map(|(moment, _)| *moment).min();
+            self.until = self.others.iter().map(|(id, _)| *id).min();
         }
     }
 }
@@ -170,7 +170,7 @@ impl Reader {
     /// created remain available to it, even if they have been compacted since.
     pub fn changes_within(&self, revisions: RangeInclusive<Revision>) -> Changes<'_> {
         let (first, last) = (revisions.start().0, revisions.end().0);
-        Changes::between(self.parts().all(), first, last, self.oldest().0)
+        Changes::between(self.shards().all(), first, last, self.oldest().0)
     }
 
     /// The revisions in `first..=last` that changed a key in `keys`, ascending. Searches the keys'
@@ -192,7 +192,7 @@ impl Reader {
                 version = at.before();
             }
             steps = steps.checked_sub(1)?;
-            node = if keys.to == End::One { None } else { self.parts().after(here) };
+            node = if keys.to == End::One { None } else { self.shards().after(here) };
         }
         found.sort_unstable();
         found.dedup();

@@ -37,23 +37,23 @@ pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
     let arena = first.arena;
     let end_at = end.map_or(Offset::NULL, |end| end.at);
     let (mut count, mut next) = (0, first.at);
-    let mut lanes = [Lane::default(); LANES];
+    let mut walkers = [Walker::default(); WALKERS];
     loop {
-        let mut under_way = false;
-        for lane in &mut lanes {
-            count += usize::from(lane.is_live(arena, at));
-            if lane.at == lane.end {
+        let mut active = false;
+        for walker in &mut walkers {
+            count += usize::from(walker.is_live(arena, at));
+            if walker.at == walker.end {
                 if next == end_at {
                     continue;
                 }
-                lane.at = next;
-                next = part_end(Node { arena, at: next }, end).map_or(end_at, |node| node.at);
-                lane.end = next;
+                walker.at = next;
+                next = stretch_end(Node { arena, at: next }, end).map_or(end_at, |node| node.at);
+                walker.end = next;
             }
-            lane.step(arena);
-            under_way = true;
+            walker.step(arena);
+            active = true;
         }
-        if !under_way {
+        if !active {
             return count;
         }
     }
@@ -64,7 +64,7 @@ pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
 ///
 /// The first nodes are counted individually, and later ones are sampled on ever higher skiplist
 /// levels, so the result is exact for a short range and has a small relative error for a long one.
-pub(crate) fn about(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usize) -> usize {
+pub(crate) fn estimate(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usize) -> usize {
     let (mut next, mut count) = (Some(first), 0);
     for visit in 0.. {
         let Some(node) = next.filter(|node| count < max && inside(node.key())) else { break };
@@ -77,14 +77,14 @@ pub(crate) fn about(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usize)
 }
 
 /// The node that ends the stretch starting at `from`, or `None` if the stretch reaches `end`.
-fn part_end<'a>(from: Node<'a>, end: Option<Node<'a>>) -> Option<Node<'a>> {
-    let next = skiplist::next_on(from, PART_LEVEL);
+fn stretch_end<'a>(from: Node<'a>, end: Option<Node<'a>>) -> Option<Node<'a>> {
+    let next = skiplist::next_on(from, STRETCH_LEVEL);
     next.filter(|next| end.is_none_or(|end| next.key() < end.key()))
 }
 
 /// The progress of counting one stretch of the skiplist.
 #[derive(Clone, Copy, Default)]
-struct Lane {
+struct Walker {
     /// The next node to visit. The stretch stops before `end`.
     at: Offset,
     end: Offset,
@@ -92,7 +92,7 @@ struct Lane {
     waiting: Offset,
 }
 
-impl Lane {
+impl Walker {
     /// Whether the key of the previously visited node exists at revision `at`.
     #[inline]
     fn is_live(&mut self, arena: &Arena, at: u64) -> bool {
@@ -111,8 +111,8 @@ impl Lane {
 }
 
 /// The number of interleaved walks. At two cache misses each, they about saturate a CPU core.
-const LANES: usize = 8;
+const WALKERS: usize = 8;
 /// The skiplist level whose nodes (1 in 256) delimit the stretches.
-const PART_LEVEL: usize = 4;
+const STRETCH_LEVEL: usize = 4;
 /// The number of nodes that an estimate visits before it moves up one skiplist level.
 const VISITS_PER_LEVEL: usize = 64;

@@ -32,7 +32,7 @@ pub(crate) struct Extent {
     map: Arc<MmapRaw>,
     /// The extent's start offset in the mapping. Its size is `capacity`.
     from: usize,
-    room: usize,
+    capacity: usize,
     /// The length of the fully written prefix of the extent.
     used: AtomicUsize,
     /// A cached prefix length and the BLAKE3 hash of that prefix.
@@ -53,8 +53,8 @@ pub(crate) struct ValueWriter {
     /// The number that the next extent will get.
     next: u32,
     bytes: u64,
-    spread_bytes: u64,
-    left_bytes: u64,
+    fragmented_bytes: u64,
+    leftover_bytes: u64,
 }
 
 impl ValueAt {
@@ -77,14 +77,14 @@ impl Extent {
         Some(Extent::of(Arc::new(map), 0, bytes, 0))
     }
 
-    fn of(map: Arc<MmapRaw>, from: usize, room: usize, used: usize) -> Extent {
-        Extent { map, from, room, used: AtomicUsize::new(used), hash: Mutex::default() }
+    fn of(map: Arc<MmapRaw>, from: usize, capacity: usize, used: usize) -> Extent {
+        Extent { map, from, capacity, used: AtomicUsize::new(used), hash: Mutex::default() }
     }
 
     /// The BLAKE3 hash of the extent's first `len` bytes. The result is cached, because a full
     /// extent never changes.
     pub(crate) fn hash(&self, len: usize) -> [u8; 32] {
-        self.known_hash(len).unwrap_or_else(|| {
+        self.cached_hash(len).unwrap_or_else(|| {
             let hash = *blake3::hash(&self.bytes()[..len]).as_bytes();
             *self.hash.lock() = Some((len, hash));
             hash
@@ -92,12 +92,12 @@ impl Extent {
     }
 
     /// The hash of the extent's first `len` bytes, if it is cached.
-    pub(crate) fn known_hash(&self, len: usize) -> Option<[u8; 32]> {
+    pub(crate) fn cached_hash(&self, len: usize) -> Option<[u8; 32]> {
         self.hash.lock().filter(|(of, _)| *of == len).map(|(_, hash)| hash)
     }
 
     /// Caches an already verified hash of the whole extent.
-    pub(crate) fn know_hash(&self, hash: [u8; 32]) {
+    pub(crate) fn set_hash(&self, hash: [u8; 32]) {
         *self.hash.lock() = Some((self.bytes().len(), hash));
     }
 
@@ -117,16 +117,16 @@ impl Extent {
     /// No other thread may append to this extent.
     unsafe fn add(&self, value: [&[u8]; 2]) -> Option<u32> {
         let (from, len) = (self.used.load(Ordering::Relaxed), value[0].len() + value[1].len());
-        if len > self.room - from {
+        if len > self.capacity - from {
             return None;
         }
         // SAFETY: the value fits. No reader looks past `used` and there is no other writer, so no
         // reference overlaps the destination.
         unsafe {
             let mut to = self.map.as_mut_ptr().add(self.from + from);
-            for part in value {
-                std::ptr::copy_nonoverlapping(part.as_ptr(), to, part.len());
-                to = to.add(part.len());
+            for slice in value {
+                std::ptr::copy_nonoverlapping(slice.as_ptr(), to, slice.len());
+                to = to.add(slice.len());
             }
         }
         self.used.store(from + len, Ordering::Release);
@@ -138,7 +138,8 @@ impl Drop for Extent {
     /// Releases the extent's pages if other extents keep the mapping alive.
     fn drop(&mut self) {
         let page = rustix::param::page_size();
-        let (from, to) = (self.from.next_multiple_of(page), (self.from + self.room) / page * page);
+        let (from, to) =
+            (self.from.next_multiple_of(page), (self.from + self.capacity) / page * page);
         if from < to && Arc::strong_count(&self.map) > 1 {
             // SAFETY: the pages are within the extent, which has no readers left. If the call
             // fails, they are freed together with the mapping.
@@ -158,8 +159,8 @@ impl Default for Extents {
 impl Extents {
     #[inline]
     fn get(&self, number: u32) -> Option<&Arc<Extent>> {
-        let (chunk, place) = (number as usize / CHUNK, number as usize % CHUNK);
-        self.chunks.get(chunk)?.get()?[place].get()
+        let (chunk, index) = (number as usize / CHUNK, number as usize % CHUNK);
+        self.chunks.get(chunk)?.get()?[index].get()
     }
 
     /// Returns the value of length `len` at the given location.
@@ -204,9 +205,9 @@ impl Extents {
         let map = Arc::new(MmapRaw::from(map));
         let mut from = 0;
         let extents = lengths.iter().map(|&len| {
-            let (begin, room) = (from, len as usize);
-            from += room;
-            Arc::new(Extent::of(Arc::clone(&map), begin, room, room))
+            let (start, capacity) = (from, len as usize);
+            from += capacity;
+            Arc::new(Extent::of(Arc::clone(&map), start, capacity, capacity))
         });
         Ok(extents.collect())
     }
@@ -219,24 +220,24 @@ impl ValueWriter {
     }
 
     /// The dead bytes in extents that are too densely used to be worth compacting.
-    pub(crate) fn spread_bytes(&self) -> u64 {
-        self.spread_bytes
+    pub(crate) fn fragmented_bytes(&self) -> u64 {
+        self.fragmented_bytes
     }
 
     /// All dead bytes that the last memory compaction left in the extents.
-    pub(crate) fn left_bytes(&self) -> u64 {
-        self.left_bytes
+    pub(crate) fn leftover_bytes(&self) -> u64 {
+        self.leftover_bytes
     }
 
     /// Adds the [`ValueWriter::fragmented_bytes`] recorded in a snapshot.
-    pub(crate) fn has_spread(&mut self, bytes: u64) {
-        self.spread_bytes += bytes;
+    pub(crate) fn add_fragmented(&mut self, bytes: u64) {
+        self.fragmented_bytes += bytes;
     }
 
     /// Adopts the dead-byte statistics of a compacted copy of the same values.
-    pub(crate) fn learn_dead(&mut self, image: &ValueWriter) {
-        self.spread_bytes = image.spread_bytes;
-        self.left_bytes = image.left_bytes;
+    pub(crate) fn adopt_dead_stats(&mut self, image: &ValueWriter) {
+        self.fragmented_bytes = image.fragmented_bytes;
+        self.leftover_bytes = image.leftover_bytes;
     }
 
     /// Appends the concatenation of two slices as one value. Returns `None` if the allocation
@@ -245,7 +246,7 @@ impl ValueWriter {
         let len = value[0].len() + value[1].len();
         let at = match self.add_to_last(value) {
             Some(at) => at,
-            None if len > OWN_BYTES_MIN => {
+            None if len > DEDICATED_BYTES_MIN => {
                 let extent = Arc::new(Extent::new(len)?);
                 // SAFETY: the extent is not shared yet.
                 let offset = unsafe { extent.add(value) }?;
@@ -281,8 +282,8 @@ impl ValueWriter {
         let bytes = extent.bytes().len() as u64;
         let number = self.number(extents, extent)?;
         self.bytes += bytes;
-        self.left_bytes += dead;
-        self.spread_bytes += if is_full { dead } else { 0 };
+        self.leftover_bytes += dead;
+        self.fragmented_bytes += if is_full { dead } else { 0 };
         Some(number)
     }
 
@@ -311,7 +312,7 @@ pub(super) fn prefetch(line: *const u8) {
 /// The default size of an extent. Its pages consume no memory until values are written to them.
 pub(crate) const EXTENT_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
 /// A longer value that does not fit in the last extent gets a dedicated extent.
-const OWN_BYTES_MIN: usize = EXTENT_BYTES / 4;
+const DEDICATED_BYTES_MIN: usize = EXTENT_BYTES / 4;
 /// The number of cache lines of a value to prefetch. The hardware prefetcher loads the rest.
 const PREFETCH_LINES: usize = 8;
 const LINE_BYTES: usize = 64;
@@ -324,12 +325,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_read_where_they_were_put_also_from_shared_and_restored_extents() {
+    fn values_are_readable_from_original_shared_and_restored_extents() {
         let (extents, mut writer) = (Extents::default(), ValueWriter::default());
-        let lengths =
-            [0, 1, 100, EXTENT_BYTES, 7, OWN_BYTES_MIN + 1, OWN_BYTES_MIN, 2 * EXTENT_BYTES];
+        let lengths = [
+            0,
+            1,
+            100,
+            EXTENT_BYTES,
+            7,
+            DEDICATED_BYTES_MIN + 1,
+            DEDICATED_BYTES_MIN,
+            2 * EXTENT_BYTES,
+        ];
         let value = |i: usize| vec![i as u8; lengths[i % lengths.len()]];
-        let places: Vec<ValueAt> = (0..100)
+        let locations: Vec<ValueAt> = (0..100)
             .map(|i| {
                 writer
                     .add(
@@ -343,7 +352,7 @@ mod tests {
             })
             .collect();
         let check = |extents: &Extents| {
-            for (i, &at) in places.iter().enumerate() {
+            for (i, &at) in locations.iter().enumerate() {
                 assert!(extents.value(at, value(i).len()) == value(i), "value {i}");
             }
         };
@@ -377,7 +386,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "there is no value of 3 bytes")]
-    fn a_place_behind_the_values_is_refused() {
+    fn an_out_of_bounds_value_read_panics() {
         let (extents, mut writer) = (Extents::default(), ValueWriter::default());
         let at = writer.add(&extents, [b"ab", b""]).unwrap();
         extents.value(at, 3);

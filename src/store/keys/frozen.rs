@@ -24,37 +24,37 @@ use loom::sync::atomic::Ordering;
 use super::arena::{Arena, ArenaWriter, UNIT_BYTES};
 use super::count::Counts;
 use super::extents::Extent;
-use super::overwritten::Overwritten;
-use super::saved::{Lines, Saved};
+use super::overwritten::OldWords;
+use super::saved::{Baseline, Lines};
 use crate::lock::Mutex;
 
 /// The frozen images of all non-empty shards, in key order.
-pub(crate) struct Frozen {
-    pub(crate) parts: Vec<FrozenPart>,
+pub(crate) struct FrozenKeys {
+    pub(crate) shards: Vec<FrozenShard>,
 }
 
 /// A point-in-time image of one shard, for reading on another thread.
-pub(crate) struct FrozenPart {
+pub(crate) struct FrozenShard {
     /// The inclusive lower bound of the shard's key range.
     pub(crate) from: Box<[u8]>,
     arena: Arc<Arena>,
-    overwritten: Arc<Overwritten>,
-    saved: Arc<Mutex<Saved>>,
+    overwritten: Arc<OldWords>,
+    baseline: Arc<Mutex<Baseline>>,
     /// Changed lines not yet merged into `baseline`, since merging would delay the arena's writer.
     changed: Mutex<Lines>,
     /// The shard's extents, each with its length at the time of the freeze.
     extents: Vec<(Arc<Extent>, usize)>,
     /// The dead bytes in extents that are too densely used to be worth compacting.
-    pub(crate) spread_bytes: u64,
+    pub(crate) fragmented_bytes: u64,
     pub(crate) counts: Counts,
     /// An estimate of the bytes that a memory compaction would free.
     pub(crate) dead_bytes: u64,
 }
 
-impl Frozen {
+impl FrozenKeys {
     /// The extents of all shards, each with its length at the time of the freeze.
     pub(crate) fn extents(&self) -> impl Iterator<Item = (&Extent, usize)> {
-        self.parts.iter().flat_map(FrozenPart::extents)
+        self.shards.iter().flat_map(FrozenShard::extents)
     }
 
     /// The frozen contents of each extent.
@@ -63,44 +63,44 @@ impl Frozen {
     }
 
     /// The dead bytes in extents that are too densely used to be worth compacting.
-    pub(crate) fn spread_bytes(&self) -> u64 {
-        self.parts.iter().map(|part| part.spread_bytes).sum()
+    pub(crate) fn fragmented_bytes(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.fragmented_bytes).sum()
     }
 }
 
-impl FrozenPart {
+impl FrozenShard {
     /// Freezes an arena and its extents, and records the given size statistics with them.
     ///
     /// # Panics
     /// If the arena's previous image is still being read.
     pub(crate) fn of(
-        (writer, saved): (&mut ArenaWriter, &Arc<Mutex<Saved>>),
+        (writer, baseline): (&mut ArenaWriter, &Arc<Mutex<Baseline>>),
         counts: Counts,
-        (spread_bytes, dead_bytes): (u64, u64),
-    ) -> FrozenPart {
-        let (overwritten, changed) = writer.keep_image();
-        let (from, saved, changed) = (Box::default(), Arc::clone(saved), Mutex::new(changed));
+        (fragmented_bytes, dead_bytes): (u64, u64),
+    ) -> FrozenShard {
+        let (overwritten, changed) = writer.freeze_image();
+        let (from, baseline, changed) = (Box::default(), Arc::clone(baseline), Mutex::new(changed));
         let arena = Arc::clone(writer.arena());
         let with_length = |extent: &Arc<Extent>| (Arc::clone(extent), extent.bytes().len());
         let extents = arena.extents().iter().map(with_length).collect();
-        FrozenPart {
+        FrozenShard {
             from,
             arena,
             overwritten,
-            saved,
+            baseline,
             changed,
             extents,
-            spread_bytes,
+            fragmented_bytes,
             counts,
             dead_bytes,
         }
     }
 
     /// Locks the arena's snapshot baseline, after merging in the lines changed before the freeze.
-    pub(crate) fn saved(&self) -> MutexGuard<'_, Saved> {
-        let mut saved = self.saved.lock();
-        saved.changed.add(&std::mem::take(&mut self.changed.lock()));
-        saved
+    pub(crate) fn baseline(&self) -> MutexGuard<'_, Baseline> {
+        let mut baseline = self.baseline.lock();
+        baseline.changed.add(&std::mem::take(&mut self.changed.lock()));
+        baseline
     }
 
     /// The length of the frozen arena in 8-byte units.
@@ -146,7 +146,7 @@ impl FrozenPart {
         let unread = self.overwritten.read.load(Ordering::Acquire)..=self.units();
         assert!(unread.contains(&units.start) && units.end <= self.units(), "units {units:?}");
         for from in units.clone().step_by(STEP_UNITS as usize) {
-            self.copy_at_once(from..units.end.min(from.saturating_add(STEP_UNITS)), to);
+            self.copy_step(from..units.end.min(from.saturating_add(STEP_UNITS)), to);
         }
     }
 
@@ -159,17 +159,17 @@ impl FrozenPart {
 
     /// Merges the changed lines into the baseline, since the next snapshot needs them in any case.
     fn note_changes(&self) {
-        drop(self.saved());
+        drop(self.baseline());
     }
 
-    fn copy_at_once(&self, units: Range<u32>, to: &mut Vec<u8>) {
+    fn copy_step(&self, units: Range<u32>, to: &mut Vec<u8>) {
         let mut words = self.overwritten.lock();
         let mut from = units.start;
-        for (&unit, held) in words.range(units.clone()) {
+        for (&unit, old) in words.range(units.clone()) {
             // SAFETY: the image's units are allocated. A store to an unread, unsaved unit first
             // waits in `before_store` for the lock that we hold.
             unsafe { self.arena.copy(from..unit, to) };
-            to.extend(held.to_ne_bytes());
+            to.extend(old.to_ne_bytes());
             from = unit + 1;
         }
         // SAFETY: as above.
@@ -182,7 +182,7 @@ impl FrozenPart {
     }
 }
 
-impl Drop for FrozenPart {
+impl Drop for FrozenShard {
     fn drop(&mut self) {
         self.note_changes();
         self.end_reading();
@@ -198,14 +198,14 @@ mod tests {
     use crate::store::keys::arena::Offset;
 
     #[test]
-    fn what_is_read_is_what_was_frozen() {
+    fn a_frozen_image_is_unaffected_by_later_writes() {
         const RECORDS: u32 = 2000;
         let mut state = 1_u32;
         let mut random = move |below: u32| {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             (state >> 8) % below
         };
-        for pieces in [1, 3] {
+        for pages in [1, 3] {
             let mut writer = Arena::reserve(1 << 20).unwrap();
             let records: Vec<Offset> =
                 (0..RECORDS).map(|_| writer.alloc(&[0; 2], [&[7; 20], &[]]).unwrap()).collect();
@@ -224,7 +224,7 @@ mod tests {
                     }
                 }
             };
-            let frozen = FrozenPart::of((&mut writer, &Arc::default()), Counts::default(), (0, 0));
+            let frozen = FrozenShard::of((&mut writer, &Arc::default()), Counts::default(), (0, 0));
             disturb(&mut writer);
             let (mut read, mut blocks) = (Vec::new(), 0);
             let each = |block: &[u8]| {
@@ -233,8 +233,8 @@ mod tests {
                 disturb(&mut writer);
                 Ok::<(), ()>(())
             };
-            frozen.read(pieces * 4096, each).unwrap();
-            assert!(blocks > 4 && read == expected, "blocks of {pieces}");
+            frozen.read(pages * 4096, each).unwrap();
+            assert!(blocks > 4 && read == expected, "blocks of {pages}");
             assert_ne!(writer.image()[..expected.len()], expected);
         }
     }

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_the_length_and_the_seed_count() {
+    fn the_hash_depends_on_every_byte_the_length_and_the_seed() {
         let mut seen = std::collections::BTreeSet::new();
         let zeros = [0; 70];
         for len in 0..70 {

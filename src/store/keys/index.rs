@@ -39,26 +39,26 @@ pub(crate) fn reserve(writer: &mut ArenaWriter, keys: u64) {
 }
 
 /// The result of a hash index lookup.
-pub(crate) enum Found<'a> {
+pub(crate) enum Lookup<'a> {
     /// The key's skiplist node.
     Node(Node<'a>),
     /// The key is not in the index.
-    Nothing,
+    Missing,
     /// A concurrent bucket split may have hidden the key, so the caller must search the skiplist.
-    Disturbed,
+    Contended,
 }
 
 /// Looks up the skiplist node for `key`.
-pub(crate) fn find<'a>(arena: &'a Arena, key: Key<'_>) -> Found<'a> {
+pub(crate) fn find<'a>(arena: &'a Arena, key: Key<'_>) -> Lookup<'a> {
     let sequence = records::split_sequence(arena);
-    let bucket = Bucket::new(arena, place(arena, bucket_of(key.hash, buckets(sequence))));
+    let bucket = Bucket::new(arena, bucket_offset(arena, bucket_of(key.hash, buckets(sequence))));
     if let Some(node) = bucket.find(key) {
-        return Found::Node(node);
+        return Lookup::Node(node);
     }
     // Orders the loads above before the next one; pairs with the fence in `split`.
     fence(Ordering::Acquire);
     let undisturbed = sequence.is_multiple_of(2) && records::split_sequence(arena) == sequence;
-    if undisturbed { Found::Nothing } else { Found::Disturbed }
+    if undisturbed { Lookup::Missing } else { Lookup::Contended }
 }
 
 /// Hashes the keys and passes them to `each` in groups sized for [`warm_up`].
@@ -69,8 +69,8 @@ pub(crate) fn for_groups<'k>(
 ) {
     loop {
         let (mut group, mut len) = ([Key { bytes: &[], hash: 0 }; WARM_UP_GROUP], 0);
-        for (place, key) in group.iter_mut().zip(&mut keys) {
-            (*place, len) = (Key::new(arena, key), len + 1);
+        for (slot, key) in group.iter_mut().zip(&mut keys) {
+            (*slot, len) = (Key::new(arena, key), len + 1);
         }
         if len > 0 {
             each(&group[..len]);
@@ -87,22 +87,22 @@ pub(crate) fn for_groups<'k>(
 pub(crate) fn warm_up<'a>(arena: &'a Arena, keys: &[Key<'_>], next: impl Fn(Version<'a>)) -> u32 {
     assert!(keys.len() <= WARM_UP_GROUP, "a group of {} keys is too large", keys.len());
     let count = buckets(records::split_sequence(arena));
-    let mut places = [Offset::NULL; WARM_UP_GROUP];
+    let mut offsets = [Offset::NULL; WARM_UP_GROUP];
     let mut touched = 0;
-    for (key, at) in keys.iter().zip(&mut places) {
-        *at = place(arena, bucket_of(key.hash, count));
+    for (key, at) in keys.iter().zip(&mut offsets) {
+        *at = bucket_offset(arena, bucket_of(key.hash, count));
         touched ^= arena.word(*at, 0) as u32;
     }
-    for (key, &at) in keys.iter().zip(&places) {
+    for (key, &at) in keys.iter().zip(&offsets) {
         Bucket::new(arena, at).prefetch_candidate(key.hash);
     }
     let mut absent = 0;
-    for (i, (key, at)) in keys.iter().zip(&mut places).enumerate() {
+    for (i, (key, at)) in keys.iter().zip(&mut offsets).enumerate() {
         let found = Bucket::new(arena, *at).find(*key);
         *at = found.map_or(Offset::NULL, Node::newest_offset);
         absent |= u32::from(found.is_none()) << i;
     }
-    let newest = places[..keys.len()].iter().filter(|at| !at.is_null());
+    let newest = offsets[..keys.len()].iter().filter(|at| !at.is_null());
     let newest = newest.map(|&at| Version { arena, at });
     touched ^= newest.clone().fold(0, |touched, version| touched ^ version.revision() as u32);
     newest.for_each(next);
@@ -114,7 +114,7 @@ pub(crate) fn warm_up<'a>(arena: &'a Arena, keys: &[Key<'_>], next: impl Fn(Vers
 /// Prefetches the bucket of a new key.
 pub(crate) fn prefetch(arena: &Arena, key: Key<'_>) {
     let count = buckets(records::split_sequence(arena));
-    arena.prefetch(place(arena, bucket_of(key.hash, count)), 0);
+    arena.prefetch(bucket_offset(arena, bucket_of(key.hash, count)), 0);
 }
 
 /// Inserts the node of a new key. `keys` is the number of nodes, including the new one.
@@ -131,7 +131,7 @@ pub(crate) fn insert(
         count = buckets(records::split_sequence(writer.arena()));
         *next_split = NextSplit::prepare(writer.arena(), count);
     }
-    let at = place(writer.arena(), bucket_of(hash, count));
+    let at = bucket_offset(writer.arena(), bucket_of(hash, count));
     bucket::push(writer, at, node, hash);
     next_split.step(writer.arena());
 }
@@ -148,7 +148,7 @@ impl NextSplit {
     /// Prefetches the nodes of the next bucket to split in a table of `count` buckets, and the
     /// bucket to split after that.
     fn prepare(arena: &Arena, count: u32) -> NextSplit {
-        let from = |count: u32| place(arena, count - (1 << count.ilog2()));
+        let from = |count: u32| bucket_offset(arena, count - (1 << count.ilog2()));
         let bucket = Bucket::new(arena, from(count));
         bucket.prefetch_nodes();
         arena.prefetch(from(count + 1), 0);
@@ -172,15 +172,15 @@ fn split(writer: &mut ArenaWriter, count: u32) {
     records::set_split_sequence(writer, sequence + 1);
     // Orders the store above before those below; pairs with the fence in `find`.
     fence(Ordering::Release);
-    let ends = [count - (1 << count.ilog2()), count].map(|end| place(writer.arena(), end));
+    let ends = [count - (1 << count.ilog2()), count].map(|end| bucket_offset(writer.arena(), end));
     bucket::split(writer, ends, |hash| bucket_of(hash, count + 1) == count);
     records::set_split_sequence(writer, sequence + 2);
 }
 
 /// Allocates a segment if `bucket` is the first one in it. Returns false if the arena is full.
 fn grow(writer: &mut ArenaWriter, bucket: u32) -> bool {
-    let (segment, place) = place_of(bucket);
-    if place > 0 {
+    let (segment, index) = segment_of(bucket);
+    if index > 0 {
         return true;
     }
     match new_segment(writer, bucket.min(SEGMENT_BUCKETS_MAX)) {
@@ -215,7 +215,7 @@ fn bucket_of(hash: u64, count: u32) -> u32 {
 
 /// The segment that contains a bucket, and the bucket's index within that segment.
 #[inline]
-fn place_of(bucket: u32) -> (usize, usize) {
+fn segment_of(bucket: u32) -> (usize, usize) {
     if bucket < FIRST_BUCKETS {
         return (0, bucket as usize);
     }
@@ -229,9 +229,9 @@ fn place_of(bucket: u32) -> (usize, usize) {
 }
 
 #[inline]
-fn place(arena: &Arena, bucket: u32) -> Offset {
-    let (segment, place) = place_of(bucket);
-    Offset(records::segment(arena, segment).0 + (place * BUCKET_WORDS) as u32)
+fn bucket_offset(arena: &Arena, bucket: u32) -> Offset {
+    let (segment, index) = segment_of(bucket);
+    Offset(records::segment(arena, segment).0 + (index * BUCKET_WORDS) as u32)
 }
 
 /// The keys per prefetch group: slightly more than a CPU core's outstanding cache misses.
@@ -254,12 +254,12 @@ mod tests {
     fn buckets_follow_each_other_through_the_segments() {
         let mut expected = (0, 0);
         for bucket in 0..BUCKETS_MAX {
-            let (segment, place) = place_of(bucket);
+            let (segment, index) = segment_of(bucket);
             assert!(
-                (segment, place) == expected || (segment, place) == (expected.0 + 1, 0),
-                "bucket {bucket} at {segment}, {place}"
+                (segment, index) == expected || (segment, index) == (expected.0 + 1, 0),
+                "bucket {bucket} at {segment}, {index}"
             );
-            expected = (segment, place + 1);
+            expected = (segment, index + 1);
         }
     }
 

@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::arena::Arena;
-use super::change_log::Moment;
+use super::change_log::ChangeId;
 use super::count::Counts;
-use super::frozen::Frozen;
-use super::parts::{Part, Parts};
+use super::frozen::FrozenKeys;
+use super::parts::{Shard, Shards};
 use super::reader::Reader;
 use super::tree::Tree;
 use super::versions::VersionHeader;
@@ -24,17 +24,17 @@ use crate::store::Error;
 pub(crate) struct Keyspace {
     /// One tree per shard, in the same order as `shards`.
     trees: Vec<Tree>,
-    parts: Arc<Parts>,
+    shards: Arc<Shards>,
     /// The ID of the last change.
-    last: Moment,
+    last: ChangeId,
     /// The total size of all trees.
     bytes: u64,
     /// The usable free space in the fullest arena.
-    room: u64,
+    free_bytes: u64,
 }
 
 /// A shard's inclusive lower key bound, and its tree.
-pub(crate) type NewPart = (Box<[u8]>, Tree);
+pub(crate) type NewShard = (Box<[u8]>, Tree);
 
 impl Keyspace {
     /// Creates an empty key space with one shard.
@@ -44,10 +44,11 @@ impl Keyspace {
     }
 
     /// Creates a key space from shards in key order that hold all revisions since `retained_from`.
-    pub(crate) fn of(parts: Vec<NewPart>, held_from: Revision) -> Keyspace {
-        let (trees, parts) = split(parts);
-        let parts = Arc::new(Parts::new(parts.into(), held_from));
-        let mut all = Keyspace { trees, parts, last: Moment::default(), bytes: 0, room: 0 };
+    pub(crate) fn of(shards: Vec<NewShard>, retained_from: Revision) -> Keyspace {
+        let (trees, shards) = split(shards);
+        let shards = Arc::new(Shards::new(shards.into(), retained_from));
+        let mut all =
+            Keyspace { trees, shards, last: ChangeId::default(), bytes: 0, free_bytes: 0 };
         all.measure();
         all
     }
@@ -60,12 +61,12 @@ impl Keyspace {
         &mut self.trees
     }
 
-    pub(crate) fn parts(&self) -> &Arc<Parts> {
-        &self.parts
+    pub(crate) fn shards(&self) -> &Arc<Shards> {
+        &self.shards
     }
 
     pub(crate) fn reader(&self) -> Reader {
-        Reader::new(Arc::clone(&self.parts))
+        Reader::new(Arc::clone(&self.shards))
     }
 
     /// The memory used by all shards, including dead versions.
@@ -75,8 +76,8 @@ impl Keyspace {
 
     /// The bytes that can be added regardless of their keys: the free space in the fullest arena,
     /// less 1/16 of its capacity as headroom.
-    pub(crate) fn room(&self) -> u64 {
-        self.room
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.free_bytes
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -90,12 +91,12 @@ impl Keyspace {
 
     /// Makes all changes up to `revision` visible to readers.
     pub(crate) fn publish(&mut self, revision: Revision) {
-        self.parts.publish(revision);
+        self.shards.publish(revision);
     }
 
     /// Sets the oldest revision that readers may request.
     pub(crate) fn set_oldest(&mut self, revision: Revision) {
-        self.parts.set_oldest(revision);
+        self.shards.set_oldest(revision);
     }
 
     /// Sets whether new long values are stored in extents.
@@ -105,18 +106,18 @@ impl Keyspace {
 
     /// The length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
-        self.trees[self.parts.number(key)].value_bytes(key)
+        self.trees[self.shards.number(key)].value_bytes(key)
     }
 
     /// Whether the key currently exists.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.trees[self.parts.number(key)].exists(key)
+        self.trees[self.shards.number(key)].exists(key)
     }
 
     /// Prefetches the data needed to write these keys into the CPU caches.
     pub(crate) fn warm_up<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
         let trees = &mut self.trees;
-        self.parts.by_part(keys, |number, keys| trees[number].warm_up(keys));
+        self.shards.by_shard(keys, |number, keys| trees[number].warm_up(keys));
     }
 
     /// Writes `key`. Returns its previous lease (`None` if it did not exist) and its new lease.
@@ -143,81 +144,81 @@ impl Keyspace {
     /// Adds a version imported from another store.
     pub(crate) fn add(&mut self, key: &[u8], header: VersionHeader, value: &[u8]) {
         self.last = self.last.next(header.revision);
-        let count = self.last.count;
-        self.change(key, |tree| tree.add(key, count, header, value));
+        let sub = self.last.sub;
+        self.change(key, |tree| tree.add(key, sub, header, value));
     }
 
     #[inline]
     fn change<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Tree) -> T) -> T {
-        let tree = &mut self.trees[self.parts.number(key)];
+        let tree = &mut self.trees[self.shards.number(key)];
         let before = tree.bytes();
         let changed = change(tree);
         self.bytes += tree.bytes() - before;
-        self.room = self.room.min(room(tree));
+        self.free_bytes = self.free_bytes.min(free_bytes(tree));
         changed
     }
 
     /// Takes a point-in-time image of the shards for another thread to read.
-    pub(crate) fn freeze(&mut self) -> Frozen {
-        let all = self.trees.iter_mut().zip(self.parts.all());
-        let frozen = all.filter(|(tree, _)| tree.counts().nodes > 0).map(|(tree, part)| {
+    pub(crate) fn freeze(&mut self) -> FrozenKeys {
+        let all = self.trees.iter_mut().zip(self.shards.all());
+        let frozen = all.filter(|(tree, _)| tree.counts().nodes > 0).map(|(tree, shard)| {
             let mut frozen = tree.freeze();
-            frozen.from.clone_from(&part.from);
+            frozen.from.clone_from(&shard.from);
             frozen
         });
-        let mut parts: Vec<_> = frozen.collect();
-        if parts.is_empty() {
-            parts.push(self.trees[0].freeze());
+        let mut shards: Vec<_> = frozen.collect();
+        if shards.is_empty() {
+            shards.push(self.trees[0].freeze());
         }
-        Frozen { parts }
+        FrozenKeys { shards }
     }
 
     /// Replaces a range of adjacent shards with new ones that hold the same keys and all revisions
     /// since `retained_from`. Returns the old arenas.
     pub(crate) fn replace(
         &mut self,
-        run: Range<usize>,
-        new: Vec<NewPart>,
-        held_from: Revision,
+        range: Range<usize>,
+        new: Vec<NewShard>,
+        retained_from: Revision,
     ) -> Vec<Arc<Arena>> {
-        let old = Arc::clone(&self.parts);
+        let old = Arc::clone(&self.shards);
         let (trees, new) = split(new);
-        let mut parts = old.all().to_vec();
-        parts.splice(run.clone(), new);
-        self.trees.splice(run.clone(), trees);
-        let held_from = held_from.max(Revision(old.held_from()));
-        self.parts = Arc::new(Parts::new(parts.into(), held_from));
-        self.parts.set_oldest(Revision(old.oldest()));
-        self.parts.publish(Revision(old.published()));
+        let mut shards = old.all().to_vec();
+        shards.splice(range.clone(), new);
+        self.trees.splice(range.clone(), trees);
+        let retained_from = retained_from.max(Revision(old.retained_from()));
+        self.shards = Arc::new(Shards::new(shards.into(), retained_from));
+        self.shards.set_oldest(Revision(old.oldest()));
+        self.shards.publish(Revision(old.published()));
         self.measure();
-        old.all()[run].iter().map(|part| Arc::clone(&part.arena)).collect()
+        old.all()[range].iter().map(|shard| Arc::clone(&shard.arena)).collect()
     }
 
     /// Records that the revisions before `revision` are not fully retained.
-    pub(crate) fn hold_from(&mut self, revision: Revision) {
+    pub(crate) fn retain_from(&mut self, revision: Revision) {
         self.replace(0..0, Vec::new(), revision);
     }
 
     fn measure(&mut self) {
         self.bytes = self.sum(Tree::bytes);
-        self.room = self.trees.iter().map(room).min().unwrap_or(0);
+        self.free_bytes = self.trees.iter().map(free_bytes).min().unwrap_or(0);
     }
 }
 
-fn split(parts: Vec<NewPart>) -> (Vec<Tree>, Vec<Part>) {
+fn split(shards: Vec<NewShard>) -> (Vec<Tree>, Vec<Shard>) {
     let arena = |tree: &Tree| Arc::clone(tree.arena());
-    parts
+    shards
         .into_iter()
         .map(|(from, tree)| {
-            let part = Part { from, arena: arena(&tree) };
-            (tree, part)
+            let shard = Shard { from, arena: arena(&tree) };
+            (tree, shard)
         })
         .unzip()
 }
 
 /// The free space in a tree's arena, less 1/16 of its capacity as headroom.
 #[inline]
-fn room(tree: &Tree) -> u64 {
+fn free_bytes(tree: &Tree) -> u64 {
     let arena = tree.arena();
     (arena.capacity_bytes() / 16 * 15).saturating_sub(arena.used_bytes())
 }

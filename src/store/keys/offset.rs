@@ -20,8 +20,8 @@ impl Offset {
 
 /// Packs two half-words into a word, so that they appear in memory in the given order.
 #[inline]
-pub(crate) fn word_of(halves: [u32; 2]) -> u64 {
-    let [low, high] = if cfg!(target_endian = "little") { halves } else { [halves[1], halves[0]] };
+pub(crate) fn word_of(pair: [u32; 2]) -> u64 {
+    let [low, high] = if cfg!(target_endian = "little") { pair } else { [pair[1], pair[0]] };
     u64::from(high) << 32 | u64::from(low)
 }
 

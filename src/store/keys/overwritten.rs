@@ -17,7 +17,7 @@ use std::sync::{
 };
 
 /// The state shared between an arena's writer and the reader of its frozen image.
-pub(crate) struct Overwritten {
+pub(crate) struct OldWords {
     /// The length of the image in 8-byte units.
     pub(crate) units: u32,
     /// The number of leading units that the reader has consumed.
@@ -26,10 +26,10 @@ pub(crate) struct Overwritten {
     words: Mutex<BTreeMap<u32, u64>>,
 }
 
-impl Overwritten {
+impl OldWords {
     /// Creates the state for an unread image of `units` units.
-    pub(crate) fn new(units: u32) -> Overwritten {
-        Overwritten { units, read: AtomicU32::new(0), words: Mutex::new(BTreeMap::new()) }
+    pub(crate) fn new(units: u32) -> OldWords {
+        OldWords { units, read: AtomicU32::new(0), words: Mutex::new(BTreeMap::new()) }
     }
 
     /// Whether the image has been fully read or abandoned.

@@ -23,29 +23,29 @@ use crate::proto::command::Revision;
 
 /// A contiguous key range and the arena that stores it.
 #[derive(Clone)]
-pub(crate) struct Part {
+pub(crate) struct Shard {
     /// The inclusive lower bound of the shard's key range.
     pub(crate) from: Box<[u8]>,
     pub(crate) arena: Arc<Arena>,
 }
 
 /// All shards, and the range of revisions that is readable in them.
-pub(crate) struct Parts {
+pub(crate) struct Shards {
     /// The shards in key order. The first shard covers all keys below the second.
-    parts: Box<[Part]>,
+    shards: Box<[Shard]>,
     /// The newest revision that readers may see.
     published: AtomicU64,
     /// The oldest revision that readers may request.
     oldest: AtomicU64,
     /// The oldest revision whose data is still completely in memory.
-    held_from: u64,
+    retained_from: u64,
 }
 
-impl Parts {
-    pub(crate) fn new(parts: Box<[Part]>, held_from: Revision) -> Parts {
-        assert!(!parts.is_empty(), "a store has at least one shard");
-        let (published, oldest) = (AtomicU64::new(0), AtomicU64::new(held_from.0));
-        Parts { parts, published, oldest, held_from: held_from.0 }
+impl Shards {
+    pub(crate) fn new(shards: Box<[Shard]>, retained_from: Revision) -> Shards {
+        assert!(!shards.is_empty(), "a store has at least one shard");
+        let (published, oldest) = (AtomicU64::new(0), AtomicU64::new(retained_from.0));
+        Shards { shards, published, oldest, retained_from: retained_from.0 }
     }
 
     /// The newest revision that readers may see. The acquire load makes all changes up to that
@@ -60,8 +60,8 @@ impl Parts {
         self.oldest.load(Ordering::Acquire)
     }
 
-    pub(crate) fn held_from(&self) -> u64 {
-        self.held_from
+    pub(crate) fn retained_from(&self) -> u64 {
+        self.retained_from
     }
 
     /// Makes all changes up to `revision` visible to readers. Only the writer may call this.
@@ -71,41 +71,41 @@ impl Parts {
 
     /// Sets the oldest readable revision, at least `retained_from`. Only the writer may call this.
     pub(crate) fn set_oldest(&self, revision: Revision) {
-        self.oldest.store(revision.0.max(self.held_from), Ordering::Release);
+        self.oldest.store(revision.0.max(self.retained_from), Ordering::Release);
     }
 
     /// All shards in key order.
-    pub(crate) fn all(&self) -> &[Part] {
-        &self.parts
+    pub(crate) fn all(&self) -> &[Shard] {
+        &self.shards
     }
 
     /// The index of the shard whose range contains `key`.
     #[inline]
     pub(crate) fn number(&self, key: &[u8]) -> usize {
-        if self.parts.len() == 1 {
+        if self.shards.len() == 1 {
             0
         } else {
-            self.parts[1..].partition_point(|it| *it.from <= *key)
+            self.shards[1..].partition_point(|it| *it.from <= *key)
         }
     }
 
     /// The arena of the shard whose range contains `key`.
     #[inline]
     pub(crate) fn arena(&self, key: &[u8]) -> &Arena {
-        &self.parts[self.number(key)].arena
+        &self.shards[self.number(key)].arena
     }
 
     /// Groups the keys by shard, and calls `each` with each shard's index and keys.
-    pub(crate) fn by_part<'k>(
+    pub(crate) fn by_shard<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
         mut each: impl FnMut(usize, &mut dyn Iterator<Item = &'k [u8]>),
     ) {
-        if self.parts.len() == 1 {
+        if self.shards.len() == 1 {
             let mut keys = keys;
             return each(0, &mut keys);
         }
-        let mut sorted = vec![Vec::new(); self.parts.len()];
+        let mut sorted = vec![Vec::new(); self.shards.len()];
         keys.for_each(|key| sorted[self.number(key)].push(key));
         for (number, keys) in sorted.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
             each(number, &mut keys.into_iter());
@@ -117,27 +117,27 @@ impl Parts {
     }
 
     pub(crate) fn last(&self) -> Option<Node<'_>> {
-        self.last_before(self.parts.len())
+        self.last_before(self.shards.len())
     }
 
     /// The first node whose key is `>= key`, or `> key` if `after` is set.
     pub(crate) fn seek(&self, key: &[u8], after: bool) -> Option<Node<'_>> {
         let number = self.number(key);
-        let found = skiplist::seek(&self.parts[number].arena, key, after);
+        let found = skiplist::seek(&self.shards[number].arena, key, after);
         found.or_else(|| self.first_from(number + 1))
     }
 
     /// The last node whose key is `< key`, or `<= key` if `or_at` is set.
     pub(crate) fn seek_before(&self, key: &[u8], or_at: bool) -> Option<Node<'_>> {
         let number = self.number(key);
-        let found = skiplist::seek_before(&self.parts[number].arena, key, or_at);
+        let found = skiplist::seek_before(&self.shards[number].arena, key, or_at);
         found.or_else(|| self.last_before(number))
     }
 
     /// The successor of `node` in key order, crossing shard boundaries.
     #[inline]
     pub(crate) fn after<'a>(&'a self, node: Node<'a>) -> Option<Node<'a>> {
-        node.next().or_else(|| self.first_behind(node))
+        node.next().or_else(|| self.first_after_shard(node))
     }
 
     /// The predecessor of `node` in key order, crossing shard boundaries.
@@ -147,20 +147,20 @@ impl Parts {
     }
 
     /// The first node in the shards after the one that contains `node`.
-    pub(crate) fn first_behind(&self, node: Node<'_>) -> Option<Node<'_>> {
+    pub(crate) fn first_after_shard(&self, node: Node<'_>) -> Option<Node<'_>> {
         self.first_from(self.number_of(node) + 1)
     }
 
     fn number_of(&self, node: Node<'_>) -> usize {
-        let found = self.parts.iter().position(|it| std::ptr::eq(&*it.arena, node.arena));
+        let found = self.shards.iter().position(|it| std::ptr::eq(&*it.arena, node.arena));
         found.expect("the node belongs to one of the shards")
     }
 
     fn first_from(&self, number: usize) -> Option<Node<'_>> {
-        self.parts[number..].iter().find_map(|it| skiplist::first(&it.arena))
+        self.shards[number..].iter().find_map(|it| skiplist::first(&it.arena))
     }
 
     fn last_before(&self, number: usize) -> Option<Node<'_>> {
-        self.parts[..number].iter().rev().find_map(|it| skiplist::last(&it.arena))
+        self.shards[..number].iter().rev().find_map(|it| skiplist::last(&it.arena))
     }
 }

@@ -13,12 +13,12 @@ use super::skiplist;
 
 /// The prefetch state of one scan.
 pub(crate) struct Prefetch {
-    next: Look,
-    lanes: usize,
+    next: Trigger,
+    walkers: usize,
 }
 
 /// The point in the scan at which to prefetch again.
-enum Look {
+enum Trigger {
     /// After this many more nodes.
     After(u32),
     /// When the scan reaches the node at this offset.
@@ -27,53 +27,53 @@ enum Look {
 
 impl Prefetch {
     pub(crate) fn new() -> Prefetch {
-        Prefetch { next: Look::After(PATIENCE), lanes: 2 }
+        Prefetch { next: Trigger::After(INITIAL_DELAY), walkers: 2 }
     }
 
     /// Records that the scan has reached `node`, and prefetches if that is due.
     #[inline]
-    pub(crate) fn pass(&mut self, node: Node<'_>) {
+    pub(crate) fn visit(&mut self, node: Node<'_>) {
         match &mut self.next {
-            Look::After(0) => self.look(node),
-            Look::After(left) => *left -= 1,
-            Look::At(next) if *next != node.at => {}
-            Look::At(_) => self.look(node),
+            Trigger::After(0) => self.prefetch_ahead(node),
+            Trigger::After(left) => *left -= 1,
+            Trigger::At(next) if *next != node.at => {}
+            Trigger::At(_) => self.prefetch_ahead(node),
         }
     }
 
     #[cold]
-    fn look(&mut self, node: Node<'_>) {
-        if lies_in_order(node) {
-            self.next = Look::After(IN_ORDER);
+    fn prefetch_ahead(&mut self, node: Node<'_>) {
+        if is_sequential(node) {
+            self.next = Trigger::After(IN_ORDER);
             return;
         }
-        self.next = Look::At(look(node, self.lanes));
-        self.lanes = (2 * self.lanes).min(LANES_MAX);
+        self.next = Trigger::At(prefetch_ahead(node, self.walkers));
+        self.walkers = (2 * self.walkers).min(WALKERS_MAX);
     }
 }
 
 /// Whether the successors of `node` closely follow it in memory.
-fn lies_in_order(node: Node<'_>) -> bool {
+fn is_sequential(node: Node<'_>) -> bool {
     let nodes = std::iter::successors(Some(node), |node| node.next());
     let next = nodes.clone().skip(1).take(2);
     nodes.zip(next).all(|(node, next)| next.at.0.wrapping_sub(node.at.0) < NEAR_UNITS)
 }
 
 /// Prefetches `walkers` stretches of nodes starting at `from`. Returns the first node after them.
-fn look(from: Node<'_>, lanes: usize) -> Offset {
+fn prefetch_ahead(from: Node<'_>, walkers: usize) -> Offset {
     let arena = from.arena;
-    let mut starts = [Offset::NULL; LANES_MAX + 1];
+    let mut starts = [Offset::NULL; WALKERS_MAX + 1];
     let mut last = Some(from);
-    for start in &mut starts[..=lanes] {
+    for start in &mut starts[..=walkers] {
         *start = last.map_or(Offset::NULL, |node| node.at);
         last = last.and_then(|node| skiplist::next_on(node, LEVEL));
     }
-    let end = starts[lanes];
+    let end = starts[walkers];
     let (mut at, ends) = (starts, &starts[1..]);
-    let mut under_way = true;
-    while under_way {
-        under_way = false;
-        for (at, &end) in at.iter_mut().zip(ends).take(lanes) {
+    let mut active = true;
+    while active {
+        active = false;
+        for (at, &end) in at.iter_mut().zip(ends).take(walkers) {
             let Some(node) = Node::at(arena, *at) else { continue };
             arena.prefetch(node.newest_offset(), 0);
             *at = node.next().map_or(Offset::NULL, |next| next.at);
@@ -81,7 +81,7 @@ fn look(from: Node<'_>, lanes: usize) -> Offset {
                 *at = Offset::NULL;
             } else if let Some(next) = Node::at(arena, *at) {
                 next.prefetch();
-                under_way = true;
+                active = true;
             }
         }
     }
@@ -89,10 +89,10 @@ fn look(from: Node<'_>, lanes: usize) -> Offset {
 }
 
 /// The number of rows before the first prefetch, so that short scans do not prefetch.
-const PATIENCE: u32 = 4;
+const INITIAL_DELAY: u32 = 4;
 /// The skiplist level whose nodes (1 in 16) delimit the prefetched stretches.
 const LEVEL: usize = 2;
-const LANES_MAX: usize = 8;
+const WALKERS_MAX: usize = 8;
 /// The distance within which nodes count as adjacent: 1 KiB, typical for a key and its versions.
 const NEAR_UNITS: u32 = 1024 / 8;
 /// The number of nodes between checks while the nodes are laid out in key order.

@@ -13,8 +13,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::count;
-use super::index::{self, Found};
-use super::parts::Parts;
+use super::index::{self, Lookup};
+use super::parts::Shards;
 use super::prefetch::Prefetch;
 use super::records::{Key, Node};
 use super::versions::Version;
@@ -24,7 +24,7 @@ use crate::proto::range::{End, KeyRange};
 /// A handle for reading the store. It keeps the arenas that it reads alive.
 #[derive(Clone)]
 pub struct Reader {
-    parts: Arc<Parts>,
+    shards: Arc<Shards>,
 }
 
 /// A key's value and its metadata at some revision.
@@ -70,7 +70,7 @@ pub struct Range<'a> {
 
 /// An iterator over a key range. Rows borrow from the reader (`'a`), not from the bounds (`'k`).
 pub struct Scan<'a, 'k> {
-    parts: &'a Parts,
+    shards: &'a Shards,
     at: u64,
     range: Range<'k>,
     next: Option<Node<'a>>,
@@ -78,60 +78,60 @@ pub struct Scan<'a, 'k> {
 }
 
 impl Reader {
-    pub(crate) fn new(parts: Arc<Parts>) -> Reader {
-        Reader { parts }
+    pub(crate) fn new(shards: Arc<Shards>) -> Reader {
+        Reader { shards }
     }
 
-    pub(crate) fn parts(&self) -> &Parts {
-        &self.parts
+    pub(crate) fn shards(&self) -> &Shards {
+        &self.shards
     }
 
     /// Narrows the reader to the shards that overlap `first..end`, pinned at the current revision,
     /// and releases the memory of the other shards.
     pub(crate) fn narrow(self, first: &[u8], end: Option<&[u8]>) -> Reader {
-        let all = &self.parts.all()[self.parts.number(first)..];
-        let more = all[1..].partition_point(|part| end.is_none_or(|end| *part.from < *end));
-        let parts = Parts::new(all[..=more].into(), self.held_from());
-        parts.set_oldest(self.oldest());
-        parts.publish(self.latest());
-        Reader::new(Arc::new(parts))
+        let all = &self.shards.all()[self.shards.number(first)..];
+        let more = all[1..].partition_point(|shard| end.is_none_or(|end| *shard.from < *end));
+        let shards = Shards::new(all[..=more].into(), self.retained_from());
+        shards.set_oldest(self.oldest());
+        shards.publish(self.latest());
+        Reader::new(Arc::new(shards))
     }
 
     /// The newest revision that can be read.
     pub fn latest(&self) -> Revision {
-        Revision(self.parts.published())
+        Revision(self.shards.published())
     }
 
     /// The oldest revision that can be read.
     pub fn oldest(&self) -> Revision {
-        Revision(self.parts.oldest())
+        Revision(self.shards.oldest())
     }
 
     /// The oldest revision that is still completely in this reader's memory. Transaction results
     /// remain available from this revision on, even if it has been compacted since.
-    pub(crate) fn held_from(&self) -> Revision {
-        Revision(self.parts.held_from())
+    pub(crate) fn retained_from(&self) -> Revision {
+        Revision(self.shards.retained_from())
     }
 
     /// The value of `key` at revision `at`.
     pub fn get(&self, key: &[u8], at: Revision) -> Option<Versioned<'_>> {
-        let at = at.0.min(self.parts.published());
+        let at = at.0.min(self.shards.published());
         self.node(key)?.live_at(at).map(Versioned::of)
     }
 
     /// The row of `key` at revision `at`.
     pub fn row(&self, key: &[u8], at: Revision) -> Option<Row<'_>> {
-        let (node, at) = (self.node(key)?, at.0.min(self.parts.published()));
+        let (node, at) = (self.node(key)?, at.0.min(self.shards.published()));
         node.live_at(at).map(|version| Row::of(node, version))
     }
 
     #[inline]
     pub(crate) fn node(&self, key: &[u8]) -> Option<Node<'_>> {
-        let arena = self.parts.arena(key);
+        let arena = self.shards.arena(key);
         match index::find(arena, Key::new(arena, key)) {
-            Found::Node(node) => Some(node),
-            Found::Nothing => None,
-            Found::Disturbed => self.parts.seek(key, false).filter(|node| node.key() == key),
+            Lookup::Node(node) => Some(node),
+            Lookup::Missing => None,
+            Lookup::Contended => self.shards.seek(key, false).filter(|node| node.key() == key),
         }
     }
 
@@ -139,14 +139,14 @@ impl Reader {
     pub(crate) fn first_node(&self, keys: &KeyRange<'_>) -> Option<Node<'_>> {
         match keys.to {
             End::One => self.node(keys.from),
-            End::Before(_) | End::Open => self.parts.seek(keys.from, false),
+            End::Before(_) | End::Open => self.shards.seek(keys.from, false),
         }
     }
 
     /// Prefetches the data that [`Reader::get`] needs for a batch of keys into the CPU caches.
     pub fn warm_up<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        self.parts.by_part(keys, |number, keys| {
-            let arena = &*self.parts.all()[number].arena;
+        self.shards.by_shard(keys, |number, keys| {
+            let arena = &*self.shards.all()[number].arena;
             index::for_groups(arena, keys, |group| {
                 index::warm_up(arena, group, Version::prefetch_value);
             });
@@ -156,8 +156,8 @@ impl Reader {
     /// Scans `range` at revision `at`. The first row costs a skiplist search, and each further row
     /// one step.
     pub fn scan<'k>(&self, range: Range<'k>, at: Revision) -> Scan<'_, 'k> {
-        let at = at.0.min(self.parts.published());
-        let mut scan = Scan { parts: &self.parts, at, range, next: None, ahead: Prefetch::new() };
+        let at = at.0.min(self.shards.published());
+        let mut scan = Scan { shards: &self.shards, at, range, next: None, ahead: Prefetch::new() };
         scan.next = scan.start(if range.reverse { range.to } else { range.from });
         scan
     }
@@ -171,8 +171,8 @@ impl Reader {
         ranges.into_iter().filter(|range| range.to != End::One).any(|range| {
             let mut next = self.first_node(&range);
             while let Some(first) = next.filter(|first| keys > 0 && range.contains(first.key())) {
-                keys = keys.saturating_sub(count::about(first, |key| range.contains(key), keys));
-                next = self.parts.first_behind(first);
+                keys = keys.saturating_sub(count::estimate(first, |key| range.contains(key), keys));
+                next = self.shards.first_after_shard(first);
             }
             keys == 0
         })
@@ -195,10 +195,10 @@ impl<'a> Range<'a> {
     }
 
     /// The first skiplist node above the range.
-    fn end<'n>(&self, parts: &'n Parts) -> Option<Node<'n>> {
+    fn end<'n>(&self, shards: &'n Shards) -> Option<Node<'n>> {
         match self.to {
-            Bound::Included(to) => parts.seek(to, true),
-            Bound::Excluded(to) => parts.seek(to, false),
+            Bound::Included(to) => shards.seek(to, true),
+            Bound::Excluded(to) => shards.seek(to, false),
             Bound::Unbounded => None,
         }
     }
@@ -239,10 +239,10 @@ impl<'a> Scan<'a, '_> {
 
     fn start(&self, end: Bound<&[u8]>) -> Option<Node<'a>> {
         match (end, self.range.reverse) {
-            (end, false) => first_from(self.parts, end),
-            (Bound::Included(key), true) => self.parts.seek_before(key, true),
-            (Bound::Excluded(key), true) => self.parts.seek_before(key, false),
-            (Bound::Unbounded, true) => self.parts.last(),
+            (end, false) => first_from(self.shards, end),
+            (Bound::Included(key), true) => self.shards.seek_before(key, true),
+            (Bound::Excluded(key), true) => self.shards.seek_before(key, false),
+            (Bound::Unbounded, true) => self.shards.last(),
         }
     }
 
@@ -271,14 +271,14 @@ impl<'a> Scan<'a, '_> {
         let node = self.next.take()?;
         if self.range.reverse {
             if self.range.is_above_from(node.key()) {
-                self.next = self.parts.before(node);
+                self.next = self.shards.before(node);
                 return Some(node);
             }
         } else if self.range.is_below_to(node.key()) {
-            self.ahead.pass(node);
+            self.ahead.visit(node);
             self.next = node.next().or_else(|| {
                 self.ahead = Prefetch::new();
-                self.parts.first_behind(node)
+                self.shards.first_after_shard(node)
             });
             return Some(node);
         }
@@ -287,11 +287,11 @@ impl<'a> Scan<'a, '_> {
 }
 
 /// The first node that satisfies a lower bound.
-fn first_from<'a>(parts: &'a Parts, from: Bound<&[u8]>) -> Option<Node<'a>> {
+fn first_from<'a>(shards: &'a Shards, from: Bound<&[u8]>) -> Option<Node<'a>> {
     match from {
-        Bound::Included(key) => parts.seek(key, false),
-        Bound::Excluded(key) => parts.seek(key, true),
-        Bound::Unbounded => parts.first(),
+        Bound::Included(key) => shards.seek(key, false),
+        Bound::Excluded(key) => shards.seek(key, true),
+        Bound::Unbounded => shards.first(),
     }
 }
 
@@ -299,19 +299,19 @@ impl<'a> Iterator for Scan<'a, '_> {
     type Item = Row<'a>;
 
     fn count(self) -> usize {
-        let Scan { parts, at, range, next, .. } = self;
+        let Scan { shards, at, range, next, .. } = self;
         let Some(next) = next else { return 0 };
         let (first, end) = if range.reverse {
             let is_inside = range.is_above_from(next.key());
-            (first_from(parts, range.from).filter(|_| is_inside), parts.after(next))
+            (first_from(shards, range.from).filter(|_| is_inside), shards.after(next))
         } else {
-            (Some(next).filter(|next| range.is_below_to(next.key())), range.end(parts))
+            (Some(next).filter(|next| range.is_below_to(next.key())), range.end(shards))
         };
         let (mut count, mut first) = (0, first);
         while let Some(from) = first {
             let end = end.filter(|end| std::ptr::eq(end.arena, from.arena));
             count += count::live(from, end, at);
-            first = if end.is_some() { None } else { parts.first_behind(from) };
+            first = if end.is_some() { None } else { shards.first_after_shard(from) };
         }
         count
     }

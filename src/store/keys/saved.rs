@@ -12,7 +12,7 @@ use std::ops::Range;
 
 /// What earlier snapshots have stored of an arena, which they divide into equal-sized chunks.
 #[derive(Default)]
-pub(crate) struct Saved {
+pub(crate) struct Baseline {
     /// The length and hash of each chunk's base file, a full copy of the chunk at an earlier time.
     pub(crate) bases: Vec<(u32, [u8; 32])>,
     /// The lines that have been modified since their chunk's base file was written.

@@ -91,7 +91,7 @@ pub(crate) enum Hint {
     /// The key belongs at the end ([`Tail::is_below`]).
     Last,
     /// The position found by an earlier search.
-    Place(Place),
+    Position(Position),
     /// The position is unknown.
     None,
 }
@@ -107,15 +107,17 @@ pub(crate) fn insert(
     let height = height(key.hash);
     let target = Target::new(key.bytes, false);
     let mut before = tail.nodes;
-    let is_near = |place: &Place| height <= PLACE_LEVELS && place.is_below(writer.arena(), &target);
+    let is_near = |position: &Position| {
+        height <= POSITION_LEVELS && position.is_below(writer.arena(), &target)
+    };
     match hint {
         Hint::Last => {}
-        Hint::Place(place) if is_near(&place) => {
-            for (level, &from) in place.before.iter().enumerate().take(height) {
+        Hint::Position(position) if is_near(&position) => {
+            for (level, &from) in position.before.iter().enumerate().take(height) {
                 before[level] = target.walk(writer.arena(), from, level);
             }
         }
-        Hint::Place(_) | Hint::None => {
+        Hint::Position(_) | Hint::None => {
             target.descend(writer.arena(), |level, at| before[level] = at);
         }
     }
@@ -174,12 +176,12 @@ impl<'k> Target<'k> {
     fn walk(&self, arena: &Arena, mut at: Offset, level: usize) -> Offset {
         loop {
             let link = Link::load(arena, at, level);
-            let goes_on = !link.to.is_null()
+            let advances = !link.to.is_null()
                 && match link.prefix.cmp(&self.prefix) {
-                    Ordering::Equal => self.is_at_or_behind(arena, link.to),
+                    Ordering::Equal => self.precedes(arena, link.to),
                     order => order == Ordering::Less,
                 };
-            if !goes_on {
+            if !advances {
                 return at;
             }
             at = link.to;
@@ -187,7 +189,7 @@ impl<'k> Target<'k> {
     }
 
     /// Whether the key of `node` is below the target key, or equal to it if `or_at` is set.
-    fn is_at_or_behind(&self, arena: &Arena, node: Offset) -> bool {
+    fn precedes(&self, arena: &Arena, node: Offset) -> bool {
         let order = Node { arena, at: node }.key().cmp(self.key);
         order == Ordering::Less || (order == Ordering::Equal && self.or_at)
     }
@@ -199,27 +201,27 @@ pub(crate) fn search<'k>(
     arena: &Arena,
     tail: &Tail,
     keys: impl Iterator<Item = Key<'k>>,
-    found: &mut VecDeque<Place>,
+    found: &mut VecDeque<Position>,
 ) {
     let Some(top) = (0..HEIGHT_MAX).rev().find(|&level| tail.nodes[level] != ROOT) else { return };
     let keys = keys.filter(|key| !tail.is_below(arena, key.bytes));
     let mut searches: Vec<Search<'k>> = keys.map(|key| Search::new(key, top)).collect();
-    let mut under_way = searches.len();
-    while under_way > 0 {
-        under_way = searches.iter_mut().filter_map(|search| search.step(arena)).count();
+    let mut active = searches.len();
+    while active > 0 {
+        active = searches.iter_mut().filter_map(|search| search.step(arena)).count();
     }
-    found.extend(searches.into_iter().map(|search| search.place));
+    found.extend(searches.into_iter().map(|search| search.position));
 }
 
 /// The insert position of a new key in the skiplist.
 #[derive(Clone, Copy)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     hash: u64,
     /// The key's predecessors (or the root) on the lowest levels, at the time of the search.
-    before: [Offset; PLACE_LEVELS],
+    before: [Offset; POSITION_LEVELS],
 }
 
-impl Place {
+impl Position {
     /// Whether this position was found for a key with the same hash as `key`.
     pub(crate) fn is_of(&self, key: Key<'_>) -> bool {
         self.hash == key.hash
@@ -227,14 +229,14 @@ impl Place {
 
     /// Whether the position precedes the target, which holds unless two keys have the same hash.
     fn is_below(&self, arena: &Arena, target: &Target<'_>) -> bool {
-        self.before.iter().all(|&at| at == ROOT || target.is_at_or_behind(arena, at))
+        self.before.iter().all(|&at| at == ROOT || target.precedes(arena, at))
     }
 }
 
 /// The state of one interleaved skiplist search.
 struct Search<'k> {
     target: Target<'k>,
-    place: Place,
+    position: Position,
     at: Offset,
     /// The current level plus one; 0 when the search is finished.
     levels: usize,
@@ -244,9 +246,9 @@ struct Search<'k> {
 
 impl<'k> Search<'k> {
     fn new(key: Key<'k>, top: usize) -> Search<'k> {
-        let place = Place { hash: key.hash, before: [ROOT; PLACE_LEVELS] };
+        let position = Position { hash: key.hash, before: [ROOT; POSITION_LEVELS] };
         let target = Target::new(key.bytes, false);
-        Search { target, place, at: ROOT, levels: top + 1, waits_for_key: false }
+        Search { target, position, at: ROOT, levels: top + 1, waits_for_key: false }
     }
 
     /// Advances the search until the next likely cache miss. Returns `None` when it is finished.
@@ -259,7 +261,7 @@ impl<'k> Search<'k> {
                     Node { arena, at: link.to }.prefetch();
                     return Some(());
                 }
-                (false, Ordering::Equal) => self.target.is_at_or_behind(arena, link.to),
+                (false, Ordering::Equal) => self.target.precedes(arena, link.to),
                 (is_last, order) => !is_last && order == Ordering::Less,
             };
             self.waits_for_key = false;
@@ -268,7 +270,7 @@ impl<'k> Search<'k> {
                 arena.prefetch(link.to, Link::at_level(level));
                 return Some(());
             }
-            if let Some(before) = self.place.before.get_mut(level) {
+            if let Some(before) = self.position.before.get_mut(level) {
                 *before = self.at;
             }
             self.levels = level;
@@ -285,4 +287,4 @@ fn height(hash: u64) -> usize {
 }
 
 /// The number of levels stored in a [`Position`]. Few nodes are taller.
-const PLACE_LEVELS: usize = 4;
+const POSITION_LEVELS: usize = 4;

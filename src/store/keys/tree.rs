@@ -10,14 +10,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::arena::{Arena, ArenaWriter, Offset};
-use super::change_log::{Log, Moment, Place as ChangeAt};
+use super::change_log::{ChangeId, ChangeLog, ChangeRef as ChangeAt};
 use super::count::Counts;
 use super::extents::ValueWriter;
-use super::frozen::FrozenPart;
-use super::index::{self, Found, NextSplit};
+use super::frozen::FrozenShard;
+use super::index::{self, Lookup, NextSplit};
 use super::records::{self, Key, Node};
-use super::saved::Saved;
-use super::skiplist::{self, Hint, Place, Tail};
+use super::saved::Baseline;
+use super::skiplist::{self, Hint, Position, Tail};
 use super::versions::{self, Content, Version, VersionHeader};
 use crate::lock::Mutex;
 use crate::proto::lease::LeaseId;
@@ -31,17 +31,17 @@ pub(crate) struct Tree {
     tail: Tail,
     next_split: NextSplit,
     /// The insert positions that the last [`Tree::warm_up`] found for new keys, in batch order.
-    places: VecDeque<Place>,
+    positions: VecDeque<Position>,
     counts: Counts,
     /// The bytes of superseded versions and deleted keys.
     reclaimable_bytes: u64,
-    changes: Log,
+    changes: ChangeLog,
     /// What earlier snapshots have stored of this arena. Only the checkpoint thread uses it.
-    saved: Arc<Mutex<Saved>>,
+    baseline: Arc<Mutex<Baseline>>,
     /// Whether new long values are stored in extents.
     uses_extents: bool,
     /// The shard's size when an attempt to split it last failed.
-    pub(crate) undivided_bytes: u64,
+    pub(crate) unsplit_bytes: u64,
     /// The sequence number of the memory compaction that created this tree or was declined for it.
     pub(crate) compaction: u64,
 }
@@ -51,7 +51,7 @@ enum Before {
     /// The key has a skiplist node. `live` is its newest version, or `None` if the key is deleted.
     Node { node: Offset, live: Option<Live> },
     /// The key has no skiplist node.
-    Nothing { belongs_last: bool },
+    Missing { belongs_last: bool },
 }
 
 /// The metadata of a live key's current version.
@@ -67,7 +67,7 @@ impl Before {
     fn live(&self) -> Option<Live> {
         match *self {
             Before::Node { live, .. } => live,
-            Before::Nothing { .. } => None,
+            Before::Missing { .. } => None,
         }
     }
 }
@@ -86,27 +86,27 @@ impl Tree {
 
     pub(crate) fn of_image(writer: ArenaWriter, counts: Counts) -> Tree {
         let tail = Tail::find(writer.arena());
-        let changes = Log::find(writer.arena());
-        let (next_split, places) = (NextSplit::default(), VecDeque::new());
+        let changes = ChangeLog::find(writer.arena());
+        let (next_split, positions) = (NextSplit::default(), VecDeque::new());
         Tree {
             writer,
             values: ValueWriter::default(),
             tail,
             next_split,
-            places,
+            positions,
             counts,
             reclaimable_bytes: 0,
             changes,
-            saved: Arc::default(),
+            baseline: Arc::default(),
             uses_extents: false,
-            undivided_bytes: 0,
+            unsplit_bytes: 0,
             compaction: 0,
         }
     }
 
     /// Whether the shard exceeds `bytes_max` and has doubled since the last failed split.
     pub(crate) fn is_large(&self, bytes_max: u64) -> bool {
-        self.bytes() > bytes_max.max(self.undivided_bytes.saturating_mul(2))
+        self.bytes() > bytes_max.max(self.unsplit_bytes.saturating_mul(2))
     }
 
     /// Sets whether new long values are stored in extents.
@@ -134,10 +134,10 @@ impl Tree {
     }
 
     /// Takes a point-in-time image of the shard for another thread to read.
-    pub(crate) fn freeze(&mut self) -> FrozenPart {
+    pub(crate) fn freeze(&mut self) -> FrozenShard {
         self.changes.end_chunk(&mut self.writer);
-        let bytes = (self.values.spread_bytes(), self.compactable_bytes());
-        FrozenPart::of((&mut self.writer, &self.saved), self.counts, bytes)
+        let bytes = (self.values.fragmented_bytes(), self.compactable_bytes());
+        FrozenShard::of((&mut self.writer, &self.baseline), self.counts, bytes)
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -152,7 +152,7 @@ impl Tree {
     /// Estimates the bytes that the current revision does not need, excluding those that a memory
     /// compaction would not free.
     pub(crate) fn dead_bytes(&self) -> u64 {
-        let others = self.counts.keys * KEY_OVERHEAD_BYTES + self.values.spread_bytes();
+        let others = self.counts.keys * KEY_OVERHEAD_BYTES + self.values.fragmented_bytes();
         self.bytes().saturating_sub(self.counts.live_bytes + others)
     }
 
@@ -180,7 +180,7 @@ impl Tree {
     /// Prefetches the data needed to write these keys into the CPU caches, and finds the insert
     /// positions of the new keys.
     pub(crate) fn warm_up<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        self.places.clear();
+        self.positions.clear();
         let arena = self.writer.arena();
         let known = keys.filter(|key| {
             let is_new = self.tail.is_below(arena, key);
@@ -193,14 +193,14 @@ impl Tree {
             let absent = index::warm_up(arena, group, Version::prefetch_head_and_jump);
             let is_absent = |&(i, _): &(usize, &Key<'k>)| absent >> i & 1 == 1;
             let new = group.iter().enumerate().filter(is_absent).map(|(_, key)| *key);
-            skiplist::search(arena, &self.tail, new, &mut self.places);
+            skiplist::search(arena, &self.tail, new, &mut self.positions);
         });
     }
 
     /// Writes `key`. Returns its previous lease (`None` if it did not exist) and its new lease.
     pub(crate) fn put(
         &mut self,
-        at: Moment,
+        at: ChangeId,
         key: &[u8],
         value: NewValue<'_>,
         lease: NewLease,
@@ -216,27 +216,27 @@ impl Tree {
     /// Appends `more` to the value of `key`.
     fn extend(
         &mut self,
-        at: Moment,
+        at: ChangeId,
         key: Key<'_>,
         more: &[u8],
         lease: NewLease,
     ) -> (Option<LeaseId>, LeaseId) {
         let arena = Arc::clone(self.arena());
         let old = match index::find(&arena, key) {
-            Found::Node(node) => node.live_at(u64::MAX).map_or(&[][..], |version| version.value()),
-            Found::Nothing | Found::Disturbed => &[],
+            Lookup::Node(node) => node.live_at(u64::MAX).map_or(&[][..], |version| version.value()),
+            Lookup::Missing | Lookup::Contended => &[],
         };
         self.set(at, key, [old, more], lease)
     }
 
     /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
-    pub(crate) fn delete(&mut self, at: Moment, key: &[u8]) -> Option<LeaseId> {
+    pub(crate) fn delete(&mut self, at: ChangeId, key: &[u8]) -> Option<LeaseId> {
         let key = self.key(key);
         let before = self.before(key);
         let old = before.live()?;
         let (revision, create_revision, version, lease) = (at.revision, 0, 0, 0);
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: true };
-        self.change(before, key, (at.count, header), [&[], &[]]);
+        self.change(before, key, (at.sub, header), [&[], &[]]);
         Some(old.lease)
     }
 
@@ -246,7 +246,7 @@ impl Tree {
 
     fn set(
         &mut self,
-        at: Moment,
+        at: ChangeId,
         key: Key<'_>,
         value: [&[u8]; 2],
         lease: NewLease,
@@ -264,7 +264,7 @@ impl Tree {
             live.map_or((revision, 1), |live| (live.create_revision, live.version + 1));
         let lease = new.0;
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: false };
-        self.change(before, key, (at.count, header), value);
+        self.change(before, key, (at.sub, header), value);
         (old, new)
     }
 
@@ -274,12 +274,12 @@ impl Tree {
         &mut self,
         before: Before,
         key: Key<'_>,
-        (count, header): (u32, VersionHeader),
+        (sub, header): (u32, VersionHeader),
         value: [&[u8]; 2],
     ) {
-        let place = self.push(before, key, header, Content::Bytes(value));
-        let moment = Moment { revision: header.revision, count };
-        if self.changes.add(&mut self.writer, moment, place).is_none() {
+        let change = self.push(before, key, header, Content::Bytes(value));
+        let id = ChangeId { revision: header.revision, sub };
+        if self.changes.add(&mut self.writer, id, change).is_none() {
             self.exhausted();
         }
     }
@@ -295,11 +295,11 @@ impl Tree {
         let live = before.live();
         let node = match before {
             Before::Node { node, .. } => node,
-            Before::Nothing { belongs_last } => self.insert(key, belongs_last),
+            Before::Missing { belongs_last } => self.insert(key, belongs_last),
         };
         let was_removed =
             live.is_none() && Node { arena: self.arena(), at: node }.newest().is_some();
-        let content = self.place(content);
+        let content = self.store_long_value(content);
         let version = versions::push(&mut self.writer, node, header, content)
             .unwrap_or_else(|| self.exhausted());
         if let Some(Live { value_bytes, .. }) = live {
@@ -321,22 +321,22 @@ impl Tree {
     }
 
     /// Moves a long value into an extent. If that allocation fails, the value goes into the arena.
-    fn place<'a>(&mut self, content: Content<'a>) -> Content<'a> {
+    fn store_long_value<'a>(&mut self, content: Content<'a>) -> Content<'a> {
         let at = match content {
             Content::Bytes(value) if self.uses_extents && content.len() >= LONG_BYTES_MIN => {
                 self.values.add(self.writer.arena().extents(), value)
             }
-            Content::Bytes(_) | Content::Apart(..) => None,
+            Content::Bytes(_) | Content::InExtent(..) => None,
         };
-        at.map_or(content, |at| Content::Apart(at, content.len()))
+        at.map_or(content, |at| Content::InExtent(at, content.len()))
     }
 
     fn before(&self, key: Key<'_>) -> Before {
         if self.tail.is_below(self.arena(), key.bytes) {
-            return Before::Nothing { belongs_last: true };
+            return Before::Missing { belongs_last: true };
         }
-        let Found::Node(node) = index::find(self.arena(), key) else {
-            return Before::Nothing { belongs_last: false };
+        let Lookup::Node(node) = index::find(self.arena(), key) else {
+            return Before::Missing { belongs_last: false };
         };
         let live = node.live_at(u64::MAX).map(|version| Live {
             create_revision: version.create_revision(),
@@ -358,9 +358,9 @@ impl Tree {
 
     /// The insert position that [`Tree::warm_up`] found for a new key, if any.
     fn hint(&mut self, key: Key<'_>) -> Hint {
-        let skipped = self.places.iter().position(|place| place.is_of(key));
-        let place = skipped.and_then(|skipped| self.places.drain(..=skipped).next_back());
-        place.map_or(Hint::None, Hint::Place)
+        let skipped = self.positions.iter().position(|position| position.is_of(key));
+        let position = skipped.and_then(|skipped| self.positions.drain(..=skipped).next_back());
+        position.map_or(Hint::None, Hint::Position)
     }
 
     /// Panics because the arena is full. The leader rejects writes long before that, so this

@@ -48,14 +48,14 @@ pub(crate) enum Content<'a> {
     /// The concatenation of two slices.
     Bytes([&'a [u8]; 2]),
     /// The location and length of a value that is already stored in one of the arena's extents.
-    Apart(ValueAt, usize),
+    InExtent(ValueAt, usize),
 }
 
 impl Content<'_> {
     pub(crate) fn len(&self) -> usize {
         match *self {
             Content::Bytes([first, second]) => first.len() + second.len(),
-            Content::Apart(_, len) => len,
+            Content::InExtent(_, len) => len,
         }
     }
 }
@@ -182,8 +182,8 @@ impl<'a> Version<'a> {
     /// The location of the value, if it is stored in an extent.
     #[inline]
     pub(crate) fn value_at(self) -> Option<ValueAt> {
-        let is_apart = self.meta() & APART != 0;
-        is_apart.then(|| ValueAt::of_word(self.arena.word(self.at, self.words())))
+        let in_extent = self.meta() & IN_EXTENT != 0;
+        in_extent.then(|| ValueAt::of_word(self.arena.word(self.at, self.words())))
     }
 
     /// Prefetches the start of the value. The hardware prefetcher loads the rest.
@@ -273,7 +273,7 @@ pub(crate) fn push(
         | if first { FIRST } else { 0 }
         | if header.lease != 0 { LEASE } else { 0 }
         | if jump.is_some() { JUMP } else { 0 }
-        | if matches!(content, Content::Apart(..)) { APART } else { 0 };
+        | if matches!(content, Content::InExtent(..)) { IN_EXTENT } else { 0 };
     let mut words = [0; VERSION_WORDS + 1 + VERSION_WORDS_LONG + 2];
     words[..VERSION_WORDS].copy_from_slice(&[header.revision, word_of([before.0, len | flags])]);
     let mut count = VERSION_WORDS;
@@ -292,7 +292,7 @@ pub(crate) fn push(
     }
     let value = match content {
         Content::Bytes(value) => value,
-        Content::Apart(at, _) => {
+        Content::InExtent(at, _) => {
             words[count] = at.word();
             count += 1;
             [&[][..]; 2]
@@ -318,7 +318,7 @@ const TOMBSTONE: u32 = 1 << 31;
 const FIRST: u32 = 1 << 30;
 const LEASE: u32 = 1 << 29;
 const JUMP: u32 = 1 << 28;
-const APART: u32 = 1 << 27;
+const IN_EXTENT: u32 = 1 << 27;
 const LEN_MASK: u32 = (1 << 27) - 1;
 
 const _: () = assert!(VALUE_BYTES_CEILING <= LEN_MASK as usize);
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jumps_are_those_of_the_stack_with_random_access() {
+    fn jumps_match_the_random_access_stack_definition() {
         // Reference definition: two consecutive jumps of equal length merge into one longer jump.
         let mut jumps = vec![0_u32, 0];
         for depth in 2..100_000 {

@@ -35,8 +35,8 @@ impl History {
     pub(crate) fn decode(bytes: &[u8], newest: Revision, oldest: Revision) -> Option<History> {
         let (mut history, rest) = postcard::take_from_bytes::<History>(bytes).ok()?;
         history.compact(newest, oldest);
-        let is_sound = rest.is_empty() && history.is_sound(newest);
-        (is_sound && history.oldest == oldest).then_some(history)
+        let is_valid = rest.is_empty() && history.is_valid(newest);
+        (is_valid && history.oldest == oldest).then_some(history)
     }
 
     /// Makes the revisions before `below` unreadable. The `newest` revision always stays readable.
@@ -48,7 +48,7 @@ impl History {
     }
 
     /// Whether a `Clock` command at `now_ms` would add a mark for the revision `newest`.
-    pub(crate) fn lacks_mark(&self, newest: Revision, now_ms: u64) -> bool {
+    pub(crate) fn needs_mark(&self, newest: Revision, now_ms: u64) -> bool {
         self.marks.back().is_none_or(|&(time_ms, revision)| {
             revision != newest && time_ms.saturating_add(self.spacing_ms) < now_ms
         })
@@ -56,7 +56,7 @@ impl History {
 
     /// Records that `newest` is the current revision at `now_ms`, thinning the marks if needed.
     pub(crate) fn clock(&mut self, newest: Revision, now_ms: u64) {
-        if !self.lacks_mark(newest, now_ms) {
+        if !self.needs_mark(newest, now_ms) {
             return;
         }
         if self.marks.len() < MARKS_MAX / 4 {
@@ -77,17 +77,17 @@ impl History {
     /// none.
     pub(crate) fn at_time(&self, time_ms: u64) -> Revision {
         let after = self.marks.partition_point(|mark| mark.0 <= time_ms);
-        after.checked_sub(1).map_or(Revision::default(), |place| self.marks[place].1)
+        after.checked_sub(1).map_or(Revision::default(), |index| self.marks[index].1)
     }
 
     /// The time of the earliest mark whose revision is still readable, if there is one.
-    pub(crate) fn begins_ms(&self) -> Option<u64> {
+    pub(crate) fn start_ms(&self) -> Option<u64> {
         let mut marks = self.marks.iter();
         marks.find(|mark| mark.1 >= self.oldest).map(|mark| mark.0)
     }
 
     /// Whether the history is consistent with a snapshot taken at revision `newest`.
-    pub(crate) fn is_sound(&self, newest: Revision) -> bool {
+    pub(crate) fn is_valid(&self, newest: Revision) -> bool {
         let pairs = self.marks.iter().zip(self.marks.iter().skip(1));
         let ascending = pairs.into_iter().all(|(a, b)| a.0 < b.0 && a.1 < b.1);
         let past = self.oldest <= newest && self.marks.back().is_none_or(|mark| mark.1 <= newest);
@@ -123,27 +123,27 @@ mod tests {
     }
 
     #[test]
-    fn the_readable_history_begins_with_the_first_moment_whose_revision_is_left() {
+    fn history_starts_at_the_first_mark_with_a_readable_revision() {
         let mut history = History::default();
-        assert_eq!(history.begins_ms(), None);
+        assert_eq!(history.start_ms(), None);
         for second in 1..=100 {
             history.clock(Revision(second * 10), second * 1000);
         }
-        assert_eq!(history.begins_ms(), Some(1000));
+        assert_eq!(history.start_ms(), Some(1000));
         history.compact(Revision(2000), Revision(500));
-        assert_eq!(history.begins_ms(), Some(50_000));
+        assert_eq!(history.start_ms(), Some(50_000));
         history.compact(Revision(2000), Revision(501));
-        assert_eq!(history.begins_ms(), Some(51_000), "the revision at 50 s was 500");
+        assert_eq!(history.start_ms(), Some(51_000), "the revision at 50 s was 500");
         history.compact(Revision(2000), Revision(1001));
-        assert_eq!(history.begins_ms(), None);
-        assert!(history.lacks_mark(Revision(2000), 200_000));
+        assert_eq!(history.start_ms(), None);
+        assert!(history.needs_mark(Revision(2000), 200_000));
         history.clock(Revision(2000), 200_000);
-        assert_eq!(history.begins_ms(), Some(200_000));
-        assert!(!history.lacks_mark(Revision(2000), 300_000));
+        assert_eq!(history.start_ms(), Some(200_000));
+        assert!(!history.needs_mark(Revision(2000), 300_000));
     }
 
     #[test]
-    fn time_in_which_nothing_is_written_takes_no_room() {
+    fn idle_time_adds_no_marks() {
         let mut history = History::default();
         for second in 1..=1000 {
             history.clock(Revision(1 + second / 500), second * 1000);
@@ -159,8 +159,8 @@ mod tests {
         for second in 1..=1_000_000 {
             history.clock(Revision(second), second * 1000);
         }
-        assert!(history.marks.len() <= MARKS_MAX && history.is_sound(Revision(1_000_000)));
+        assert!(history.marks.len() <= MARKS_MAX && history.is_valid(Revision(1_000_000)));
         assert!(history.at_time(100_000_000).0.abs_diff(100_000) < 1000);
-        assert!(!history.is_sound(Revision(900_000)));
+        assert!(!history.is_valid(Revision(900_000)));
     }
 }

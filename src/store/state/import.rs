@@ -36,7 +36,7 @@ impl Import {
     ///
     /// # Errors
     /// [`Error::Reserve`].
-    pub fn begin(options: Options) -> Result<Import, Error> {
+    pub fn new(options: Options) -> Result<Import, Error> {
         let (leases, newest) = (Leases::default(), Revision::default());
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
         Ok(Import { space, leases, newest, options })
@@ -46,15 +46,20 @@ impl Import {
     ///
     /// # Errors
     /// If the ID is zero or already in use, or there are too many leases.
-    pub fn lease(&mut self, id: LeaseId, ttl_s: u64, left_ms: Option<u64>) -> Result<(), Misfit> {
+    pub fn lease(
+        &mut self,
+        id: LeaseId,
+        ttl_s: u64,
+        left_ms: Option<u64>,
+    ) -> Result<(), ImportError> {
         match self.leases.grant(id, ttl_s) {
             Outcome::LeaseGranted { ttl_s } => {
                 let left_ms = left_ms.map(|left_ms| left_ms.min(ttl_s * 1000));
                 left_ms.into_iter().for_each(|left_ms| self.leases.age(id, left_ms));
                 Ok(())
             }
-            Outcome::LeasesFull => Err(Misfit("there are too many leases")),
-            _ => Err(Misfit("a lease ID is zero or duplicated")),
+            Outcome::LeasesFull => Err(ImportError("there are too many leases")),
+            _ => Err(ImportError("a lease ID is zero or duplicated")),
         }
     }
 
@@ -63,17 +68,17 @@ impl Import {
     ///
     /// # Errors
     /// If the change is invalid, is inconsistent with earlier changes, or does not fit in memory.
-    pub fn put(&mut self, row: &Row<'_>) -> Result<(), Misfit> {
+    pub fn put(&mut self, row: &Row<'_>) -> Result<(), ImportError> {
         let Row { key, value, revision, create_revision, version, lease } = *row;
         if value.len() > VALUE_BYTES_CEILING {
-            return Err(Misfit("a value is longer than 64 MiB"));
+            return Err(ImportError("a value is longer than 64 MiB"));
         }
         if create_revision > revision || create_revision.0 == 0 || version == 0 {
-            return Err(Misfit("a key has an invalid create revision or version"));
+            return Err(ImportError("a key has an invalid create revision or version"));
         }
         // Bounding the version keeps the next write, which increments it, from overflowing.
         if version > revision.0 {
-            return Err(Misfit("a key has more versions than there are revisions"));
+            return Err(ImportError("a key has more versions than there are revisions"));
         }
         let (revision, create_revision) = (revision.0, create_revision.0);
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: false };
@@ -84,7 +89,7 @@ impl Import {
     ///
     /// # Errors
     /// As [`Import::put`].
-    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Result<(), Misfit> {
+    pub fn delete(&mut self, key: &[u8], revision: Revision) -> Result<(), ImportError> {
         let (create_revision, version, lease) = (0, 0, 0);
         let revision = revision.0;
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: true };
@@ -95,30 +100,30 @@ impl Import {
     ///
     /// # Errors
     /// If the import has already passed `revision`, or `revision` is out of range.
-    pub fn skip_to(&mut self, revision: Revision) -> Result<(), Misfit> {
+    pub fn skip_to(&mut self, revision: Revision) -> Result<(), ImportError> {
         if revision < self.newest || revision.0 >= INDEX_MAX {
-            return Err(Misfit("the revisions are not in order"));
+            return Err(ImportError("the revisions are not in order"));
         }
         self.newest = revision;
         Ok(())
     }
 
-    fn add(&mut self, key: &[u8], header: VersionHeader, value: &[u8]) -> Result<(), Misfit> {
+    fn add(&mut self, key: &[u8], header: VersionHeader, value: &[u8]) -> Result<(), ImportError> {
         if !key_is_valid(key) {
-            return Err(Misfit("a key is empty or longer than 4096 bytes"));
+            return Err(ImportError("a key is empty or longer than 4096 bytes"));
         }
         let revision = Revision(header.revision);
         if revision < self.newest || revision.0 >= INDEX_MAX {
-            return Err(Misfit("the revisions are not in order"));
+            return Err(ImportError("the revisions are not in order"));
         }
         let reader = self.space.reader();
         let newest = reader.node(key).and_then(|node| node.newest());
         if newest.is_some_and(|newest| newest.revision() == revision.0) {
-            return Err(Misfit("a revision changes a key twice"));
+            return Err(ImportError("a revision changes a key twice"));
         }
         let needed = (key.len() + value.len()) as u64 + CHANGE_BYTES_MAX;
-        if needed > self.space.room() {
-            return Err(Misfit("the data exceeds the store's memory limit"));
+        if needed > self.space.free_bytes() {
+            return Err(ImportError("the data exceeds the store's memory limit"));
         }
         self.newest = revision;
         self.space.add(key, header, value);
@@ -136,7 +141,7 @@ impl Import {
         assert!(revision.0 < INDEX_MAX, "revision {revision} is out of range");
         let mut history = History::default();
         history.compact(revision, oldest);
-        space.hold_from(history.oldest());
+        space.retain_from(history.oldest());
         space.set_oldest(history.oldest());
         space.publish(revision);
         for row in space.reader().scan(Range::ALL, revision) {
@@ -167,7 +172,7 @@ impl Import {
 /// The reason why a lease or change cannot be imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Misfit(pub &'static str);
+pub struct ImportError(pub &'static str);
 
 /// The worst-case memory for one change, excluding its key and value: a skiplist node, a version, a
 /// change-log chunk and a hash-index segment.

@@ -25,24 +25,24 @@ pub(super) fn add(
 ///
 /// # Errors
 /// If the token is unknown, expired or used, or another joiner has just claimed the name.
-pub(super) fn take(
+pub(super) fn redeem(
     all: &mut Invitations,
     digest: &[u8; 32],
-    newcomer: &Joiner,
+    joiner: &Joiner,
     now_ms: u64,
 ) -> Result<(), UsersRefusal> {
     let has_name = |it: &Invitation| {
-        it.role.is_none() && it.joiner.as_ref().is_some_and(|used| used.name == newcomer.name)
+        it.role.is_none() && it.joiner.as_ref().is_some_and(|used| used.name == joiner.name)
     };
     let is_taken = all.iter().any(|(other, it)| other != digest && has_name(it));
     let known = all.get_mut(digest).filter(|known| now_ms < known.until_ms);
     let known = known.ok_or(UsersRefusal::InvitationUnknown)?;
     match &known.joiner {
-        Some(used) if used == newcomer => Ok(()),
+        Some(used) if used == joiner => Ok(()),
         Some(_) => Err(UsersRefusal::InvitationTaken),
         None if known.name.is_none() && is_taken => Err(UsersRefusal::NameTaken),
         None => {
-            known.joiner = Some(newcomer.clone());
+            known.joiner = Some(joiner.clone());
             Ok(())
         }
     }
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_counts_once_and_for_an_hour_but_again_for_the_same_newcomer() {
+    fn a_join_token_is_single_use_and_expires_but_allows_retries() {
         let mut all = Invitations::new();
         let invite = |name: Option<&str>, until_ms| Invitation {
             name: name.map(str::to_owned),
@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(add(&mut all, [1; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
         assert_eq!(add(&mut all, [2; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
         assert_eq!(add(&mut all, [3; 32], &invite(Some("n1"), INVITATION_MS + 5)), Ok(()));
-        for (token, newcomer, now_ms, outcome) in [
+        for (token, joiner, now_ms, outcome) in [
             (9, new(1, "n1"), 5, Err(UsersRefusal::InvitationUnknown)),
             (1, new(1, "n1"), 5, Ok(())),
             (1, new(1, "n1"), 6, Ok(())),
@@ -77,8 +77,8 @@ mod tests {
             // A token issued for an existing name lets a replacement machine take that name.
             (3, new(3, "n1"), 7, Ok(())),
         ] {
-            let taken = take(&mut all, &[token; 32], &newcomer, now_ms);
-            assert_eq!(taken, outcome, "{token} {newcomer:?}");
+            let redeemed = redeem(&mut all, &[token; 32], &joiner, now_ms);
+            assert_eq!(redeemed, outcome, "{token} {joiner:?}");
         }
         assert_eq!(add(&mut all, [4; 32], &invite(None, 2 * INVITATION_MS + 5)), Ok(()));
         assert_eq!(all.len(), 1, "the other tokens have expired");

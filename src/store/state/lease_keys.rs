@@ -13,10 +13,10 @@ type Key = Box<[u8]>;
 
 /// The keys attached to one lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Keys(Few);
+pub struct Keys(Repr);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-enum Few {
+enum Repr {
     #[default]
     None,
     One(Key),
@@ -27,9 +27,9 @@ enum Few {
 impl Keys {
     pub fn len(&self) -> usize {
         match &self.0 {
-            Few::None => 0,
-            Few::One(_) => 1,
-            Few::Many(keys) => keys.len(),
+            Repr::None => 0,
+            Repr::One(_) => 1,
+            Repr::Many(keys) => keys.len(),
         }
     }
 
@@ -46,9 +46,9 @@ impl Keys {
     /// Iterates over the keys greater than `key`, in ascending order.
     pub fn after<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let (one, many) = match &self.0 {
-            Few::None => (None, None),
-            Few::One(one) => (Some(one).filter(|one| one[..] > *key), None),
-            Few::Many(keys) => (None, Some(keys.range::<[u8], _>((Excluded(key), Unbounded)))),
+            Repr::None => (None, None),
+            Repr::One(one) => (Some(one).filter(|one| one[..] > *key), None),
+            Repr::Many(keys) => (None, Some(keys.range::<[u8], _>((Excluded(key), Unbounded)))),
         };
         one.into_iter().chain(many.into_iter().flatten()).map(|key| &**key)
     }
@@ -56,11 +56,11 @@ impl Keys {
     /// Adds a key, which must not be in the set yet.
     pub(crate) fn insert(&mut self, key: &[u8]) {
         self.0 = match std::mem::take(&mut self.0) {
-            Few::None => Few::One(key.into()),
-            Few::One(one) => Few::Many(BTreeSet::from([one, key.into()])),
-            Few::Many(mut keys) => {
+            Repr::None => Repr::One(key.into()),
+            Repr::One(one) => Repr::Many(BTreeSet::from([one, key.into()])),
+            Repr::Many(mut keys) => {
                 keys.insert(key.into());
-                Few::Many(keys)
+                Repr::Many(keys)
             }
         };
     }
@@ -68,12 +68,12 @@ impl Keys {
     /// Removes a key and returns whether it was in the set.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         match &mut self.0 {
-            Few::One(one) if **one == *key => self.0 = Few::None,
-            Few::None | Few::One(_) => return false,
-            Few::Many(keys) => {
+            Repr::One(one) if **one == *key => self.0 = Repr::None,
+            Repr::None | Repr::One(_) => return false,
+            Repr::Many(keys) => {
                 let was_there = keys.remove(key);
                 if keys.len() == 1 {
-                    self.0 = keys.pop_first().map_or(Few::None, Few::One);
+                    self.0 = keys.pop_first().map_or(Repr::None, Repr::One);
                 }
                 return was_there;
             }
@@ -96,8 +96,8 @@ impl<'de> Deserialize<'de> for Keys {
         let keys = Vec::<ByteBuf>::deserialize(from)?.into_iter();
         let mut keys: BTreeSet<Key> = keys.map(|key| key.into_vec().into_boxed_slice()).collect();
         Ok(Keys(match keys.len() {
-            0 | 1 => keys.pop_first().map_or(Few::None, Few::One),
-            _ => Few::Many(keys),
+            0 | 1 => keys.pop_first().map_or(Repr::None, Repr::One),
+            _ => Repr::Many(keys),
         }))
     }
 }
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_and_many_keys_are_in_order_and_come_back_from_their_bytes() {
+    fn key_sets_stay_ordered_and_survive_serialization() {
         let mut keys = Keys::default();
         for (count, key) in ["c", "a", "b"].into_iter().enumerate() {
             assert_eq!(keys.len(), count);

@@ -42,7 +42,7 @@ pub struct Lease {
     /// Whether the lease was created implicitly by a put and is removed with its last key.
     /// Snapshots list implicit leases in a separate section.
     #[serde(skip)]
-    pub is_own: bool,
+    pub is_implicit: bool,
 }
 
 impl Lease {
@@ -73,22 +73,22 @@ impl Leases {
 
     /// Creates an implicit lease, unless an earlier step of the transaction already did. The lease
     /// limit is checked before the first step, so one transaction may exceed it.
-    pub(crate) fn grant_own(&mut self, id: LeaseId, ttl_s: u64) {
+    pub(crate) fn grant_implicit(&mut self, id: LeaseId, ttl_s: u64) {
         if !self.all.contains_key(&id) {
             self.insert(id, ttl_s, true);
         }
     }
 
-    fn insert(&mut self, id: LeaseId, ttl_s: u64, is_own: bool) -> u64 {
+    fn insert(&mut self, id: LeaseId, ttl_s: u64, is_implicit: bool) -> u64 {
         let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
-        let lease = Lease { ttl_s, left_ms: None, keys: Keys::default(), is_own };
+        let lease = Lease { ttl_s, left_ms: None, keys: Keys::default(), is_implicit };
         self.all.insert(id, Arc::new(lease));
         self.changed.push(id);
         ttl_s
     }
 
     /// Removes a lease and returns its keys.
-    pub(crate) fn end(&mut self, id: LeaseId) -> Option<Keys> {
+    pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Keys> {
         let lease = self.all.remove(&id)?;
         self.changed.push(id);
         self.keys -= lease.keys.len() as u64;
@@ -124,7 +124,7 @@ impl Leases {
         {
             self.keys -= 1;
             self.key_bytes -= key.len() as u64;
-            if lease.is_own && lease.keys.is_empty() {
+            if lease.is_implicit && lease.keys.is_empty() {
                 self.abandoned.push(from);
             }
         }
@@ -138,10 +138,10 @@ impl Leases {
 
     /// Removes the implicit leases that have no keys left. Called at the end of a command.
     #[inline]
-    pub(crate) fn end_abandoned(&mut self) {
+    pub(crate) fn remove_abandoned(&mut self) {
         while let Some(id) = self.abandoned.pop() {
             if self.all.get(&id).is_some_and(|lease| lease.keys.is_empty()) {
-                self.end(id);
+                self.remove(id);
             }
         }
     }
@@ -177,21 +177,22 @@ impl Leases {
     }
 
     /// Encodes the IDs of the implicit leases for their snapshot section; `None` if there are none.
-    pub(crate) fn encode_own(&self) -> Option<Vec<u8>> {
-        let own = self.after(LeaseId::NONE).filter(|(_, lease)| lease.is_own);
-        let own: Vec<LeaseId> = own.map(|(id, _)| id).collect();
-        let encode = || postcard::to_allocvec(&own).expect("serializing to memory cannot fail");
-        (!own.is_empty()).then(encode)
+    pub(crate) fn encode_implicit(&self) -> Option<Vec<u8>> {
+        let implicit = self.after(LeaseId::NONE).filter(|(_, lease)| lease.is_implicit);
+        let implicit: Vec<LeaseId> = implicit.map(|(id, _)| id).collect();
+        let encode =
+            || postcard::to_allocvec(&implicit).expect("serializing to memory cannot fail");
+        (!implicit.is_empty()).then(encode)
     }
 
     /// Decodes the output of [`Leases::encode`] and [`Leases::encode_implicit`]. Returns `None` if
     /// the input is invalid.
-    pub(crate) fn decode(bytes: &[u8], own: Option<&[u8]>) -> Option<Leases> {
+    pub(crate) fn decode(bytes: &[u8], implicit: Option<&[u8]>) -> Option<Leases> {
         let mut leases = Leases::decode_all(bytes)?;
-        if let Some(own) = own {
-            let (own, rest) = postcard::take_from_bytes::<Vec<LeaseId>>(own).ok()?;
-            for id in own {
-                Arc::make_mut(leases.all.get_mut(&id)?).is_own = true;
+        if let Some(implicit) = implicit {
+            let (implicit, rest) = postcard::take_from_bytes::<Vec<LeaseId>>(implicit).ok()?;
+            for id in implicit {
+                Arc::make_mut(leases.all.get_mut(&id)?).is_implicit = true;
             }
             rest.is_empty().then_some(())?;
         }

@@ -26,7 +26,7 @@ use crate::proto::limits::{ONCE_MAX, ONCE_PER_PRINCIPAL_MAX, ONCE_RETENTION_MS};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Once {
     /// The cached writes, in log order.
-    kept: VecDeque<Kept>,
+    writes: VecDeque<CachedWrite>,
     outcomes: BTreeMap<(Principal, u64), Outcome>,
     /// The number of cached writes per principal.
     counts: BTreeMap<Principal, usize>,
@@ -35,7 +35,7 @@ pub(crate) struct Once {
 
 /// The identity, log index and time of an applied sessionless write.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Kept {
+struct CachedWrite {
     index: u64,
     time_ms: u64,
     owner: Principal,
@@ -52,15 +52,16 @@ impl Once {
         if born < self.horizon {
             return Some(Outcome::SessionUnknown);
         }
-        let own = self.counts.get(&owner).copied().unwrap_or(0);
+        let count = self.counts.get(&owner).copied().unwrap_or(0);
         // When the table is full, only principals below their fair share may add a write.
-        let has_share = own * self.counts.len().max(1) >= ONCE_MAX;
-        let is_full = own >= ONCE_PER_PRINCIPAL_MAX || (self.kept.len() >= ONCE_MAX && has_share);
+        let has_share = count * self.counts.len().max(1) >= ONCE_MAX;
+        let is_full =
+            count >= ONCE_PER_PRINCIPAL_MAX || (self.writes.len() >= ONCE_MAX && has_share);
         is_full.then_some(Outcome::SessionFull)
     }
 
     /// Caches the outcome of the write applied by the entry at `index`.
-    pub(crate) fn keep(
+    pub(crate) fn record(
         &mut self,
         index: u64,
         time_ms: u64,
@@ -68,7 +69,7 @@ impl Once {
         id: u64,
         outcome: Outcome,
     ) {
-        self.kept.push_back(Kept { index, time_ms, owner, id });
+        self.writes.push_back(CachedWrite { index, time_ms, owner, id });
         self.outcomes.insert((owner, id), outcome);
         *self.counts.entry(owner).or_default() += 1;
     }
@@ -76,10 +77,11 @@ impl Once {
     /// Advances the time to `now_ms` and expires old outcomes.
     pub(crate) fn clock(&mut self, now_ms: u64) {
         // Writes applied before the first `Clock` command have no time yet: date them now.
-        let timeless = self.kept.iter_mut().take_while(|kept| kept.time_ms == 0);
-        timeless.for_each(|kept| kept.time_ms = now_ms);
-        let is_old = |kept: &mut Kept| now_ms.saturating_sub(kept.time_ms) >= ONCE_RETENTION_MS;
-        while let Some(Kept { index, owner, id, .. }) = self.kept.pop_front_if(is_old) {
+        let undated = self.writes.iter_mut().take_while(|write| write.time_ms == 0);
+        undated.for_each(|write| write.time_ms = now_ms);
+        let is_old =
+            |write: &mut CachedWrite| now_ms.saturating_sub(write.time_ms) >= ONCE_RETENTION_MS;
+        while let Some(CachedWrite { index, owner, id, .. }) = self.writes.pop_front_if(is_old) {
             self.horizon = index;
             self.outcomes.remove(&(owner, id));
             let count =
@@ -94,19 +96,19 @@ impl Once {
     /// The number of cached writes.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.kept.len()
+        self.writes.len()
     }
 
     /// An upper bound on the memory used by the cached outcomes.
     pub(crate) fn bytes(&self) -> u64 {
-        self.kept.len() as u64 * BYTES_PER_WRITE
+        self.writes.len() as u64 * BYTES_PER_WRITE
     }
 
     /// Encodes the table for a snapshot. All nodes produce the same bytes at the same index.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let outcome = |kept: &Kept| self.outcomes[&(kept.owner, kept.id)];
-        let all: Vec<(Kept, Outcome)> =
-            self.kept.iter().map(|kept| (*kept, outcome(kept))).collect();
+        let outcome = |write: &CachedWrite| self.outcomes[&(write.owner, write.id)];
+        let all: Vec<(CachedWrite, Outcome)> =
+            self.writes.iter().map(|write| (*write, outcome(write))).collect();
         postcard::to_allocvec(&(self.horizon, all)).expect("serializing to memory cannot fail")
     }
 
@@ -114,15 +116,15 @@ impl Once {
     /// input is invalid.
     pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<Once> {
         let ((horizon, all), rest) =
-            postcard::take_from_bytes::<(u64, Vec<(Kept, Outcome)>)>(bytes).ok()?;
+            postcard::take_from_bytes::<(u64, Vec<(CachedWrite, Outcome)>)>(bytes).ok()?;
         let mut once = Once { horizon, ..Once::default() };
         let mut last = horizon;
-        for (Kept { index, time_ms, owner, id }, outcome) in all {
+        for (CachedWrite { index, time_ms, owner, id }, outcome) in all {
             if index <= last || once.outcomes.contains_key(&(owner, id)) {
                 return None;
             }
             last = index;
-            once.keep(index, time_ms, owner, id, outcome);
+            once.record(index, time_ms, owner, id, outcome);
         }
         (rest.is_empty() && last <= index).then_some(once)
     }

@@ -46,29 +46,29 @@ impl Owners {
     }
 
     /// The principal with the most sessions.
-    pub(crate) fn most(&self) -> Option<Principal> {
+    pub(crate) fn largest(&self) -> Option<Principal> {
         self.by_sessions.last().map(|&(_, owner)| owner)
     }
 
     /// The queue key and the ID of the session at the front of a principal's LRU queue.
     pub(crate) fn oldest(&self, owner: Principal) -> Option<(u64, SessionId)> {
-        let (&place, &id) = self.owners.get(&owner)?.by_use.first_key_value()?;
-        Some((place, id))
+        let (&queued, &id) = self.owners.get(&owner)?.by_use.first_key_value()?;
+        Some((queued, id))
     }
 
     /// Registers a newly opened session.
-    pub(crate) fn add(&mut self, owner: Principal, place: u64, id: SessionId) {
+    pub(crate) fn add(&mut self, owner: Principal, queued: u64, id: SessionId) {
         let queue = &mut self.owners.entry(owner).or_default().by_use;
         self.by_sessions.remove(&(queue.len(), owner));
-        queue.insert(place, id);
+        queue.insert(queued, id);
         self.by_sessions.insert((queue.len(), owner));
     }
 
     /// Unregisters a session. Its outcomes must already have been subtracted.
-    pub(crate) fn remove(&mut self, owner: Principal, place: u64) {
+    pub(crate) fn remove(&mut self, owner: Principal, queued: u64) {
         let Some(Owner { by_use, outcomes }) = self.owners.get_mut(&owner) else { return };
         self.by_sessions.remove(&(by_use.len(), owner));
-        by_use.remove(&place);
+        by_use.remove(&queued);
         if by_use.is_empty() {
             assert_eq!(*outcomes, 0, "{owner:?} has outcomes but no session");
             self.owners.remove(&owner);
@@ -121,16 +121,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_most_is_known_after_sessions_came_and_went() {
+    fn the_largest_owner_is_tracked_as_sessions_open_and_close() {
         let mut owners = Owners::default();
         let mut all: Vec<(Principal, u64)> = Vec::new();
-        for place in 0..500_u64 {
-            let owner = Principal(place * place % 7);
-            owners.add(owner, place, SessionId(place));
-            all.push((owner, place));
-            if place % 3 > 0 {
-                let (owner, place) = all.swap_remove(place as usize * 31 % all.len());
-                owners.remove(owner, place);
+        for queued in 0..500_u64 {
+            let owner = Principal(queued * queued % 7);
+            owners.add(owner, queued, SessionId(queued));
+            all.push((owner, queued));
+            if queued % 3 > 0 {
+                let (owner, queued) = all.swap_remove(queued as usize * 31 % all.len());
+                owners.remove(owner, queued);
             }
             let mut counts = BTreeMap::new();
             for (owner, _) in &all {
@@ -139,7 +139,7 @@ mod tests {
             let counted: BTreeSet<(usize, Principal)> =
                 counts.iter().map(|(&owner, &sessions)| (sessions, owner)).collect();
             assert_eq!(owners.by_sessions, counted);
-            assert_eq!(owners.most(), counted.last().map(|&(_, owner)| owner));
+            assert_eq!(owners.largest(), counted.last().map(|&(_, owner)| owner));
         }
     }
 }

@@ -35,8 +35,8 @@ impl Row<'_> {
 impl Reader {
     /// Evaluates a [`Select`] at revision `at`, ignoring the revision in the `Select` itself.
     pub fn select(&self, select: &Select<'_>, at: Revision) -> Rows<'_> {
-        let mut room = usize::MAX;
-        self.select_within(select, at, &mut room).unwrap_or_default()
+        let mut budget = usize::MAX;
+        self.select_within(select, at, &mut budget).unwrap_or_default()
     }
 
     /// Evaluates a [`Select`], deducting the result's size from `budget`; `None` if that runs out.
@@ -44,14 +44,14 @@ impl Reader {
         &self,
         select: &Select<'_>,
         at: Revision,
-        room: &mut usize,
+        budget: &mut usize,
     ) -> Option<Rows<'_>> {
         if select.keys.to == End::One {
-            return Rows::of(self.row(select.keys.from, at).into_iter(), select, room);
+            return Rows::of(self.row(select.keys.from, at).into_iter(), select, budget);
         }
         let reverse = select.reverse && select.sort == Sort::Key;
         let range = Range { reverse, ..Range::of(&select.keys) };
-        Rows::of_ordered(self.scan(range, at), select, reverse, room)
+        Rows::of_ordered(self.scan(range, at), select, reverse, budget)
     }
 }
 
@@ -61,9 +61,9 @@ impl<'a> Rows<'a> {
     pub(crate) fn of(
         rows: impl Iterator<Item = Row<'a>>,
         select: &Select<'_>,
-        room: &mut usize,
+        budget: &mut usize,
     ) -> Option<Rows<'a>> {
-        Rows::of_ordered(rows, select, false, room)
+        Rows::of_ordered(rows, select, false, budget)
     }
 
     /// Like [`Rows::of`], but the rows are in descending key order if `is_reversed`.
@@ -71,7 +71,7 @@ impl<'a> Rows<'a> {
         mut rows: impl Iterator<Item = Row<'a>>,
         select: &Select<'_>,
         is_reversed: bool,
-        room: &mut usize,
+        budget: &mut usize,
     ) -> Option<Rows<'a>> {
         let limit = usize::try_from(select.limit).unwrap_or(usize::MAX);
         // If the input is already in the requested order, rows past the limit are only counted.
@@ -95,7 +95,7 @@ impl<'a> Rows<'a> {
             if !is_ordered && chosen.rows.len() >= limit.saturating_mul(2).max(SORTED_MIN) {
                 chosen.order(select, limit);
             }
-            if chosen.rows.len() * ROW_BYTES >= *room {
+            if chosen.rows.len() * ROW_BYTES >= *budget {
                 return None;
             }
         }
@@ -109,7 +109,7 @@ impl<'a> Rows<'a> {
         if select.mode == ScanMode::Keys {
             chosen.rows.iter_mut().for_each(|row| row.value = &[]);
         }
-        take_room(&chosen.rows, room).then_some(chosen)
+        charge_budget(&chosen.rows, budget).then_some(chosen)
     }
 
     /// Sorts the rows and truncates them to the limit.
@@ -127,10 +127,10 @@ impl<'a> Rows<'a> {
 }
 
 /// Deducts the size of the rows, keys and values from `budget`. Returns whether any budget is left.
-pub(crate) fn take_room(rows: &[Row<'_>], room: &mut usize) -> bool {
+pub(crate) fn charge_budget(rows: &[Row<'_>], budget: &mut usize) -> bool {
     let bytes: usize = rows.iter().map(|row| ROW_BYTES + row.key.len() + row.value.len()).sum();
-    let left = room.checked_sub(bytes).filter(|&left| left > 0);
-    *room = left.unwrap_or(0);
+    let left = budget.checked_sub(bytes).filter(|&left| left > 0);
+    *budget = left.unwrap_or(0);
     left.is_some()
 }
 

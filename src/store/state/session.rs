@@ -55,24 +55,24 @@ type Outcomes = VecDeque<(u64, Outcome)>;
 
 /// The session and sequence number that identify a write.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Numbered {
+pub(crate) struct WriteId {
     pub(crate) owner: Principal,
     pub(crate) session: SessionId,
     pub(crate) seq: u64,
-    pub(crate) answered_below: u64,
+    pub(crate) acked_below: u64,
 }
 
 /// A new write whose outcome is yet to be cached in its session.
-pub(crate) struct Pending<'a> {
+pub(crate) struct PendingWrite<'a> {
     outcomes: &'a mut Outcomes,
     share: Share<'a>,
-    place: usize,
+    position: usize,
     seq: u64,
 }
 
 /// A session as it is written to a snapshot.
 #[derive(Serialize)]
-struct Saved<'a> {
+struct SessionRef<'a> {
     id: SessionId,
     owner: Principal,
     floor: u64,
@@ -82,7 +82,7 @@ struct Saved<'a> {
 
 /// A session as it is read from a snapshot.
 #[derive(Deserialize)]
-struct Loaded {
+struct SessionRecord {
     id: SessionId,
     owner: Principal,
     floor: u64,
@@ -109,15 +109,15 @@ impl Sessions {
     /// Advances the replicated time and expires the sessions that have been idle too long.
     pub(crate) fn clock(&mut self, now_ms: u64) {
         if self.time_ms == 0 {
-            self.begin_time(now_ms);
+            self.start_time(now_ms);
         }
         self.time_ms = self.time_ms.max(now_ms);
-        while let Some((&place, &(id, used_ms))) = self.by_use.first_key_value() {
+        while let Some((&queued, &(id, used_ms))) = self.by_use.first_key_value() {
             if self.time_ms - used_ms < SESSION_IDLE_MS_MAX {
                 return;
             }
-            if self.is_settled(place, id) {
-                self.end(id);
+            if self.check_front(queued, id) {
+                self.remove(id);
             }
         }
     }
@@ -127,11 +127,11 @@ impl Sessions {
     /// session of the principal with the most sessions is evicted.
     pub(crate) fn open(&mut self, index: u64, owner: Principal) -> SessionId {
         if self.owners.sessions_of(owner) >= SESSIONS_PER_PRINCIPAL_MAX {
-            self.end_oldest_of(owner);
+            self.evict_oldest_of(owner);
         } else if self.open.len() >= SESSIONS_MAX
-            && let Some(most) = self.owners.most()
+            && let Some(most) = self.owners.largest()
         {
-            self.end_oldest_of(most);
+            self.evict_oldest_of(most);
         }
         let id = SessionId(index);
         let used = (index, self.time_ms);
@@ -143,7 +143,7 @@ impl Sessions {
     }
 
     /// Handles the first `Clock` command: existing sessions are treated as used now, not at time 0.
-    fn begin_time(&mut self, now_ms: u64) {
+    fn start_time(&mut self, now_ms: u64) {
         self.open.values_mut().for_each(|session| session.used.1 = now_ms);
         self.by_use.values_mut().for_each(|(_, used_ms)| *used_ms = now_ms);
     }
@@ -153,7 +153,7 @@ impl Sessions {
         if self.open.get(&id).is_some_and(|session| session.owner != owner) {
             return Outcome::SessionUnknown;
         }
-        self.end(id);
+        self.remove(id);
         Outcome::Done
     }
 
@@ -162,23 +162,23 @@ impl Sessions {
     pub(crate) fn begin(
         &mut self,
         index: u64,
-        Numbered { owner, session, seq, answered_below }: Numbered,
-    ) -> Result<Pending<'_>, Outcome> {
+        WriteId { owner, session, seq, acked_below }: WriteId,
+    ) -> Result<PendingWrite<'_>, Outcome> {
         let session = self.open.get_mut(&session).filter(|session| session.owner == owner);
         let session = session.ok_or(Outcome::SessionUnknown)?;
         session.used = (index, self.time_ms);
         let mut share = self.owners.share(owner);
-        share.remove(session.forget_below(answered_below));
+        share.remove(session.discard_below(acked_below));
         if seq < session.floor {
             return Err(Outcome::SequenceStale);
         }
         let outcomes = &mut session.outcomes;
         // Most writes arrive in order.
-        let place = match outcomes.back() {
+        let position = match outcomes.back() {
             Some(&(last, _)) if last >= seq => {
                 match outcomes.binary_search_by_key(&seq, |&(seq, _)| seq) {
-                    Ok(place) => return Err(outcomes[place].1),
-                    Err(place) => place,
+                    Ok(position) => return Err(outcomes[position].1),
+                    Err(position) => position,
                 }
             }
             Some(_) | None => outcomes.len(),
@@ -186,15 +186,15 @@ impl Sessions {
         if outcomes.len() >= SESSION_IN_FLIGHT_MAX || share.is_full() {
             return Err(Outcome::SessionFull);
         }
-        Ok(Pending { outcomes, share, place, seq })
+        Ok(PendingWrite { outcomes, share, position, seq })
     }
 
     /// Encodes the sessions for a snapshot. All nodes produce the same bytes at the same index.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let saved: Vec<Saved<'_>> = self
+        let encoded: Vec<SessionRef<'_>> = self
             .open
             .iter()
-            .map(|(&id, session)| Saved {
+            .map(|(&id, session)| SessionRef {
                 id,
                 owner: session.owner,
                 floor: session.floor,
@@ -202,21 +202,26 @@ impl Sessions {
                 outcomes: &session.outcomes,
             })
             .collect();
-        postcard::to_allocvec(&(self.time_ms, saved)).expect("serializing to memory cannot fail")
+        postcard::to_allocvec(&(self.time_ms, encoded)).expect("serializing to memory cannot fail")
     }
 
     /// Decodes the output of [`Sessions::encode`] from a snapshot at `index`. Returns `None` if the
     /// input is invalid.
     pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<Sessions> {
         let ((time_ms, loaded), rest) =
-            postcard::take_from_bytes::<(u64, Vec<Loaded>)>(bytes).ok()?;
+            postcard::take_from_bytes::<(u64, Vec<SessionRecord>)>(bytes).ok()?;
         let mut sessions = Sessions { time_ms, ..Sessions::default() };
-        for Loaded { id, owner, floor, used, outcomes } in loaded {
+        for SessionRecord { id, owner, floor, used, outcomes } in loaded {
             let ascending = outcomes.iter().zip(outcomes.iter().skip(1)).all(|(a, b)| a.0 < b.0);
-            let kept = outcomes.iter().all(|&(seq, _)| seq >= floor);
+            let above_floor = outcomes.iter().all(|&(seq, _)| seq >= floor);
             let past = id.0 <= index && used.0 <= index && used.1 <= time_ms;
             let is_new = !sessions.by_use.contains_key(&used.0) && !sessions.open.contains_key(&id);
-            if !ascending || !kept || !past || !is_new || outcomes.len() > SESSION_IN_FLIGHT_MAX {
+            if !ascending
+                || !above_floor
+                || !past
+                || !is_new
+                || outcomes.len() > SESSION_IN_FLIGHT_MAX
+            {
                 return None;
             }
             sessions.insert(id, Session { owner, floor, used, queued: used.0, outcomes });
@@ -238,7 +243,7 @@ impl Sessions {
         assert!(known.is_none(), "session {} opened twice", id.0);
     }
 
-    fn end(&mut self, id: SessionId) {
+    fn remove(&mut self, id: SessionId) {
         if let Some(session) = self.open.remove(&id) {
             self.by_use.remove(&session.queued);
             self.owners.share(session.owner).remove(session.outcomes.len());
@@ -247,65 +252,65 @@ impl Sessions {
     }
 
     /// Evicts the least recently used session of `owner`.
-    fn end_oldest_of(&mut self, owner: Principal) {
-        while let Some((place, id)) = self.owners.oldest(owner) {
-            if self.is_settled(place, id) {
-                return self.end(id);
+    fn evict_oldest_of(&mut self, owner: Principal) {
+        while let Some((queued, id)) = self.owners.oldest(owner) {
+            if self.check_front(queued, id) {
+                return self.remove(id);
             }
         }
     }
 
     /// Returns whether the session at the front of an LRU queue is queued at its last use. If it is
     /// not, requeues it there.
-    fn is_settled(&mut self, place: u64, id: SessionId) -> bool {
+    fn check_front(&mut self, queued: u64, id: SessionId) -> bool {
         let session = self.open.get_mut(&id).expect("every queued session is open");
-        if session.used.0 == place {
+        if session.used.0 == queued {
             return true;
         }
         session.queued = session.used.0;
-        self.by_use.remove(&place);
+        self.by_use.remove(&queued);
         self.by_use.insert(session.queued, (id, session.used.1));
-        self.owners.requeue(session.owner, place, session.queued);
+        self.owners.requeue(session.owner, queued, session.queued);
         false
     }
 }
 
 impl Session {
     /// Discards the outcomes that the client has acknowledged, and returns how many there were.
-    fn forget_below(&mut self, answered_below: u64) -> usize {
-        if answered_below <= self.floor {
+    fn discard_below(&mut self, acked_below: u64) -> usize {
+        if acked_below <= self.floor {
             return 0;
         }
-        self.floor = answered_below;
-        let forgotten = self.outcomes.partition_point(|&(seq, _)| seq < answered_below);
-        self.outcomes.drain(..forgotten);
-        let (len, room) = (self.outcomes.len(), self.outcomes.capacity());
-        if room > OUTCOMES_KEPT && len < room / ROOM_PER_OUTCOME {
-            self.outcomes.shrink_to(OUTCOMES_KEPT.max(len * 2));
+        self.floor = acked_below;
+        let discarded = self.outcomes.partition_point(|&(seq, _)| seq < acked_below);
+        self.outcomes.drain(..discarded);
+        let (len, capacity) = (self.outcomes.len(), self.outcomes.capacity());
+        if capacity > OUTCOME_CAPACITY_MIN && len < capacity / SHRINK_FACTOR {
+            self.outcomes.shrink_to(OUTCOME_CAPACITY_MIN.max(len * 2));
         }
-        forgotten
+        discarded
     }
 }
 
-impl Pending<'_> {
+impl PendingWrite<'_> {
     /// Caches the write's outcome in its session.
     pub(crate) fn finish(mut self, outcome: Outcome) {
         self.share.add(1);
-        if self.place == self.outcomes.len() {
+        if self.position == self.outcomes.len() {
             self.outcomes.push_back((self.seq, outcome));
         } else {
-            self.outcomes.insert(self.place, (self.seq, outcome));
+            self.outcomes.insert(self.position, (self.seq, outcome));
         }
     }
 }
 
 /// The outcome capacity that a session retains when it shrinks its buffer.
-const OUTCOMES_KEPT: usize = 16;
+const OUTCOME_CAPACITY_MIN: usize = 16;
 /// A session shrinks its outcome buffer when the capacity exceeds the length by this factor.
-const ROOM_PER_OUTCOME: usize = 4;
+const SHRINK_FACTOR: usize = 4;
 const BYTES_PER_OUTCOME: usize = size_of::<(u64, Outcome)>();
 /// An upper bound on the memory per cached outcome, including spare capacity.
-const OUTCOME_BYTES: u64 = (ROOM_PER_OUTCOME * BYTES_PER_OUTCOME) as u64;
+const OUTCOME_BYTES: u64 = (SHRINK_FACTOR * BYTES_PER_OUTCOME) as u64;
 /// An upper bound on the memory per session, excluding its outcomes: the struct, its slots in four
 /// half-empty B-trees, and its retained outcome capacity.
-const SESSION_BYTES: u64 = (256 + OUTCOMES_KEPT * BYTES_PER_OUTCOME) as u64;
+const SESSION_BYTES: u64 = (256 + OUTCOME_CAPACITY_MIN * BYTES_PER_OUTCOME) as u64;

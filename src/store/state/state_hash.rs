@@ -41,9 +41,9 @@ pub(crate) fn next(
         Command::ExpireLeases { .. }
         | Command::CheckpointLeases { .. }
         | Command::RenewLease { .. } => [13, encoded_hash(command), 0, 0],
-        Command::Write { session, seq, acked_below: answered_below, ref op } => {
+        Command::Write { session, seq, acked_below, ref op } => {
             let (tag, content) = op_hash(op);
-            [tag, hash::mix(session.0, seq), answered_below, content]
+            [tag, hash::mix(session.0, seq), acked_below, content]
         }
         Command::WriteOnce { id, since_index: born, ref op } => {
             let (tag, content) = op_hash(op);

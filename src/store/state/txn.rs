@@ -7,32 +7,32 @@
 
 use std::cmp::Ordering;
 
-use super::select::{ROW_BYTES, Rows, take_room};
+use super::select::{ROW_BYTES, Rows, charge_budget};
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Compare, Operand, Relation, Select, Step, Txn};
 use crate::store::keys::reader::{Range, Reader, Row, Versioned};
 
 /// The steps of a transaction that its comparisons select.
-pub struct Taken {
+pub struct TxnPath {
     /// The indexes of the selected steps, in execution order.
     pub steps: Vec<usize>,
     /// Whether the first step's comparisons held; true if the first step is not a [`Step::If`].
     pub succeeded: bool,
     /// For each selected [`Step::If`], whether its comparisons held.
-    held: Vec<bool>,
+    conditions: Vec<bool>,
 }
 
 /// The replicated outcome of an applied transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transacted {
+pub struct TxnOutcome {
     /// The revision that the transaction created, or the current revision if it changed nothing.
     pub revision: Revision,
     /// Whether the transaction changed a key and so created a revision.
     pub has_changed: bool,
 }
 
-impl Transacted {
+impl TxnOutcome {
     /// The revision just before the transaction.
     pub fn before(self) -> Revision {
         Revision(self.revision.0 - u64::from(self.has_changed))
@@ -52,31 +52,31 @@ pub enum StepResult<'a> {
     Rows(Rows<'a>),
 }
 
-impl Taken {
+impl TxnPath {
     /// Evaluates the comparisons at revision `before` and selects the steps. `txn` must be valid.
-    pub(crate) fn find(txn: &Txn<'_>, reader: &Reader, before: Revision) -> Taken {
-        let mut taken = Taken { steps: Vec::new(), succeeded: true, held: Vec::new() };
-        taken.walk(txn, 0..txn.steps.len(), reader, before);
+    pub(crate) fn find(txn: &Txn<'_>, reader: &Reader, before: Revision) -> TxnPath {
+        let mut path = TxnPath { steps: Vec::new(), succeeded: true, conditions: Vec::new() };
+        path.walk(txn, 0..txn.steps.len(), reader, before);
         if let Some(Step::If { .. }) = txn.steps.first() {
-            taken.succeeded = taken.held[0];
+            path.succeeded = path.conditions[0];
         }
-        taken
+        path
     }
 
     fn walk(
         &mut self,
         txn: &Txn<'_>,
-        run: std::ops::Range<usize>,
+        branch: std::ops::Range<usize>,
         reader: &Reader,
         before: Revision,
     ) {
-        let mut at = run.start;
-        while at < run.end {
+        let mut at = branch.start;
+        while at < branch.end {
             self.steps.push(at);
             let mut next = at + 1;
             if let Step::If { compares, then, otherwise } = &txn.steps[at] {
                 let holds = compares.iter().all(|compare| holds(compare, reader, before));
-                self.held.push(holds);
+                self.conditions.push(holds);
                 let [first, second] = Txn::branches(at, *then, *otherwise);
                 next = second.end;
                 self.walk(txn, if holds { first } else { second }, reader, before);
@@ -122,50 +122,54 @@ fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> bool {
 
 impl Reader {
     /// The steps that a transaction would execute at revision `at`. `txn` must be valid.
-    pub fn choose(&self, txn: &Txn<'_>, at: Revision) -> Taken {
-        Taken::find(txn, self, at)
+    pub fn choose(&self, txn: &Txn<'_>, at: Revision) -> TxnPath {
+        TxnPath::find(txn, self, at)
     }
 
     /// Computes the results of a valid transaction that was applied with the given outcome. Returns
     /// `None` if the revisions it needs were compacted and are no longer in memory.
-    pub fn results<'a>(&'a self, txn: &Txn<'_>, done: Transacted) -> Option<Vec<StepResult<'a>>> {
-        self.results_within(txn, done, usize::MAX)
+    pub fn results<'a>(
+        &'a self,
+        txn: &Txn<'_>,
+        outcome: TxnOutcome,
+    ) -> Option<Vec<StepResult<'a>>> {
+        self.results_within(txn, outcome, usize::MAX)
     }
 
     /// Like [`Reader::results`], but also `None` if the rows would take `budget` bytes or more.
     pub fn results_within<'a>(
         &'a self,
         txn: &Txn<'_>,
-        done: Transacted,
-        room: usize,
+        outcome: TxnOutcome,
+        budget: usize,
     ) -> Option<Vec<StepResult<'a>>> {
-        let (before, after) = (done.before(), done.revision);
-        if before < self.held_from() {
+        let (before, after) = (outcome.before(), outcome.revision);
+        if before < self.retained_from() {
             return None;
         }
-        let taken = Taken::find(txn, self, before);
-        let mut held = taken.held.iter();
-        let mut earlier = Earlier { reader: self, before, after, writes: Vec::new(), room };
-        let mut results = Vec::with_capacity(taken.steps.len());
-        for step in taken.steps.iter().map(|&at| &txn.steps[at]) {
+        let path = TxnPath::find(txn, self, before);
+        let mut conditions = path.conditions.iter();
+        let mut view = MidTxnView { reader: self, before, after, writes: Vec::new(), budget };
+        let mut results = Vec::with_capacity(path.steps.len());
+        for step in path.steps.iter().map(|&at| &txn.steps[at]) {
             results.push(match step {
                 Step::If { .. } => {
-                    StepResult::If(*held.next().expect("each `If` step has a result"))
+                    StepResult::If(*conditions.next().expect("each `If` step has a result"))
                 }
                 Step::Put { key, previous, .. } => {
                     let old = previous.then(|| self.row(key, before)).flatten();
-                    if !take_room(old.as_slice(), &mut earlier.room) {
+                    if !charge_budget(old.as_slice(), &mut view.budget) {
                         return None;
                     }
-                    earlier.writes.push(KeyRange::key(key));
+                    view.writes.push(KeyRange::key(key));
                     StepResult::Put(old)
                 }
                 Step::Delete { keys, previous } => {
-                    let removed = earlier.removed_by(keys, *previous)?;
-                    earlier.writes.push(*keys);
+                    let removed = view.removed_by(keys, *previous)?;
+                    view.writes.push(*keys);
                     removed
                 }
-                Step::Select(select) => StepResult::Rows(earlier.select(select)?),
+                Step::Select(select) => StepResult::Rows(view.select(select)?),
             });
         }
         Some(results)
@@ -174,16 +178,16 @@ impl Reader {
 
 /// A view of the state in the middle of a transaction: keys written by earlier steps are read at
 /// the new revision, and all other keys at the old one.
-struct Earlier<'a, 't> {
+struct MidTxnView<'a, 't> {
     reader: &'a Reader,
     before: Revision,
     after: Revision,
     writes: Vec<KeyRange<'t>>,
     /// The remaining byte budget for result rows.
-    room: usize,
+    budget: usize,
 }
 
-impl<'a> Earlier<'a, '_> {
+impl<'a> MidTxnView<'a, '_> {
     fn is_written(&self, key: &[u8]) -> bool {
         self.writes.iter().any(|range| range.contains(key))
     }
@@ -196,28 +200,28 @@ impl<'a> Earlier<'a, '_> {
                 count += 1;
                 rows.extend(previous.then_some(row));
             }
-            if rows.len() * ROW_BYTES >= self.room {
+            if rows.len() * ROW_BYTES >= self.budget {
                 return None;
             }
         }
-        take_room(&rows, &mut self.room).then_some(StepResult::Deleted(count, rows))
+        charge_budget(&rows, &mut self.budget).then_some(StepResult::Deleted(count, rows))
     }
 
     /// The result of a range query, or `None` if its revision is gone or it exceeds the budget.
     fn select(&mut self, select: &Select<'_>) -> Option<Rows<'a>> {
         let reader = self.reader;
         if let Some(at) = select.revision {
-            let is_there = at >= reader.held_from().0;
-            return is_there
-                .then(|| reader.select_within(select, Revision(at), &mut self.room))
+            let is_retained = at >= reader.retained_from().0;
+            return is_retained
+                .then(|| reader.select_within(select, Revision(at), &mut self.budget))
                 .flatten();
         }
         if self.writes.is_empty() {
-            return reader.select_within(select, self.before, &mut self.room);
+            return reader.select_within(select, self.before, &mut self.budget);
         }
         // Merge the two revisions in key order, taking the keys that earlier steps wrote from the
         // new revision and all other keys from the old one.
-        let (range, mut room) = (Range::of(&select.keys), self.room);
+        let (range, mut budget) = (Range::of(&select.keys), self.budget);
         let old = reader.scan(range, self.before).filter(|row| !self.is_written(row.key));
         let new = reader.scan(range, self.after).filter(|row| self.is_written(row.key));
         let (mut old, mut new) = (old.peekable(), new.peekable());
@@ -226,8 +230,8 @@ impl<'a> Earlier<'a, '_> {
             (Some(_), _) => old.next(),
             (None, _) => new.next(),
         });
-        let rows = Rows::of(merged, select, &mut room);
-        self.room = room;
+        let rows = Rows::of(merged, select, &mut budget);
+        self.budget = budget;
         rows
     }
 }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::newcomers::Newcomers;
+use super::newcomers::Enrollment;
 use crate::proto::command::Outcome;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
@@ -43,7 +43,7 @@ pub struct Users {
     next_token: u64,
     /// The join tokens and revocations, which snapshots store in a separate section.
     #[serde(skip)]
-    pub newcomers: Newcomers,
+    pub enrollment: Enrollment,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.
@@ -76,17 +76,17 @@ impl Default for Users {
             urls: BTreeMap::new(),
             tokens: BTreeMap::new(),
             next_token: 0,
-            newcomers: Newcomers::default(),
+            enrollment: Enrollment::default(),
         }
     }
 }
 
 impl Users {
     /// Decodes the user and enrollment sections of a snapshot. A missing section means empty state.
-    pub(crate) fn decode(users: Option<&[u8]>, newcomers: Option<&[u8]>) -> Option<Users> {
-        let users: Users = users.map_or(Some(Users::default()), whole)?;
-        let newcomers = newcomers.map_or(Some(Newcomers::default()), whole)?;
-        Some(Users { newcomers, ..users })
+    pub(crate) fn decode(users: Option<&[u8]>, enrollment: Option<&[u8]>) -> Option<Users> {
+        let users: Users = users.map_or(Some(Users::default()), decode_exact)?;
+        let enrollment = enrollment.map_or(Some(Enrollment::default()), decode_exact)?;
+        Some(Users { enrollment, ..users })
     }
 
     /// Applies an operation, and increments the auth revision if permissions changed.
@@ -132,18 +132,18 @@ impl Users {
                 return Ok(std::mem::take(&mut self.is_enabled));
             }
             UsersOp::AddUser { name, password } => {
-                let room = check_room(self.users.len(), USERS_MAX);
+                let capacity = check_capacity(self.users.len(), USERS_MAX);
                 let user = User { password: password.clone(), roles: BTreeSet::new() };
-                add(&mut self.users, name, user, room, UsersRefusal::UserExists)?;
+                add(&mut self.users, name, user, capacity, UsersRefusal::UserExists)?;
             }
             UsersOp::DeleteUser { name } => {
                 self.check_lockout(name == ROOT)?;
                 self.users.remove(name).ok_or(UsersRefusal::UserUnknown)?;
-                self.end_tokens(name);
+                self.revoke_tokens(name);
             }
             UsersOp::ChangePassword { name, password } => {
                 self.user(name)?.change_password(password);
-                self.end_tokens(name);
+                self.revoke_tokens(name);
             }
             UsersOp::GrantRole { user, role } => {
                 let is_known = role == ROOT || self.roles.contains_key(role);
@@ -160,8 +160,8 @@ impl Users {
                 }
             }
             UsersOp::AddRole { name } => {
-                let room = check_room(self.roles.len(), ROLES_MAX);
-                add(&mut self.roles, name, Vec::new(), room, UsersRefusal::RoleExists)?;
+                let capacity = check_capacity(self.roles.len(), ROLES_MAX);
+                add(&mut self.roles, name, Vec::new(), capacity, UsersRefusal::RoleExists)?;
             }
             UsersOp::DeleteRole { name } => {
                 self.check_lockout(name == ROOT)?;
@@ -171,14 +171,14 @@ impl Users {
             UsersOp::GrantPermission { role, permission } => self.grant(role, permission)?,
             UsersOp::RevokePermission { role, keys } => {
                 let permissions = self.role(role)?;
-                let place = permissions.binary_search_by(|it| it.keys.cmp(keys));
-                permissions.remove(place.map_err(|_| UsersRefusal::PermissionNotGranted)?);
+                let index = permissions.binary_search_by(|it| it.keys.cmp(keys));
+                permissions.remove(index.map_err(|_| UsersRefusal::PermissionNotGranted)?);
             }
             UsersOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
             UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             UsersOp::AddToken { user, digest } => self.add_token(user, *digest)?,
             UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. } => {
-                self.newcomers.change(op)?;
+                self.enrollment.change(op)?;
             }
         }
         Ok(op.changes_permissions())
@@ -190,10 +190,10 @@ impl Users {
         }
         let permissions = self.role(role)?;
         match permissions.binary_search_by(|it| it.keys.cmp(&permission.keys)) {
-            Ok(place) => permissions[place] = permission.clone(),
-            Err(place) => {
-                check_room(permissions.len(), PERMISSIONS_MAX)?;
-                permissions.insert(place, permission.clone());
+            Ok(index) => permissions[index] = permission.clone(),
+            Err(index) => {
+                check_capacity(permissions.len(), PERMISSIONS_MAX)?;
+                permissions.insert(index, permission.clone());
             }
         }
         Ok(())
@@ -201,7 +201,7 @@ impl Users {
 
     fn set_alarm(&mut self, alarm: Alarm, is_on: bool) -> Result<(), UsersRefusal> {
         if is_on {
-            check_room(self.alarms.len(), ALARMS_MAX)?;
+            check_capacity(self.alarms.len(), ALARMS_MAX)?;
             self.alarms.insert(alarm);
         } else {
             self.alarms.remove(&alarm);
@@ -218,7 +218,7 @@ impl Users {
             return Err(UsersRefusal::Invalid);
         }
         if !self.urls.contains_key(&member) {
-            check_room(self.urls.len(), URLS_MAX)?;
+            check_capacity(self.urls.len(), URLS_MAX)?;
         }
         self.urls.insert(member, url.clone());
         Ok(())
@@ -235,21 +235,21 @@ impl Users {
             return Err(UsersRefusal::Disabled);
         }
         self.user(user)?;
-        let part = Arc::make_mut(self.tokens.entry(digest[0]).or_default());
-        if part.len() >= TOKENS_MAX / 256 {
-            let oldest = part.iter().min_by_key(|(_, (_, place))| *place);
+        let bucket = Arc::make_mut(self.tokens.entry(digest[0]).or_default());
+        if bucket.len() >= TOKENS_MAX / 256 {
+            let oldest = bucket.iter().min_by_key(|(_, (_, seq))| *seq);
             let oldest = oldest.map(|(digest, _)| *digest);
-            oldest.map(|digest| part.remove(&digest));
+            oldest.map(|digest| bucket.remove(&digest));
         }
-        part.insert(digest, (user.to_owned(), self.next_token));
+        bucket.insert(digest, (user.to_owned(), self.next_token));
         self.next_token += 1;
         Ok(())
     }
 
-    fn end_tokens(&mut self, user: &str) {
-        for part in self.tokens.values_mut() {
-            if part.values().any(|(owner, _)| owner == user) {
-                Arc::make_mut(part).retain(|_, (owner, _)| owner != user);
+    fn revoke_tokens(&mut self, user: &str) {
+        for bucket in self.tokens.values_mut() {
+            if bucket.values().any(|(owner, _)| owner == user) {
+                Arc::make_mut(bucket).retain(|_, (owner, _)| owner != user);
             }
         }
     }
@@ -264,12 +264,12 @@ impl Users {
 }
 
 /// Decodes a value that occupies all of `bytes`.
-fn whole<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
     rest.is_empty().then_some(value)
 }
 
-fn check_room(len: usize, max: usize) -> Result<(), UsersRefusal> {
+fn check_capacity(len: usize, max: usize) -> Result<(), UsersRefusal> {
     if len < max { Ok(()) } else { Err(UsersRefusal::Full) }
 }
 
@@ -278,13 +278,13 @@ fn add<T>(
     all: &mut BTreeMap<String, T>,
     name: &str,
     it: T,
-    room: Result<(), UsersRefusal>,
-    taken: UsersRefusal,
+    capacity: Result<(), UsersRefusal>,
+    exists: UsersRefusal,
 ) -> Result<(), UsersRefusal> {
     if all.contains_key(name) {
-        return Err(taken);
+        return Err(exists);
     }
-    room?;
+    capacity?;
     all.insert(name.to_owned(), it);
     Ok(())
 }
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_can_lock_everybody_out() {
+    fn root_cannot_be_removed_while_auth_is_enabled() {
         let mut users = Users::default();
         assert_eq!(users.apply(&UsersOp::Enable), refused(UsersRefusal::RootUserMissing));
         assert_eq!(users.apply(&add_user(ROOT)), Outcome::Done);
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_revision_counts_changes_of_rights_and_nothing_else() {
+    fn only_permission_changes_increment_the_auth_revision() {
         let mut users = Users::default();
         let role = "reader".to_owned();
         let keys = KeyRange::between(b"a", Some(b"b")).into();
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_are_few_and_short() {
+    fn urls_are_limited_in_number_and_length() {
         let mut users = Users::default();
         let set = |member, bytes| UsersOp::SetUrl { member, url: Some("u".repeat(bytes)) };
         assert_eq!(users.apply(&set(0, URL_BYTES_MAX + 1)), refused(UsersRefusal::Invalid));
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn another_password_ends_the_tokens_of_its_user_only() {
+    fn a_password_change_revokes_only_that_users_tokens() {
         let mut users = Users::default();
         for op in [add_user(ROOT), grant(ROOT, ROOT), add_user("eve"), UsersOp::Enable] {
             assert_eq!(users.apply(&op), Outcome::Done);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::history::History;
 use super::leases::Leases;
-use super::txn::Taken;
+use super::txn::TxnPath;
 use super::users::Users;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::lease::LeaseId;
@@ -19,7 +19,7 @@ use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Range, Reader};
 
 /// Mutable references to the state that a write can change.
-pub(crate) struct Writing<'s> {
+pub(crate) struct WriteContext<'s> {
     pub(crate) space: &'s mut Keyspace,
     pub(crate) leases: &'s mut Leases,
     pub(crate) users: &'s mut Arc<Users>,
@@ -27,7 +27,7 @@ pub(crate) struct Writing<'s> {
     pub(crate) revision: &'s mut Revision,
 }
 
-impl Writing<'_> {
+impl WriteContext<'_> {
     /// Applies `op` and publishes the resulting revision.
     pub(crate) fn apply(&mut self, op: &Op<'_>) -> Outcome {
         match *op {
@@ -43,14 +43,14 @@ impl Writing<'_> {
             }
             Op::Transact(ref txn) => self.transact(txn),
             Op::GrantLease { id, ttl_s } => self.leases.grant(id, ttl_s),
-            Op::RevokeLease { id } => match self.end_lease(id) {
+            Op::RevokeLease { id } => match self.remove_lease(id) {
                 true => Outcome::Written { revision: self.revision.0, existed: true },
                 false => Outcome::LeaseUnknown,
             },
             Op::RevokeUnused { id } => match self.leases.get(id).map(|lease| lease.keys.is_empty())
             {
                 Some(is_unused) => {
-                    let existed = is_unused && self.end_lease(id);
+                    let existed = is_unused && self.remove_lease(id);
                     Outcome::Written { revision: self.revision.0, existed }
                 }
                 None => Outcome::LeaseUnknown,
@@ -61,8 +61,8 @@ impl Writing<'_> {
     }
 
     /// Removes a lease and deletes its keys. Returns false if the lease does not exist.
-    pub(crate) fn end_lease(&mut self, id: LeaseId) -> bool {
-        let Some(keys) = self.leases.end(id) else { return false };
+    pub(crate) fn remove_lease(&mut self, id: LeaseId) -> bool {
+        let Some(keys) = self.leases.remove(id) else { return false };
         for key in keys.iter() {
             self.delete(key);
         }
@@ -107,7 +107,7 @@ impl Writing<'_> {
     /// Sets a key at the next revision and returns whether the key existed.
     fn set(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> bool {
         if let NewLease::Own { id, ttl_s } = lease {
-            self.leases.grant_own(id, ttl_s);
+            self.leases.grant_implicit(id, ttl_s);
         }
         let (old, new) = self.space.put(self.revision.next().0, key, value, lease);
         self.leases.move_key(key, old.unwrap_or_default(), new);
@@ -124,7 +124,7 @@ impl Writing<'_> {
     /// Publishes the next revision if anything changed. Implicit leases without keys are removed
     /// only here, because a later transaction step may attach another key to them.
     fn finish(&mut self, has_changed: bool) {
-        self.leases.end_abandoned();
+        self.leases.remove_abandoned();
         if has_changed {
             *self.revision = self.revision.next();
             self.space.publish(*self.revision);
@@ -136,8 +136,8 @@ impl Writing<'_> {
             return Outcome::TxnInvalid;
         }
         let reader = self.space.reader();
-        let taken = Taken::find(txn, &reader, *self.revision);
-        let steps = || taken.steps.iter().map(|&at| &txn.steps[at]);
+        let path = TxnPath::find(txn, &reader, *self.revision);
+        let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
         // As in etcd, an invalid put is reported before errors in other steps.
         let is_put = |step: &&Step<'_>| matches!(step, Step::Put { .. });
         let mut checked = steps().filter(is_put).chain(steps().filter(|step| !is_put(step)));
@@ -157,7 +157,7 @@ impl Writing<'_> {
         }
         self.finish(has_changed);
         let revision = self.revision.0;
-        Outcome::Transacted { revision, succeeded: taken.succeeded, has_changed }
+        Outcome::Transacted { revision, succeeded: path.succeeded, has_changed }
     }
 
     /// Deletes the keys in a range that predate the transaction. Returns whether any was deleted.

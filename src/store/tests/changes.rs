@@ -1,7 +1,7 @@
 //! Compares the change log with a reference list from every readable revision, before and after
 //! memory compactions and restarts.
 
-use super::history::{compact, compacted, dir, save, whole};
+use super::history::{compact, compacted, dir, merge_all, save};
 use super::{Client, OPTIONS, Random};
 use crate::proto::command::{Op, Revision};
 use crate::proto::range::KeyRange;
@@ -10,18 +10,18 @@ use crate::store::keys::versions::VersionHeader;
 use crate::store::{Adoption, Range, Reader, Store};
 
 /// An expected change: revision, key, new value and previous value.
-type Made = (u64, Vec<u8>, Option<Vec<u8>>, Option<Vec<u8>>);
+type ExpectedChange = (u64, Vec<u8>, Option<Vec<u8>>, Option<Vec<u8>>);
 
-fn made(changes: Changes<'_>) -> Vec<Made> {
+fn collect_changes(changes: Changes<'_>) -> Vec<ExpectedChange> {
     let value = |found: crate::store::Versioned<'_>| found.value.to_vec();
-    let made = changes.map(|change| {
+    let change = changes.map(|change| {
         let (now, before) = (change.now().map(value), change.before().map(value));
         (change.revision().0, change.key().to_vec(), now, before)
     });
-    made.collect()
+    change.collect()
 }
 
-fn step(client: &mut Client, random: &mut Random, log: &mut Vec<Made>) {
+fn step(client: &mut Client, random: &mut Random, log: &mut Vec<ExpectedChange>) {
     let key = vec![b'k', random.below(50) as u8];
     let len = random.below(60);
     let (value, reader) = (random.bytes(len), client.store.reader());
@@ -45,7 +45,7 @@ fn step(client: &mut Client, random: &mut Random, log: &mut Vec<Made>) {
     }
 }
 
-fn check(reader: &Reader, log: &[Made], random: &mut Random) {
+fn check(reader: &Reader, log: &[ExpectedChange], random: &mut Random) {
     let (oldest, newest) = (reader.oldest(), reader.latest());
     assert_eq!(newest.0, log.len() as u64 + 1);
     if oldest > Revision(1) {
@@ -53,22 +53,22 @@ fn check(reader: &Reader, log: &[Made], random: &mut Random) {
     }
     let some = [(); 6].map(|()| oldest.plus(random.below(newest.0 - oldest.0 + 1)));
     for first in some.into_iter().chain([oldest, newest, newest.next(), newest.plus(100)]) {
-        let mut expected: Vec<Made> =
-            log.iter().filter(|made| made.0 >= first.0).cloned().collect();
+        let mut expected: Vec<ExpectedChange> =
+            log.iter().filter(|change| change.0 >= first.0).cloned().collect();
         // A value from before the oldest revision is hidden, even while it is still in memory.
-        if let Some(made) = expected.first_mut().filter(|made| made.0 == oldest.0) {
-            made.3 = None;
+        if let Some(change) = expected.first_mut().filter(|change| change.0 == oldest.0) {
+            change.3 = None;
         }
-        let found = made(reader.changes(first).unwrap());
+        let found = collect_changes(reader.changes(first).unwrap());
         assert!(found == expected, "from {first} on, {oldest} to {newest}");
         let passed = random.below(found.len() as u64 + 1) as usize;
         let (passed, at) = (passed.min(1), passed);
-        let rest = made(reader.changes(first).unwrap().after(passed));
+        let rest = collect_changes(reader.changes(first).unwrap().after(passed));
         assert!(rest == expected[passed..], "{passed} after {first}, {oldest} to {newest}");
         if let Some(next) = expected.get(at) {
             let mut changes = reader.changes(first).unwrap();
             changes.skip_to(Revision(next.0));
-            assert!(made(changes) == expected[at..], "skipping to {}", next.0);
+            assert!(collect_changes(changes) == expected[at..], "skipping to {}", next.0);
         }
         check_revisions(reader, (first, newest), &expected, random);
     }
@@ -78,14 +78,14 @@ fn check(reader: &Reader, log: &[Made], random: &mut Random) {
 fn check_revisions(
     reader: &Reader,
     (first, newest): (Revision, Revision),
-    made: &[Made],
+    change: &[ExpectedChange],
     random: &mut Random,
 ) {
     let [from, to] = [(); 2].map(|()| [b'k', random.below(50) as u8]);
     for keys in [KeyRange::key(&from), KeyRange::between(&from, Some(&to)), KeyRange::ALL] {
         let last = Revision(first.0 + random.below(newest.0.saturating_sub(first.0) + 1));
-        let hit = made.iter().filter(|made| made.0 <= last.0 && keys.contains(&made.1));
-        let hit: Vec<Revision> = hit.map(|made| Revision(made.0)).collect();
+        let hit = change.iter().filter(|change| change.0 <= last.0 && keys.contains(&change.1));
+        let hit: Vec<Revision> = hit.map(|change| Revision(change.0)).collect();
         let found = reader.revisions_of(&keys, first, last, usize::MAX);
         assert!(found.as_ref() == Some(&hit), "{keys:?} from {first} to {last}");
         if !hit.is_empty() {
@@ -95,7 +95,7 @@ fn check_revisions(
 }
 
 #[test]
-fn every_readable_revision_tells_what_it_changed_whatever_became_of_the_arena() {
+fn changes_of_readable_revisions_survive_compactions_and_restarts() {
     let (dir, mut client, mut random) = (dir(), Client::new(), Random(31));
     let (mut log, mut adopted) = (Vec::new(), 0);
     for round in 0..24 {
@@ -109,7 +109,7 @@ fn every_readable_revision_tells_what_it_changed_whatever_became_of_the_arena() 
         }
         let compaction = match round % 3 {
             0 => client.store.next_compaction(false, false, u64::MAX),
-            _ => Some(whole(&client.store)),
+            _ => Some(merge_all(&client.store)),
         };
         if round % 4 == 0 {
             let info = save(&mut client.store, &dir);
@@ -134,12 +134,12 @@ fn changes_of_one_revision_stay_in_their_order_and_versions_keep_their_lease() {
     let mut store = Store::new(OPTIONS).unwrap();
     let keys = [&b"m"[..], b"z", b"a", b"n", b"b"];
     for revision in 2..=4 {
-        for (place, key) in (0_u64..).zip(keys) {
+        for (index, key) in (0_u64..).zip(keys) {
             let header = VersionHeader {
                 revision,
                 create_revision: 2,
                 version: revision - 1,
-                lease: (place % 2) * (revision + place),
+                lease: (index % 2) * (revision + index),
                 tombstone: false,
             };
             store.space.add(key, header, key);
@@ -153,8 +153,8 @@ fn changes_of_one_revision_stay_in_their_order_and_versions_keep_their_lease() {
     let info = save(&mut store, &dir);
     let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
     for reader in [store.reader(), loaded.reader()] {
-        let made = made(reader.changes(Revision(3)).unwrap());
-        assert!(made.iter().map(|made| &made.1[..]).eq(keys.into_iter().chain(keys)));
+        let change = collect_changes(reader.changes(Revision(3)).unwrap());
+        assert!(change.iter().map(|change| &change.1[..]).eq(keys.into_iter().chain(keys)));
         let rows = reader.scan(Range::ALL, reader.latest());
         let rows: Vec<_> = rows.map(|row| (row.value, row.version, row.lease)).collect();
         assert_eq!(

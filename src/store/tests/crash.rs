@@ -26,7 +26,7 @@ fn save(store: &mut Store, dir: &Dir) -> Result<(), Error> {
 }
 
 /// Returns a disk with a snapshot, a store with later writes, and the snapshot's state hash.
-fn begin() -> (MemDisk, Client, u64) {
+fn setup() -> (MemDisk, Client, u64) {
     let (disk, mut client) = (MemDisk::new(), Client::new());
     dir(&disk).create().unwrap();
     client.put(b"key", b"old");
@@ -55,13 +55,13 @@ const FATES: [(bool, Choice); 4] = [
 fn cut_everywhere(work: impl Fn(&Dir, &mut Client) -> Result<(), Error>) {
     for (keep_names, fate) in FATES {
         for changes in 0.. {
-            let (disk, mut client, old) = begin();
+            let (disk, mut client, old) = setup();
             let new = client.store.state_hash();
             disk.cut_power_after(changes);
             let done = work(&dir(&disk), &mut client).is_ok();
             disk.crash_with(keep_names, fate);
             let recovery = dir(&disk).load_newest(OPTIONS).unwrap();
-            assert!(recovery.damaged.is_empty(), "after {changes}: {:?}", recovery.damaged);
+            assert!(recovery.corrupt.is_empty(), "after {changes}: {:?}", recovery.corrupt);
             let found = recovery.loaded.expect("a snapshot always survives").0.state_hash();
             assert!(found == new || found == old && !done, "after {changes} changes");
             if done {
@@ -73,12 +73,12 @@ fn cut_everywhere(work: impl Fn(&Dir, &mut Client) -> Result<(), Error>) {
 }
 
 #[test]
-fn a_checkpoint_that_is_cut_off_anywhere_leaves_the_old_snapshot_or_the_new_one() {
+fn a_crash_during_a_checkpoint_leaves_the_old_or_the_new_snapshot() {
     cut_everywhere(|dir, client| save(&mut client.store, dir));
 }
 
 #[test]
-fn a_transfer_that_is_cut_off_anywhere_leaves_the_old_snapshot_or_the_new_one() {
+fn a_crash_during_a_transfer_leaves_the_old_or_the_new_snapshot() {
     let disk = MemDisk::new();
     dir(&disk).create().unwrap();
     cut_everywhere(|to, client| {
@@ -95,7 +95,7 @@ fn a_transfer_that_is_cut_off_anywhere_leaves_the_old_snapshot_or_the_new_one() 
 
 #[test]
 fn a_snapshot_that_does_not_fit_leaves_nothing_behind_and_fits_later() {
-    let (disk, mut client, _) = begin();
+    let (disk, mut client, _) = setup();
     disk.set_capacity(Some(1 << 20));
     assert!(matches!(save(&mut client.store, &dir(&disk)), Err(Error::Disk(_))));
     disk.set_capacity(None);
@@ -107,7 +107,7 @@ fn a_snapshot_that_does_not_fit_leaves_nothing_behind_and_fits_later() {
 #[test]
 fn every_sync_that_fails_fails_the_snapshot() {
     for nth in 1.. {
-        let (disk, mut client, old) = begin();
+        let (disk, mut client, old) = setup();
         disk.fail_sync(nth);
         if save(&mut client.store, &dir(&disk)).is_ok() {
             assert!(nth > 1);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::history::{Model, compact, dir, meta, newest_file, rows, save, tidy};
+use super::history::{Model, compact, compact_round, dir, meta, newest_file, rows, save};
 use super::{Client, OPTIONS, Random};
 use crate::proto::command::Op;
 use crate::store::image::snapshot::Dir;
@@ -11,7 +11,7 @@ use crate::test_size::test_size;
 
 /// Returns a multi-shard store of a few megabytes, its model, a checkpoint, and the snapshot bytes
 /// that the checkpoint must produce.
-fn begin(random: &mut Random) -> (Client, Model, Checkpoint, Vec<u8>) {
+fn setup(random: &mut Random) -> (Client, Model, Checkpoint, Vec<u8>) {
     let (dir, mut client, mut model) = (dir(), Client::new(), Model::new());
     for number in (0..KEYS).chain(0..KEYS / 2) {
         let key = number.to_be_bytes().to_vec();
@@ -20,21 +20,21 @@ fn begin(random: &mut Random) -> (Client, Model, Checkpoint, Vec<u8>) {
         client.put(&key, &value);
         model.insert(key, value);
     }
-    (0..3).for_each(|_| tidy(&mut client.store));
-    assert!(client.store.parts() > 3);
-    disturb(&mut client, &mut model, random, 2000);
+    (0..3).for_each(|_| compact_round(&mut client.store));
+    assert!(client.store.shards() > 3);
+    mutate(&mut client, &mut model, random, 2000);
     save(&mut client.store, &dir);
     let checkpoint = client.store.checkpoint();
     (client, model, checkpoint, newest_file(&dir))
 }
 
-fn write(checkpoint: Checkpoint, dir: &Dir, meanwhile: &mut dyn FnMut()) -> Result<(), Error> {
+fn write(checkpoint: Checkpoint, dir: &Dir, on_progress: &mut dyn FnMut()) -> Result<(), Error> {
     let meta = meta(checkpoint.index());
-    checkpoint.write(dir, &meta, &Pace::default(), meanwhile).map(drop)
+    checkpoint.write(dir, &meta, &Pace::default(), on_progress).map(drop)
 }
 
 /// Overwrites, deletes and adds random keys throughout the key space.
-fn disturb(client: &mut Client, model: &mut Model, random: &mut Random, count: usize) {
+fn mutate(client: &mut Client, model: &mut Model, random: &mut Random, count: usize) {
     for _ in 0..count {
         let mut key = random.below(KEYS).to_be_bytes().to_vec();
         match random.below(4) {
@@ -53,27 +53,27 @@ fn disturb(client: &mut Client, model: &mut Model, random: &mut Random, count: u
 }
 
 #[test]
-fn a_file_holds_what_the_store_was_however_that_goes_on() {
+fn a_snapshot_is_unaffected_by_concurrent_writes_and_compactions() {
     for seed in 1..=test_size(1, 5) {
         let (mut random, dir) = (Random(seed), dir());
-        let (mut client, mut model, checkpoint, expected) = begin(&mut random);
+        let (mut client, mut model, checkpoint, expected) = setup(&mut random);
         let then = model.clone();
-        disturb(&mut client, &mut model, &mut random, 3000);
+        mutate(&mut client, &mut model, &mut random, 3000);
         let mut blocks = 0;
-        let mut meanwhile = || {
-            disturb(&mut client, &mut model, &mut random, 1000);
+        let mut on_progress = || {
+            mutate(&mut client, &mut model, &mut random, 1000);
             if blocks == 2 {
-                tidy(&mut client.store);
+                compact_round(&mut client.store);
             }
             blocks += 1;
         };
-        write(checkpoint, &dir, &mut meanwhile).unwrap();
+        write(checkpoint, &dir, &mut on_progress).unwrap();
         assert!(blocks > 3, "{blocks} blocks");
         assert!(newest_file(&dir) == expected, "seed {seed}");
         let (loaded, _) = Store::load(&dir, &dir.list().unwrap()[0].1, OPTIONS).unwrap();
         assert_eq!(rows(&loaded.reader(), loaded.revision()), then);
         assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
-        disturb(&mut client, &mut model, &mut random, 1000);
+        mutate(&mut client, &mut model, &mut random, 1000);
         assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
     }
 }
@@ -81,7 +81,7 @@ fn a_file_holds_what_the_store_was_however_that_goes_on() {
 #[test]
 fn a_file_is_written_while_another_thread_writes_to_the_store() {
     let (mut random, dir) = (Random(9), dir());
-    let (mut client, mut model, checkpoint, expected) = begin(&mut random);
+    let (mut client, mut model, checkpoint, expected) = setup(&mut random);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -89,7 +89,7 @@ fn a_file_is_written_while_another_thread_writes_to_the_store() {
             done.store(true, Ordering::Relaxed);
         });
         while !done.load(Ordering::Relaxed) {
-            disturb(&mut client, &mut model, &mut random, 10);
+            mutate(&mut client, &mut model, &mut random, 10);
         }
     });
     assert!(newest_file(&dir) == expected);
@@ -99,22 +99,22 @@ fn a_file_is_written_while_another_thread_writes_to_the_store() {
 #[test]
 fn a_file_that_cannot_be_written_leaves_the_store_as_it_is() {
     let mut random = Random(4);
-    let (mut client, mut model, checkpoint, _) = begin(&mut random);
+    let (mut client, mut model, checkpoint, _) = setup(&mut random);
     let (dir, pace, meta) = (dir(), Pace::default(), meta(checkpoint.index()));
-    let mut meanwhile = || {
-        disturb(&mut client, &mut model, &mut random, 100);
+    let mut on_progress = || {
+        mutate(&mut client, &mut model, &mut random, 100);
         pace.cancel.store(true, Ordering::Relaxed);
     };
-    let written = checkpoint.write(&dir, &meta, &pace, &mut meanwhile);
+    let written = checkpoint.write(&dir, &meta, &pace, &mut on_progress);
     assert!(matches!(written, Err(Error::Cancelled)));
     assert_eq!(dir.list().unwrap(), []);
-    disturb(&mut client, &mut model, &mut random, 1000);
+    mutate(&mut client, &mut model, &mut random, 1000);
     assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
     save(&mut client.store, &dir);
 }
 
 #[test]
-fn a_restart_forgets_nothing_of_what_is_dead() {
+fn dead_byte_estimates_survive_a_restart() {
     let (dir, mut random) = (dir(), Random(6));
     let (mut client, mut model) = (Client::new(), Model::new());
     for number in 0..KEYS {
@@ -122,25 +122,25 @@ fn a_restart_forgets_nothing_of_what_is_dead() {
         client.put(&key, &value);
         model.insert(key, value);
     }
-    (0..3).for_each(|_| tidy(&mut client.store));
+    (0..3).for_each(|_| compact_round(&mut client.store));
     let mut rounds = 0;
     loop {
         let is_worth_compacting = client.store.is_worth_compacting();
         let info = save(&mut client.store, &dir);
         let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
-        assert_eq!(loaded.parts(), client.store.parts());
+        assert_eq!(loaded.shards(), client.store.shards());
         assert_eq!(loaded.is_worth_compacting(), is_worth_compacting);
         if is_worth_compacting {
             break;
         }
         rounds += 1;
-        disturb(&mut client, &mut model, &mut random, 60);
+        mutate(&mut client, &mut model, &mut random, 60);
     }
     assert!(rounds > 3, "{rounds} rounds");
-    disturb(&mut client, &mut model, &mut random, 2000);
+    mutate(&mut client, &mut model, &mut random, 2000);
     let (now, bytes) = (client.store.revision(), client.store.bytes());
     compact(&mut client.store, now);
-    tidy(&mut client.store);
+    compact_round(&mut client.store);
     assert!(client.store.bytes() < bytes - bytes / 64, "{} of {bytes}", client.store.bytes());
     assert_eq!(rows(&client.store.reader(), now), model);
 }

@@ -93,17 +93,17 @@ fn content(dir: &Path) -> BTreeMap<String, Vec<u8>> {
 const LEVELS: [Level; 4] = [Level::FIRST, EXTENTS, VALUE_FILES, CHUNKS];
 
 #[test]
-fn a_snapshot_is_written_as_ever() {
-    LEVELS.into_iter().for_each(is_written_as_ever);
+fn snapshots_match_the_golden_files() {
+    LEVELS.into_iter().for_each(assert_matches_golden);
 }
 
-fn is_written_as_ever(level: Level) {
-    let place = tempfile::tempdir().unwrap();
+fn assert_matches_golden(level: Level) {
+    let temp = tempfile::tempdir().unwrap();
     let mut store = store(level);
     store.compact_now().unwrap();
     let save = |store: &mut Store| {
         let meta = SnapshotMeta { index: store.applied_index(), ..meta() };
-        store.checkpoint().write(&dir(place.path()), &meta, &Pace::default(), &mut || ()).unwrap();
+        store.checkpoint().write(&dir(temp.path()), &meta, &Pace::default(), &mut || ()).unwrap();
     };
     save(&mut store);
     // Write further snapshots, so that the last one contains a patch file.
@@ -113,9 +113,9 @@ fn is_written_as_ever(level: Level) {
         patch(&mut store);
         save(&mut store);
         let is_patch = |file: &Vec<u8>| file.len().is_multiple_of(68) && file.len() < 2000;
-        assert!(content(place.path()).values().any(is_patch));
+        assert!(content(temp.path()).values().any(is_patch));
     }
-    let (golden, written) = (golden(level), content(place.path()));
+    let (golden, written) = (golden(level), content(temp.path()));
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !golden.exists() {
         fs::create_dir_all(&golden).unwrap();
         written.iter().for_each(|(name, bytes)| fs::write(golden.join(name), bytes).unwrap());
@@ -127,11 +127,11 @@ fn is_written_as_ever(level: Level) {
 }
 
 #[test]
-fn the_snapshot_is_read_and_written_to() {
-    LEVELS.into_iter().for_each(is_read_and_written_to);
+fn golden_snapshots_load_and_accept_writes() {
+    LEVELS.into_iter().for_each(assert_golden_loads);
 }
 
-fn is_read_and_written_to(level: Level) {
+fn assert_golden_loads(level: Level) {
     let mut made = store(level);
     let path = golden(level).join(name(Index(0x1f)));
     let (mut loaded, found) = Store::load(&dir(&golden(level)), &path, OPTIONS).unwrap();
@@ -176,11 +176,11 @@ fn a_patch_is_read() {
 #[test]
 fn a_restored_snapshot_is_the_same_bytes() {
     for level in LEVELS {
-        let place = tempfile::tempdir().unwrap();
+        let temp = tempfile::tempdir().unwrap();
         let path = golden(level).join(name(Index(0x1f)));
-        let to = dir(place.path());
+        let to = dir(temp.path());
         let from = dir(&golden(level));
-        let info = to.adopt(&from, &path, 0, |meta| meta).unwrap();
+        let info = to.restore_from(&from, &path, 0, |meta| meta).unwrap();
         let sent = Outgoing::open(&from, Index(0x1f)).unwrap().unwrap();
         let mut bytes = Vec::new();
         while bytes.len() < sent.bytes() as usize {

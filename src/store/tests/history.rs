@@ -9,7 +9,8 @@ use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::raft::{Index, Term};
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::store::{
-    Adoption, CatchUp, Compacted, Compaction, Options, Pace, Range, Reader, Store, Unread,
+    Adoption, CatchUp, CompactedShards, Compaction, Options, Pace, Range, Reader, Store,
+    UnusedArena,
 };
 
 pub(super) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -25,18 +26,18 @@ pub(super) fn meta(index: Index) -> SnapshotMeta {
 }
 
 /// Plans a memory compaction that merges all shards into one.
-pub(super) fn whole(store: &Store) -> Compaction {
-    store.compaction(0..store.parts(), None)
+pub(super) fn merge_all(store: &Store) -> Compaction {
+    store.compaction(0..store.shards(), None)
 }
 
-pub(super) fn compacted(compaction: Compaction) -> Compacted {
+pub(super) fn compacted(compaction: Compaction) -> CompactedShards {
     compaction.run(&Pace::default()).unwrap()
 }
 
 /// Runs one round of memory compactions, as a node would.
-pub(super) fn tidy(store: &mut Store) {
+pub(super) fn compact_round(store: &mut Store) {
     let before = store.compactions();
-    for _ in 0..store.parts() {
+    for _ in 0..store.shards() {
         let Some(compaction) = store.next_compaction(false, false, before) else { break };
         assert!(!matches!(store.adopt(compacted(compaction)), Adoption::Behind(_)));
     }
@@ -57,7 +58,7 @@ pub(super) fn rows(reader: &Reader, at: Revision) -> Model {
 }
 
 /// Options under which the store is never split into shards.
-const ONE_PART: Options = Options::new(64 << 20, 7);
+const ONE_SHARD: Options = Options::new(64 << 20, 7);
 
 /// The contents of the newest snapshot file.
 pub(super) fn newest_file(dir: &Dir) -> Vec<u8> {
@@ -99,7 +100,7 @@ fn work(
 }
 
 #[test]
-fn every_revision_from_the_oldest_on_outlives_swaps_and_restarts() {
+fn readable_revisions_survive_compactions_and_restarts() {
     let (dir, mut client, mut random) = (dir(), Client::new(), Random(3));
     let mut model = Model::new();
     let (mut history, mut adopted) = (Vec::new(), 0);
@@ -107,8 +108,8 @@ fn every_revision_from_the_oldest_on_outlives_swaps_and_restarts() {
         history.extend(work(&mut client, &mut model, &mut random, 700));
         let oldest = history[history.len() - 300].0;
         compact(&mut client.store, oldest);
-        let compaction = whole(&client.store);
-        let held = client.store.reader();
+        let compaction = merge_all(&client.store);
+        let old_reader = client.store.reader();
         let count = if round % 2 == 0 { 200 } else { 3000 };
         let later = work(&mut client, &mut model, &mut random, count);
         let image = compacted(compaction);
@@ -133,26 +134,26 @@ fn every_revision_from_the_oldest_on_outlives_swaps_and_restarts() {
             assert_eq!(rows(&reader, *at), *model, "at {at}");
             assert_eq!(rows(&loaded.reader(), *at), *model, "loaded, at {at}");
         }
-        assert_eq!(rows(&held, held.latest()), rows(&reader, held.latest()));
-        tidy(&mut client.store);
+        assert_eq!(rows(&old_reader, old_reader.latest()), rows(&reader, old_reader.latest()));
+        compact_round(&mut client.store);
     }
     assert!(adopted >= 6, "{adopted} swaps");
 }
 
 #[test]
-fn an_image_that_lags_catches_up_beside_the_writer() {
+fn a_lagging_copy_catches_up_in_the_background() {
     let (mut client, mut random) = (Client::new(), Random(5));
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 5000);
     let now = client.store.revision();
     compact(&mut client.store, now);
-    let image = compacted(whole(&client.store));
+    let image = compacted(merge_all(&client.store));
     // The copy already contains every change, so it needs no catch-up.
     let Adoption::Adopted = client.store.adopt(image) else { panic!("no catch-up is needed") };
     work(&mut client, &mut model, &mut random, 5000);
     let now = client.store.revision();
     compact(&mut client.store, now);
-    let compaction = whole(&client.store);
+    let compaction = merge_all(&client.store);
     work(&mut client, &mut model, &mut random, 5000);
     let image = compacted(compaction);
     let catch_up = behind(client.store.adopt(image));
@@ -164,13 +165,13 @@ fn an_image_that_lags_catches_up_beside_the_writer() {
 }
 
 #[test]
-fn an_image_catches_up_with_a_writer_that_never_rests() {
+fn a_copy_catches_up_under_continuous_writes() {
     let (mut client, mut random) = (Client::new(), Random(8));
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 10_000);
     let now = client.store.revision();
     compact(&mut client.store, now);
-    let mut image = compacted(whole(&client.store));
+    let mut image = compacted(merge_all(&client.store));
     let mut rounds = 0;
     loop {
         work(&mut client, &mut model, &mut random, 5000);
@@ -186,16 +187,16 @@ fn an_image_catches_up_with_a_writer_that_never_rests() {
 }
 
 #[test]
-fn an_image_of_another_arena_and_one_that_saves_nothing_are_declined() {
+fn stale_copies_and_copies_that_free_nothing_are_declined() {
     let (dir, mut client, mut random) = (dir(), Client::new(), Random(6));
     let mut model = Model::new();
     client.put(b"key", b"value");
-    let image = compacted(whole(&client.store));
+    let image = compacted(merge_all(&client.store));
     assert!(matches!(client.store.adopt(image), Adoption::Declined));
     work(&mut client, &mut model, &mut random, 2000);
     let now = client.store.revision();
     compact(&mut client.store, now);
-    let image = compacted(whole(&client.store));
+    let image = compacted(merge_all(&client.store));
     let info = save(&mut client.store, &dir);
     let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
     client.store.replace(loaded);
@@ -205,15 +206,15 @@ fn an_image_of_another_arena_and_one_that_saves_nothing_are_declined() {
 }
 
 #[test]
-fn an_image_of_an_earlier_checkpoint_is_as_good_and_the_later_one_too_late() {
+fn only_the_first_of_two_overlapping_compactions_is_adopted() {
     let (mut client, mut random) = (Client::new(), Random(7));
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 3000);
     let now = client.store.revision();
     compact(&mut client.store, now);
-    let earlier = whole(&client.store);
+    let earlier = merge_all(&client.store);
     work(&mut client, &mut model, &mut random, 100);
-    let later = whole(&client.store);
+    let later = merge_all(&client.store);
     work(&mut client, &mut model, &mut random, 100);
     let earlier = compacted(earlier);
     assert!(matches!(client.store.adopt(earlier), Adoption::Adopted));
@@ -223,46 +224,46 @@ fn an_image_of_an_earlier_checkpoint_is_as_good_and_the_later_one_too_late() {
 }
 
 #[test]
-fn an_arena_is_given_back_when_its_last_reader_is_gone() {
+fn an_arena_is_released_when_its_last_reader_is_dropped() {
     let (mut client, mut random) = (Client::new(), Random(8));
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 3000);
     let now = client.store.revision();
     compact(&mut client.store, now);
     let reader = client.store.reader();
-    let image = compacted(whole(&client.store));
+    let image = compacted(merge_all(&client.store));
     assert!(matches!(client.store.adopt(image), Adoption::Adopted));
-    assert_eq!(client.store.take_unread().len(), 0);
+    assert_eq!(client.store.take_unused().len(), 0);
     assert_eq!(rows(&reader, reader.latest()), model);
     drop(reader);
-    assert_eq!(client.store.take_unread().len(), 1);
-    assert_eq!(client.store.take_unread().len(), 0);
+    assert_eq!(client.store.take_unused().len(), 1);
+    assert_eq!(client.store.take_unused().len(), 0);
 }
 
 #[test]
-fn an_image_in_the_memory_of_an_older_arena_is_the_same_to_the_byte() {
-    let (mut client, mut random) = (Client::of(super::newest(ONE_PART)), Random(9));
-    let (mut model, mut spare) = (Model::new(), None::<(Unread, *const u8)>);
+fn a_copy_in_a_recycled_arena_is_byte_identical() {
+    let (mut client, mut random) = (Client::of(super::newest(ONE_SHARD)), Random(9));
+    let (mut model, mut spare) = (Model::new(), None::<(UnusedArena, *const u8)>);
     for round in 0..6_u64 {
         let history = work(&mut client, &mut model, &mut random, 1500);
         compact(&mut client.store, history[1000].0);
-        let fresh = compacted(whole(&client.store));
-        let mut compaction = whole(&client.store);
+        let fresh = compacted(merge_all(&client.store));
+        let mut compaction = merge_all(&client.store);
         let mut expected = None;
-        if let Some((mut memory, place)) = spare.take() {
+        if let Some((mut memory, address)) = spare.take() {
             memory.shrink([u64::MAX, 0, 10_001][round as usize % 3]);
             compaction.reuse(memory);
-            expected = Some(place);
+            expected = Some(address);
         }
         let image = compacted(compaction);
         assert!(fresh.image() == image.image(), "round {round}");
         drop(fresh);
-        let place = client.store.space.trees()[0].image().as_ptr();
+        let address = client.store.space.trees()[0].image().as_ptr();
         assert!(matches!(client.store.adopt(image), Adoption::Adopted));
-        let memory = client.store.take_unread().pop().unwrap();
-        spare = Some((memory, place));
-        let place = client.store.space.trees()[0].image().as_ptr();
-        assert!(expected.is_none_or(|expected| expected == place), "round {round}");
+        let memory = client.store.take_unused().pop().unwrap();
+        spare = Some((memory, address));
+        let address = client.store.space.trees()[0].image().as_ptr();
+        assert!(expected.is_none_or(|expected| expected == address), "round {round}");
         // The store behaves the same in a recycled arena.
         for (at, model) in &history[1000..] {
             assert_eq!(rows(&client.store.reader(), *at), *model, "round {round}, at {at}");
@@ -271,7 +272,7 @@ fn an_image_in_the_memory_of_an_older_arena_is_the_same_to_the_byte() {
 }
 
 #[test]
-fn overwriting_few_keys_for_ever_keeps_memory_bounded() {
+fn repeatedly_overwriting_few_keys_keeps_memory_bounded() {
     let options = Options::new(48 << 20, 1);
     let mut client = Client::of(super::newest(options));
     for count in 0..1_000_000_u32 {
@@ -279,7 +280,7 @@ fn overwriting_few_keys_for_ever_keeps_memory_bounded() {
         if client.store.bytes() > 16 << 20 {
             let keep = Revision(client.store.revision().0 - 10_000);
             compact(&mut client.store, keep);
-            let image = compacted(whole(&client.store));
+            let image = compacted(merge_all(&client.store));
             assert!(matches!(client.store.adopt(image), Adoption::Adopted));
             assert!(client.store.bytes() < 2 << 20, "{} bytes", client.store.bytes());
         }
@@ -312,7 +313,7 @@ fn a_key_with_a_million_versions_is_read_at_each_of_them_in_few_steps() {
 }
 
 #[test]
-fn clocks_tell_which_revision_was_the_newest() {
+fn clock_commands_map_times_to_revisions() {
     let mut client = Client::new();
     for second in 1..=10 {
         let command = Command::Clock { now_ms: second * 1000 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::history::{Model, compact, compacted, dir, rows, save, whole};
+use super::history::{Model, compact, compacted, dir, merge_all, rows, save};
 use super::{Client, Random};
 use crate::store::keys::extents::{EXTENT_BYTES, Extent};
 use crate::store::{Adoption, Options, Store};
@@ -11,7 +11,7 @@ const KEYS: u64 = 5000;
 const VALUE_BYTES: u64 = 900;
 
 /// A client whose store is never split into shards.
-fn one_part() -> Client {
+fn one_shard() -> Client {
     Client::of(super::newest(Options::new(64 << 20, 7)))
 }
 
@@ -25,14 +25,14 @@ fn put(client: &mut Client, model: &mut Model, random: &mut Random, key: u64) {
 fn swap(client: &mut Client) -> bool {
     let now = client.store.revision();
     compact(&mut client.store, now);
-    let image = compacted(whole(&client.store));
+    let image = compacted(merge_all(&client.store));
     matches!(client.store.adopt(image), Adoption::Adopted)
 }
 
 /// Runs an aggressive compaction, as for a full store. Returns whether the copy was adopted.
 fn squeeze(client: &mut Client) -> bool {
     let mut image = compacted(client.store.next_compaction(true, true, u64::MAX).unwrap());
-    image.is_wanted = true;
+    image.force = true;
     matches!(client.store.adopt(image), Adoption::Adopted)
 }
 
@@ -42,7 +42,7 @@ fn extents(client: &Client) -> Vec<Arc<Extent>> {
 
 #[test]
 fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
-    let (mut client, mut model, mut random) = (one_part(), Model::new(), Random(1));
+    let (mut client, mut model, mut random) = (one_shard(), Model::new(), Random(1));
     (0..KEYS).for_each(|key| put(&mut client, &mut model, &mut random, key));
     for round in 0..20 {
         for _ in 0..KEYS / 3 {
@@ -63,8 +63,8 @@ fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
 }
 
 #[test]
-fn long_values_may_take_more_than_the_arena_has() {
-    let (mut client, mut model, mut random) = (one_part(), Model::new(), Random(3));
+fn long_values_may_exceed_the_arena_capacity() {
+    let (mut client, mut model, mut random) = (one_shard(), Model::new(), Random(3));
     let arena_bytes = client.store.space.trees()[0].arena().capacity_bytes();
     client.store.options.arena_bytes = 4 * arena_bytes;
     assert_eq!(client.store.capacity(), arena_bytes / 16 * 15);
@@ -85,8 +85,8 @@ fn long_values_may_take_more_than_the_arena_has() {
 }
 
 #[test]
-fn compactions_without_writes_between_come_to_an_end() {
-    let (mut client, mut model, mut random) = (one_part(), Model::new(), Random(2));
+fn repeated_compactions_without_writes_converge() {
+    let (mut client, mut model, mut random) = (one_shard(), Model::new(), Random(2));
     (0..2 * KEYS).for_each(|key| put(&mut client, &mut model, &mut random, key % KEYS));
     for key in 0..KEYS {
         if random.below(6) == 0 {

@@ -44,7 +44,7 @@ fn step(client: &mut Client, model: &mut Model, random: &mut Random) {
 
 /// Panics if a reader sees a value from another key or revision, rows out of order, or a read that
 /// is not repeatable.
-fn look(reader: &Reader, random: &mut Random) {
+fn check_reads(reader: &Reader, random: &mut Random) {
     let at = reader.latest();
     let fits = |key: &[u8], value: &[u8], revision: Revision| {
         assert_eq!(value, [key, b" at ", &revision.0.to_le_bytes()].concat());
@@ -86,9 +86,9 @@ fn follow(reader: &Reader, next: &mut Revision) -> u64 {
 }
 
 /// A guard that stops the reader threads when dropped, even after a failed assertion.
-struct Ends<'a>(&'a AtomicBool);
+struct StopGuard<'a>(&'a AtomicBool);
 
-impl Drop for Ends<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -97,11 +97,11 @@ impl Drop for Ends<'_> {
 fn swap(client: &mut Client, dir: &Dir) {
     let below = client.store.revision().0 - 1000;
     apply(&mut client.store, &Command::Compact { below });
-    for _ in 0..client.store.parts() {
+    for _ in 0..client.store.shards() {
         let Some(mut compaction) = client.store.next_compaction(false, false, u64::MAX) else {
             break;
         };
-        client.store.take_unread().pop().into_iter().for_each(|spare| compaction.reuse(spare));
+        client.store.take_unused().pop().into_iter().for_each(|spare| compaction.reuse(spare));
         let compacted = compaction.run(&Pace::default()).unwrap();
         assert!(matches!(client.store.adopt(compacted), Adoption::Adopted));
     }
@@ -117,16 +117,16 @@ fn swap(client: &mut Client, dir: &Dir) {
 }
 
 #[test]
-fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside() {
+fn random_operations_match_a_sorted_map_with_concurrent_readers() {
     let operations = test_size(200_000, 2_000_000_u64);
     let compaction_interval = test_size(50_000, 150_000);
-    let options = Options { part_bytes: 1 << 20, ..Options::new(128 << 20, 4) };
+    let options = Options { shard_bytes: 1 << 20, ..Options::new(128 << 20, 4) };
     let mut client = Client::of(super::newest(options));
     let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
     dir.create().unwrap();
     let (mut model, mut random) = (Model::new(), Random(21));
     let (done, current) = (AtomicBool::new(false), Mutex::new(client.store.reader()));
-    let (followed, mut parts) = (AtomicU64::new(0), 0);
+    let (followed, mut shards) = (AtomicU64::new(0), 0);
     std::thread::scope(|scope| {
         for seed in [1, 2] {
             let (done, current, followed) = (&done, &current, &followed);
@@ -134,17 +134,17 @@ fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside()
                 let (mut random, mut next) = (Random(seed), Revision(2));
                 while !done.load(Ordering::Relaxed) {
                     let reader = current.lock().unwrap().clone();
-                    (0..20).for_each(|_| look(&reader, &mut random));
+                    (0..20).for_each(|_| check_reads(&reader, &mut random));
                     followed.fetch_add(follow(&reader, &mut next), Ordering::Relaxed);
                 }
             });
         }
-        let _ends = Ends(&done);
+        let _stop = StopGuard(&done);
         for count in 1..=operations {
             step(&mut client, &mut model, &mut random);
             if count.is_multiple_of(compaction_interval) {
                 swap(&mut client, &dir);
-                parts = parts.max(client.store.parts());
+                shards = shards.max(client.store.shards());
                 *current.lock().unwrap() = client.store.reader();
                 let reader = client.store.reader();
                 let rows = reader.scan(Range::ALL, reader.latest());
@@ -153,7 +153,7 @@ fn millions_of_random_operations_are_like_a_sorted_map_also_for_readers_beside()
             }
         }
     });
-    assert!(parts > 4, "{parts} shards");
+    assert!(shards > 4, "{shards} shards");
     assert_eq!(client.store.keys(), model.len() as u64);
     assert!(followed.into_inner() > operations / 100);
 }

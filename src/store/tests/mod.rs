@@ -28,7 +28,7 @@ use crate::raft::Index;
 
 /// Options with small shards and chunks, so that tests get several of each.
 const OPTIONS: Options =
-    Options { part_bytes: 64 << 10, piece_bytes: 16 << 10, ..Options::new(64 << 20, 7) };
+    Options { shard_bytes: 64 << 10, chunk_bytes: 16 << 10, ..Options::new(64 << 20, 7) };
 
 /// A store with one session, whose writes get consecutive sequence numbers.
 struct Client {
@@ -95,14 +95,8 @@ fn open_as(store: &mut Store, owner: Principal) -> SessionId {
     }
 }
 
-fn write(
-    store: &mut Store,
-    session: SessionId,
-    seq: u64,
-    answered_below: u64,
-    op: Op<'_>,
-) -> Outcome {
-    apply(store, &Command::Write { session, seq, acked_below: answered_below, op })
+fn write(store: &mut Store, session: SessionId, seq: u64, acked_below: u64, op: Op<'_>) -> Outcome {
+    apply(store, &Command::Write { session, seq, acked_below, op })
 }
 
 /// A small pseudorandom generator for test data (xorshift64*).
@@ -122,7 +116,7 @@ impl Random {
 }
 
 #[test]
-fn readers_and_checkpoints_go_to_other_threads() {
+fn readers_and_checkpoints_can_be_sent_to_other_threads() {
     fn shared<T: Clone + Send + Sync>() {}
     fn sent<T: Send + 'static>() {}
     shared::<super::Reader>();
@@ -131,7 +125,7 @@ fn readers_and_checkpoints_go_to_other_threads() {
 }
 
 #[test]
-fn only_a_command_that_changes_a_key_makes_a_revision() {
+fn only_a_command_that_changes_a_key_creates_a_revision() {
     let mut store = Store::new(OPTIONS).unwrap();
     let (first, newest) =
         (Revision(1), |store: &Store| (store.revision(), store.reader().latest()));

@@ -101,7 +101,7 @@ fn assert_rows<'a>(rows: impl Iterator<Item = Row<'a>>, expected: &[(&Vec<u8>, &
 }
 
 #[test]
-fn writes_that_were_announced_in_lots_are_like_those_that_were_not() {
+fn prefetching_a_batch_does_not_affect_its_writes() {
     let (mut client, mut random) = (Client::new(), Random(12));
     let mut model = BTreeMap::new();
     for lot in 0..4000_u64 {
@@ -195,7 +195,7 @@ fn the_length_of_ranges_is_estimated() {
 }
 
 #[test]
-fn a_scan_goes_on_after_a_given_key() {
+fn a_scan_resumes_after_a_given_key() {
     let mut client = Client::new();
     for i in 0..100_u8 {
         client.put(&[i], &[i]);
@@ -255,7 +255,7 @@ fn readers_see_frozen_states_while_keys_and_index_grow() {
 }
 
 #[test]
-fn a_key_that_comes_back_begins_a_new_life() {
+fn a_recreated_key_restarts_at_version_one() {
     let mut client = Client::new();
     client.put(b"k", b"one");
     client.put(b"k", b"two");
@@ -273,7 +273,7 @@ fn a_key_that_comes_back_begins_a_new_life() {
 }
 
 #[test]
-fn keys_and_values_outside_the_limits_are_refused() {
+fn keys_and_values_outside_the_limits_are_rejected() {
     let options = Options { arena_bytes: 256 << 20, ..OPTIONS };
     let mut client = Client::of(super::newest(options));
     assert_eq!(client.put(b"", b""), Outcome::KeyInvalid);
@@ -302,7 +302,7 @@ fn equal_commands_give_equal_hashes_whatever_the_options_and_unequal_ones_do_not
 
 #[test]
 #[should_panic(expected = "the arena is exhausted")]
-fn an_exhausted_arena_is_loud() {
+fn an_exhausted_arena_panics() {
     let options = Options { arena_bytes: 1 << 17, ..OPTIONS };
     let mut client = Client::of(super::newest(options));
     for i in 0..10_000_u32 {

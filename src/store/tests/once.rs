@@ -22,7 +22,7 @@ fn flood(store: &mut Store, owner: Principal, ids: std::ops::Range<u64>) {
     }
 }
 
-fn pass(store: &mut Store, ms: u64) {
+fn advance_time(store: &mut Store, ms: u64) {
     let now_ms = store.time_ms() + ms;
     apply(store, &Command::Clock { now_ms });
 }
@@ -37,7 +37,7 @@ fn restarted(store: &mut Store) -> Store {
 #[test]
 fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
     let mut store = Store::new(OPTIONS).unwrap();
-    pass(&mut store, 1000);
+    advance_time(&mut store, 1000);
     let first = send(&mut store, OWNER, 7, 1);
     assert_eq!(first, Outcome::Written { revision: 2, existed: false });
     assert_eq!((store.applied_index().0, store.sessions()), (2, 0));
@@ -45,9 +45,9 @@ fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
     // Write IDs are scoped to their owner.
     assert_ne!(send(&mut store, Principal(OWNER.0 + 1), 7, 1), first);
     assert_eq!(send(&mut restarted(&mut store), OWNER, 7, 1), first);
-    pass(&mut store, ONCE_RETENTION_MS - 1);
+    advance_time(&mut store, ONCE_RETENTION_MS - 1);
     assert_eq!(send(&mut store, OWNER, 7, 1), first);
-    pass(&mut store, 1);
+    advance_time(&mut store, 1);
     for store in [&mut restarted(&mut store), &mut store] {
         assert_eq!(send(store, OWNER, 7, 1), Outcome::SessionUnknown);
         assert_eq!(store.value_bytes(b"k"), 2);
@@ -58,15 +58,15 @@ fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
 }
 
 #[test]
-fn a_write_from_before_the_first_clock_entry_is_remembered_from_then_on() {
+fn the_first_clock_command_does_not_expire_earlier_writes() {
     let mut store = Store::new(OPTIONS).unwrap();
     let first = send(&mut store, OWNER, 7, 0);
-    pass(&mut store, 1_700_000_000_000);
+    advance_time(&mut store, 1_700_000_000_000);
     assert_eq!(send(&mut store, OWNER, 7, 0), first);
 }
 
 #[test]
-fn too_many_are_refused_and_end_neither_sessions_nor_what_is_remembered() {
+fn excess_writes_are_rejected_without_evicting_sessions_or_outcomes() {
     let Client { mut store, session, .. } = Client::new();
     let other = Principal(OWNER.0 + 1);
     let first = send(&mut store, OWNER, 0, 0);
@@ -83,8 +83,8 @@ fn too_many_are_refused_and_end_neither_sessions_nor_what_is_remembered() {
     assert_eq!(send(&mut store, Principal(100), u64::MAX, 0), Outcome::SessionFull);
     assert!(matches!(send(&mut store, other, 1, 0), Outcome::Written { .. }));
     assert!(store.once.len() < 2 * ONCE_MAX);
-    pass(&mut store, 1000);
-    pass(&mut store, ONCE_RETENTION_MS);
+    advance_time(&mut store, 1000);
+    advance_time(&mut store, ONCE_RETENTION_MS);
     assert_eq!(store.once.len(), 0);
 }
 
@@ -106,7 +106,7 @@ fn no_write_is_applied_twice_however_late_and_often_it_comes() {
         match random.below(20) {
             0 => {
                 let ms = random.below(4000);
-                pass(&mut store, ms);
+                advance_time(&mut store, ms);
             }
             1 if step % 100 == 0 => store = restarted(&mut store),
             2..=6 => {
@@ -117,10 +117,10 @@ fn no_write_is_applied_twice_however_late_and_often_it_comes() {
             _ => {}
         }
         let newest = sent.len().min(3000) as u64;
-        let Some(place) = (sent.len() as u64).checked_sub(1 + random.below(newest.max(1))) else {
+        let Some(index) = (sent.len() as u64).checked_sub(1 + random.below(newest.max(1))) else {
             continue;
         };
-        let Sent { owner, id, born, outcome } = &mut sent[place as usize];
+        let Sent { owner, id, born, outcome } = &mut sent[index as usize];
         let key = [owner.0.to_le_bytes(), id.to_le_bytes()].concat();
         let op = Op::Append { key: &key, value: b"x" };
         let command = Command::WriteOnce { id: *id, since_index: *born, op };

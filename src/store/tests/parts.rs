@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use super::history::{compact, compacted, dir, save, tidy};
+use super::history::{compact, compact_round, compacted, dir, save};
 use super::{Client, OPTIONS, Random, newest};
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::range::KeyRange;
@@ -11,31 +11,31 @@ use crate::store::{Change, Options, Range, Reader, Store};
 use crate::test_size::test_size;
 
 /// A sharded and an unsharded store that receive the same writes.
-pub(super) struct Twins {
-    pub(super) divided: Client,
-    pub(super) whole: Client,
+pub(super) struct StorePair {
+    pub(super) sharded: Client,
+    pub(super) unsharded: Client,
 }
 
-impl Twins {
-    pub(super) fn new() -> Twins {
-        let whole = Options { part_bytes: u64::MAX, ..OPTIONS };
-        Twins { divided: Client::new(), whole: Client::of(newest(whole)) }
+impl StorePair {
+    pub(super) fn new() -> StorePair {
+        let options = Options { shard_bytes: u64::MAX, ..OPTIONS };
+        StorePair { sharded: Client::new(), unsharded: Client::of(newest(options)) }
     }
 
     fn write(&mut self, op: &Op<'_>) {
-        let outcomes = [&mut self.divided, &mut self.whole].map(|it| it.write(op.clone()));
+        let outcomes = [&mut self.sharded, &mut self.unsharded].map(|it| it.write(op.clone()));
         assert_eq!(outcomes[0], outcomes[1]);
         assert!(!matches!(outcomes[0], Outcome::TxnInvalid));
     }
 
     pub(super) fn transact(&mut self, random: &mut Random) {
-        transact(&mut self.divided, &mut Random(random.0));
-        transact(&mut self.whole, random);
-        assert_eq!(self.divided.store.state_hash(), self.whole.store.state_hash());
+        transact(&mut self.sharded, &mut Random(random.0));
+        transact(&mut self.unsharded, random);
+        assert_eq!(self.sharded.store.state_hash(), self.unsharded.store.state_hash());
     }
 
     pub(super) fn compare(&self, random: &mut Random) {
-        let readers = [&self.divided, &self.whole].map(|it| it.store.reader());
+        let readers = [&self.sharded, &self.unsharded].map(|it| it.store.reader());
         let (oldest, latest) = (readers[0].oldest(), readers[0].latest());
         assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
         for _ in 0..test_size(1, 10) {
@@ -79,25 +79,25 @@ pub(super) fn transact(client: &mut Client, random: &mut Random) {
 
 /// Compares the changes since revision `at`, in full and after skipping some of them.
 fn compare_changes(readers: &[Reader; 2], at: Revision, random: &mut Random) {
-    let told = |change: Change<'_>| {
+    let describe = |change: Change<'_>| {
         let value = |it: crate::store::Versioned<'_>| it.value.to_vec();
         let (now, before) = (change.now().map(value), change.before().map(value));
         (change.revision(), change.key().to_vec(), now, before)
     };
     let [ours, theirs] =
         readers.each_ref().map(|it| it.changes(at).expect("the revision is readable"));
-    let all: Vec<_> = theirs.map(told).collect();
-    assert!(ours.clone().map(told).eq(all.iter().cloned()), "from {at} on");
+    let all: Vec<_> = theirs.map(describe).collect();
+    assert!(ours.clone().map(describe).eq(all.iter().cloned()), "from {at} on");
     let of_first = all.iter().take_while(|it| it.0 == all[0].0).count();
     let passed = random.below(of_first as u64 + 1) as usize;
-    let rest = ours.clone().after(passed).map(told);
+    let rest = ours.clone().after(passed).map(describe);
     assert!(rest.eq(all[passed..].iter().cloned()), "{passed} of {of_first} after {at}");
     if let Some(first) = all.get(random.below(all.len() as u64 + 1) as usize) {
         let mut skipping = ours;
         skipping.next();
         skipping.skip_to(first.0);
         let rest = all.iter().enumerate().filter(|(number, it)| *number > 0 && it.0 >= first.0);
-        assert!(skipping.map(told).eq(rest.map(|(_, it)| it.clone())), "{at} to {}", first.0);
+        assert!(skipping.map(describe).eq(rest.map(|(_, it)| it.clone())), "{at} to {}", first.0);
     }
 }
 
@@ -117,12 +117,12 @@ fn key(random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
-fn it_tells_the_same_through_divisions_restarts_and_the_end_of_history() {
-    let (mut twins, mut random, dir) = (Twins::new(), Random(5), dir().sharing_files());
+fn sharding_is_invisible_across_splits_restarts_and_compactions() {
+    let (mut pair, mut random, dir) = (StorePair::new(), Random(5), dir().sharing_files());
     let (mut most, mut least_after) = (0, usize::MAX);
     for round in 0..60 {
         for _ in 0..200 {
-            twins.transact(&mut random);
+            pair.transact(&mut random);
         }
         // In the last rounds, delete most keys so that shards are merged again.
         if round > 40 {
@@ -130,32 +130,32 @@ fn it_tells_the_same_through_divisions_restarts_and_the_end_of_history() {
             let to = format!("{:05}", random.below(3000)).into_bytes();
             let keys = KeyRange::between(&from, Some(&to));
             let steps = vec![Step::Delete { keys, previous: false }];
-            twins.write(&Op::Transact(Txn { steps }));
+            pair.write(&Op::Transact(Txn { steps }));
         }
         if round % 3 == 0 {
-            let newest = twins.whole.store.revision().0;
+            let newest = pair.unsharded.store.revision().0;
             let below = Revision(newest - random.below(100).min(newest - 1));
-            compact(&mut twins.divided.store, below);
-            compact(&mut twins.whole.store, below);
+            compact(&mut pair.sharded.store, below);
+            compact(&mut pair.unsharded.store, below);
         }
-        tidy(&mut twins.divided.store);
-        let parts = twins.divided.store.parts();
-        most = most.max(parts);
+        compact_round(&mut pair.sharded.store);
+        let shards = pair.sharded.store.shards();
+        most = most.max(shards);
         if round % 5 == 0 {
-            let info = save(&mut twins.divided.store, &dir);
+            let info = save(&mut pair.sharded.store, &dir);
             let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
-            twins.divided.store.replace(loaded);
+            pair.sharded.store.replace(loaded);
         }
-        twins.compare(&mut random);
+        pair.compare(&mut random);
         if round > 40 {
-            least_after = least_after.min(parts);
+            least_after = least_after.min(shards);
         }
     }
     assert!(most > 4 && least_after <= most, "{most} shards, later {least_after}");
 }
 
 #[test]
-fn what_cannot_be_divided_is_not_copied_again_and_again() {
+fn an_unsplittable_shard_is_not_copied_repeatedly() {
     let mut client = Client::new();
     // Neither one key with many versions nor a key with a long value can be split.
     for number in 0..3000_u32 {
@@ -164,18 +164,18 @@ fn what_cannot_be_divided_is_not_copied_again_and_again() {
     for key in 0..5_u8 {
         client.put(&[key], &vec![key; 1 << 20]);
     }
-    let mut divisions = 0;
-    while client.store.has_unfit_parts() {
-        let division = client.store.next_compaction(false, false, u64::MAX).unwrap();
-        client.store.adopt(compacted(division));
+    let mut splits = 0;
+    while client.store.needs_resharding() {
+        let split = client.store.next_compaction(false, false, u64::MAX).unwrap();
+        client.store.adopt(compacted(split));
         // A regular compaction preserves the record of a failed split.
         if let Some(other) = client.store.next_compaction(true, false, u64::MAX) {
             client.store.adopt(compacted(other));
         }
-        divisions += 1;
-        assert!(divisions < 20, "{} shards", client.store.parts());
+        splits += 1;
+        assert!(splits < 20, "{} shards", client.store.shards());
     }
-    assert!(client.store.parts() >= 5, "{} shards", client.store.parts());
+    assert!(client.store.shards() >= 5, "{} shards", client.store.shards());
     for key in 0..5_u8 {
         let reader = client.store.reader();
         assert!(reader.get(&[key], reader.latest()).unwrap().value == vec![key; 1 << 20]);
@@ -183,38 +183,38 @@ fn what_cannot_be_divided_is_not_copied_again_and_again() {
 }
 
 #[test]
-fn a_large_part_without_room_is_divided_rather_than_copied_whole() {
-    let mut client = Client::of(newest(Options { division_bytes_max: 0, ..OPTIONS }));
+fn a_large_shard_is_split_rather_than_copied_when_memory_is_low() {
+    let mut client = Client::of(newest(Options { split_bytes_max: 0, ..OPTIONS }));
     for number in 0..20_000_u32 {
         client.put(&(number % 10_000).to_be_bytes(), b"short");
     }
-    assert!(!client.store.has_unfit_parts());
+    assert!(!client.store.needs_resharding());
     let now = client.store.revision();
     compact(&mut client.store, now);
-    tidy(&mut client.store);
-    assert!(client.store.parts() > 4, "{} shards", client.store.parts());
+    compact_round(&mut client.store);
+    assert!(client.store.shards() > 4, "{} shards", client.store.shards());
 }
 
 #[test]
-fn small_neighbours_become_one_again() {
-    let options = Options { part_bytes: 1 << 20, ..OPTIONS };
+fn small_adjacent_shards_are_merged() {
+    let options = Options { shard_bytes: 1 << 20, ..OPTIONS };
     let (mut client, value) = (Client::of(newest(options)), [7; 100]);
     for number in 0..50_000_u32 {
         client.put(&number.to_be_bytes(), &value);
     }
-    (0..5).for_each(|_| tidy(&mut client.store));
-    let most = client.store.parts();
-    assert!(most > 4 && !client.store.has_unfit_parts(), "{most} shards");
+    (0..5).for_each(|_| compact_round(&mut client.store));
+    let most = client.store.shards();
+    assert!(most > 4 && !client.store.needs_resharding(), "{most} shards");
     let steps = vec![Step::Delete { keys: KeyRange::ALL, previous: false }];
     client.write(Op::Transact(Txn { steps }));
     // Add a revision, because the changes of the oldest readable revision are retained.
     client.put(b"one", b"more");
     let now = client.store.revision();
     compact(&mut client.store, now);
-    (0..5).for_each(|_| tidy(&mut client.store));
-    assert_eq!(client.store.parts(), 1);
+    (0..5).for_each(|_| compact_round(&mut client.store));
+    assert_eq!(client.store.shards(), 1);
     let (dir, reader) = (dir(), client.store.reader());
     assert_eq!(reader.scan(Range::ALL, reader.latest()).count(), 1);
     let info = save(&mut client.store, &dir);
-    assert_eq!(Store::load(&dir, &info.path, OPTIONS).unwrap().0.parts(), 1);
+    assert_eq!(Store::load(&dir, &info.path, OPTIONS).unwrap().0.shards(), 1);
 }

@@ -1,12 +1,12 @@
 //! Tests of transaction results that exceed their memory budget or whose revision is compacted.
 
-use super::history::{compacted, whole};
+use super::history::{compacted, merge_all};
 use super::{Client, Random};
 use crate::proto::client::ScanMode;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Select, Sort, Step, Txn};
-use crate::store::{Adoption, StepResult, Transacted};
+use crate::store::{Adoption, StepResult, TxnOutcome};
 
 /// Returns a store with `count` random keys, each with a 10-byte value.
 fn filled(count: u64) -> Client {
@@ -19,7 +19,7 @@ fn filled(count: u64) -> Client {
 }
 
 #[test]
-fn results_without_room_are_none_whatever_the_step() {
+fn results_over_budget_are_omitted_for_every_kind_of_step() {
     let mut client = filled(1000);
     let at = client.store.revision();
     let read = Step::Select(Select::all(KeyRange::ALL));
@@ -35,7 +35,7 @@ fn results_without_room_are_none_whatever_the_step() {
         (vec![delete], true),
     ] {
         let txn = Txn { steps };
-        let mut done = Transacted { revision: at, has_changed: false };
+        let mut done = TxnOutcome { revision: at, has_changed: false };
         if !txn.is_read_only() {
             // The results must reflect the state when the transaction was applied, not later
             // writes.
@@ -43,7 +43,7 @@ fn results_without_room_are_none_whatever_the_step() {
             let Outcome::Transacted { revision, has_changed, .. } = outcome else {
                 panic!("{outcome:?}")
             };
-            done = Transacted { revision: Revision(revision), has_changed };
+            done = TxnOutcome { revision: Revision(revision), has_changed };
             for number in 0..1000_u64 {
                 client.put(&number.to_be_bytes(), b"ten bytes.");
             }
@@ -62,7 +62,7 @@ fn a_transaction_has_its_results_though_its_revision_is_compacted_right_after_it
     client.put(b"a", b"old");
     let revision = client.store.revision().0;
     assert_eq!(client.write(Op::Compact { revision }), Outcome::Done);
-    let image = compacted(whole(&client.store));
+    let image = compacted(merge_all(&client.store));
     let txn = Txn { steps: vec![Step::Delete { keys: KeyRange::key(b"a"), previous: true }] };
     let outcome = client.write(Op::Transact(txn.clone()));
     let Outcome::Transacted { revision, has_changed, .. } = outcome else { panic!("{outcome:?}") };
@@ -70,7 +70,7 @@ fn a_transaction_has_its_results_though_its_revision_is_compacted_right_after_it
     let before = client.store.reader();
     assert!(matches!(client.store.adopt(image), Adoption::Adopted));
     for reader in [before, client.store.reader()] {
-        let done = Transacted { revision: Revision(revision), has_changed };
+        let done = TxnOutcome { revision: Revision(revision), has_changed };
         let results = reader.results(&txn, done).unwrap();
         assert!(matches!(&results[..], [StepResult::Deleted(1, rows)] if rows[0].value == b"old"));
     }
@@ -83,10 +83,10 @@ fn a_limit_keeps_few_rows_however_many_there_are() {
     for reverse in [false, true] {
         let all = Select { sort: Sort::Value, reverse, ..Select::all(KeyRange::ALL) };
         let first = Select { limit: 3, ..all };
-        let rows = |select, room| {
+        let rows = |select, budget| {
             let txn = Txn { steps: vec![Step::Select(select)] };
-            let done = Transacted { revision: reader.latest(), has_changed: false };
-            let mut results = reader.results_within(&txn, done, room)?;
+            let done = TxnOutcome { revision: reader.latest(), has_changed: false };
+            let mut results = reader.results_within(&txn, done, budget)?;
             let Some(StepResult::Rows(rows)) = results.pop() else { panic!("{results:?}") };
             Some(rows)
         };

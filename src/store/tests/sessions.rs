@@ -25,7 +25,7 @@ fn a_retried_append_applies_once() {
 }
 
 #[test]
-fn numbers_may_come_in_any_order_and_refusals_are_remembered() {
+fn sequence_numbers_may_arrive_in_any_order_and_rejections_are_cached() {
     let Client { mut store, session, .. } = Client::new();
     let invalid = Op::Delete { key: b"" };
     let outcomes = [5, 2, 9, 1, 7].map(|seq| (seq, write(&mut store, session, seq, 1, APPEND)));
@@ -38,7 +38,7 @@ fn numbers_may_come_in_any_order_and_refusals_are_remembered() {
 }
 
 #[test]
-fn answered_numbers_are_stale_and_the_floor_never_goes_back() {
+fn acknowledged_numbers_are_stale_and_the_floor_never_decreases() {
     let Client { mut store, session, .. } = Client::new();
     let third = write(&mut store, session, 3, 1, APPEND);
     write(&mut store, session, 1, 1, APPEND);
@@ -52,7 +52,7 @@ fn answered_numbers_are_stale_and_the_floor_never_goes_back() {
 }
 
 #[test]
-fn a_session_with_too_much_in_flight_is_full_until_answers_are_known() {
+fn a_full_session_rejects_writes_until_outcomes_are_acknowledged() {
     let Client { mut store, session, .. } = Client::new();
     let max = SESSION_IN_FLIGHT_MAX as u64;
     for seq in 1..=max {
@@ -75,7 +75,7 @@ fn unknown_and_closed_sessions_change_nothing() {
 }
 
 #[test]
-fn idle_sessions_end_by_log_time_and_used_ones_do_not() {
+fn only_idle_sessions_expire_by_replicated_time() {
     let mut store = Store::new(OPTIONS).unwrap();
     clock(&mut store, 1000);
     let (idle, used) = (open(&mut store), open(&mut store));
@@ -92,19 +92,19 @@ fn idle_sessions_end_by_log_time_and_used_ones_do_not() {
 }
 
 #[test]
-fn another_principal_changes_nothing_of_a_session() {
+fn another_principal_cannot_affect_a_session() {
     let Client { mut store, session, .. } = Client::new();
     let (thief, close) = (Principal(OWNER.0 + 1), Command::CloseSession(session));
     let first = write(&mut store, session, 1, 1, APPEND);
     clock(&mut store, 1000);
-    let steal = |store: &mut Store, seq, answered_below| {
-        let command = Command::Write { session, seq, acked_below: answered_below, op: APPEND };
+    let steal = |store: &mut Store, seq, acked_below| {
+        let command = Command::Write { session, seq, acked_below, op: APPEND };
         store.apply(next(store), thief, &command)
     };
     // Another principal can change neither the session's floor nor its cached outcomes, and cannot
     // close the session.
-    for (seq, answered_below) in [(1, 1), (2, 1), (2, 2), (u64::MAX, u64::MAX)] {
-        assert_eq!(steal(&mut store, seq, answered_below), Outcome::SessionUnknown);
+    for (seq, acked_below) in [(1, 1), (2, 1), (2, 2), (u64::MAX, u64::MAX)] {
+        assert_eq!(steal(&mut store, seq, acked_below), Outcome::SessionUnknown);
     }
     assert_eq!(store.apply(next(&store), thief, &close), Outcome::SessionUnknown);
     assert_eq!(write(&mut store, session, 1, 1, APPEND), first);
@@ -118,22 +118,22 @@ fn another_principal_changes_nothing_of_a_session() {
 }
 
 #[test]
-fn a_session_that_was_opened_before_the_first_clock_entry_lives_from_then_on() {
+fn the_first_clock_command_does_not_expire_earlier_sessions() {
     let Client { mut store, session, .. } = Client::new();
-    let begin_ms = 1_700_000_000_000;
-    clock(&mut store, begin_ms);
-    clock(&mut store, begin_ms + SESSION_IDLE_MS_MAX - 1);
+    let start_ms = 1_700_000_000_000;
+    clock(&mut store, start_ms);
+    clock(&mut store, start_ms + SESSION_IDLE_MS_MAX - 1);
     assert_eq!(store.sessions(), 1);
     assert!(matches!(write(&mut store, session, 1, 1, APPEND), Outcome::Written { .. }));
     let idle = open(&mut store);
-    clock(&mut store, begin_ms + SESSION_IDLE_MS_MAX);
+    clock(&mut store, start_ms + SESSION_IDLE_MS_MAX);
     assert_eq!(store.sessions(), 2);
-    clock(&mut store, begin_ms + 3 * SESSION_IDLE_MS_MAX);
+    clock(&mut store, start_ms + 3 * SESSION_IDLE_MS_MAX);
     assert_eq!(write(&mut store, idle, 1, 1, APPEND), Outcome::SessionUnknown);
 }
 
 #[test]
-fn the_owner_counts_in_the_hash() {
+fn the_state_hash_covers_the_owner() {
     let run = |owner| {
         let mut store = Store::new(OPTIONS).unwrap();
         open_as(&mut store, owner);
@@ -143,7 +143,7 @@ fn the_owner_counts_in_the_hash() {
 }
 
 #[test]
-fn one_session_too_many_ends_the_principals_own_that_was_used_longest_ago() {
+fn the_per_principal_limit_evicts_the_least_recently_used_session() {
     let mut store = Store::new(OPTIONS).unwrap();
     let other = Principal(OWNER.0 + 1);
     let others = open_as(&mut store, other);
@@ -153,9 +153,9 @@ fn one_session_too_many_ends_the_principals_own_that_was_used_longest_ago() {
     open(&mut store);
     open(&mut store);
     assert_eq!(store.sessions(), SESSIONS_PER_PRINCIPAL_MAX + 1);
-    for (place, ended) in [(0, false), (1, true), (2, false), (3, true), (4, false)] {
-        let outcome = write(&mut store, first[place], 2, 1, APPEND);
-        assert_eq!(outcome == Outcome::SessionUnknown, ended, "session {place}");
+    for (index, ended) in [(0, false), (1, true), (2, false), (3, true), (4, false)] {
+        let outcome = write(&mut store, first[index], 2, 1, APPEND);
+        assert_eq!(outcome == Outcome::SessionUnknown, ended, "session {index}");
     }
     // Opening many more sessions evicts none of another principal's, even an idle one.
     for _ in 0..SESSIONS_MAX {
@@ -173,7 +173,7 @@ fn one_session_too_many_ends_the_principals_own_that_was_used_longest_ago() {
 }
 
 #[test]
-fn when_there_are_too_many_in_all_one_ends_of_the_principal_that_has_most() {
+fn the_global_limit_evicts_from_the_principal_with_most_sessions() {
     let mut store = Store::new(OPTIONS).unwrap();
     let few = open_as(&mut store, Principal(1));
     let many = (SESSIONS_MAX / SESSIONS_PER_PRINCIPAL_MAX) as u64;
@@ -217,14 +217,14 @@ fn fill(store: &mut Store, owner: Principal) -> usize {
 }
 
 #[test]
-fn unanswered_outcomes_are_bounded_for_each_principal_and_in_all() {
+fn unacknowledged_outcomes_are_limited_per_principal_and_in_total() {
     let mut store = Store::new(OPTIONS).unwrap();
-    assert_eq!(store.side_bytes(), 0);
+    assert_eq!(store.metadata_bytes(), 0);
     let principals = (OUTCOMES_MAX / OUTCOMES_PER_PRINCIPAL_MAX) as u64;
     for principal in 1..=principals {
         assert_eq!(fill(&mut store, Principal(principal)), OUTCOMES_PER_PRINCIPAL_MAX);
     }
-    let bytes = store.side_bytes();
+    let bytes = store.metadata_bytes();
     assert!(bytes >= (OUTCOMES_MAX * size_of::<(u64, Outcome)>()) as u64, "{bytes} bytes");
     // Another principal still gets its fair share, but no more.
     let late = Principal(principals + 1);
@@ -232,25 +232,25 @@ fn unanswered_outcomes_are_bounded_for_each_principal_and_in_all() {
     // Outcomes of expired sessions no longer count toward the limits.
     clock(&mut store, 1000);
     clock(&mut store, 1000 + SESSION_IDLE_MS_MAX);
-    assert_eq!((store.sessions(), store.side_bytes()), (0, 0));
+    assert_eq!((store.sessions(), store.metadata_bytes()), (0, 0));
     assert_eq!(fill(&mut store, late), OUTCOMES_PER_PRINCIPAL_MAX);
 }
 
 #[test]
-fn answered_outcomes_make_room_for_their_owner() {
+fn acknowledging_outcomes_frees_capacity_for_their_owner() {
     let mut store = Store::new(OPTIONS).unwrap();
     let first = open(&mut store);
     write(&mut store, first, 1, 1, APPEND);
-    let empty = store.side_bytes();
+    let empty = store.metadata_bytes();
     fill(&mut store, OWNER);
     assert_eq!(write(&mut store, first, 2, 1, APPEND), Outcome::SessionFull);
     assert!(matches!(write(&mut store, first, 2, 2, APPEND), Outcome::Written { .. }));
-    assert!(store.side_bytes() > empty);
+    assert!(store.metadata_bytes() > empty);
 }
 
 /// Compares the incrementally maintained counters with those recomputed after a restart.
 #[test]
-fn what_is_counted_is_what_is_there() {
+fn incremental_counters_match_a_recount() {
     let (mut store, mut random) = (Store::new(OPTIONS).unwrap(), Random(9));
     let mut sessions = vec![SessionId(1)];
     for step in 0..20_000_u64 {
@@ -270,7 +270,7 @@ fn what_is_counted_is_what_is_there() {
         }
         if step % 100 == 0 {
             let again = store.sessions_reloaded();
-            assert_eq!(again, (store.sessions(), store.side_bytes()), "step {step}");
+            assert_eq!(again, (store.sessions(), store.metadata_bytes()), "step {step}");
         }
     }
     assert!(store.sessions() > 3);

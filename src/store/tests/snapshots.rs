@@ -83,7 +83,7 @@ fn assert_same(a: &Store, b: &Store) {
 }
 
 #[test]
-fn a_loaded_store_goes_on_as_if_it_had_never_stopped() {
+fn a_loaded_store_behaves_like_the_original() {
     let dir = tempfile::tempdir().unwrap();
     let Client { mut store, session, .. } = Client::new();
     let sessions = [session, open(&mut store), open(&mut store)];
@@ -102,7 +102,7 @@ fn a_loaded_store_goes_on_as_if_it_had_never_stopped() {
 }
 
 #[test]
-fn a_checkpoint_is_not_moved_by_later_writes() {
+fn a_checkpoint_is_unaffected_by_later_writes() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new();
     client.put(b"kept", b"old");
@@ -121,7 +121,7 @@ fn a_checkpoint_is_not_moved_by_later_writes() {
 }
 
 #[test]
-fn many_blocks_come_back() {
+fn a_multi_block_snapshot_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new();
     for i in 0..40_u8 {
@@ -142,22 +142,22 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
     let info = save(&mut client.store, dir.path());
     let good = fs::read(&info.path).unwrap();
     let path = dir.path().join("changed");
-    let refused = |bytes: &[u8], what: &str, place: usize| {
+    let refused = |bytes: &[u8], what: &str, offset: usize| {
         fs::write(&path, bytes).unwrap();
-        assert!(verify(&path).is_err(), "{what} {place} verified");
-        assert!(load(&path, OPTIONS).is_err(), "{what} {place} loaded");
+        assert!(verify(&path).is_err(), "{what} {offset} verified");
+        assert!(load(&path, OPTIONS).is_err(), "{what} {offset} loaded");
     };
-    for place in 0..good.len() {
+    for offset in 0..good.len() {
         let mut bytes = good.clone();
-        bytes[place] ^= 1 << (place % 8);
-        refused(&bytes, "flip at", place);
-        refused(&good[..place], "prefix of", place);
+        bytes[offset] ^= 1 << (offset % 8);
+        refused(&bytes, "flip at", offset);
+        refused(&good[..offset], "prefix of", offset);
     }
     refused(&[&good[..], &[0]].concat(), "longer than", good.len());
 }
 
 #[test]
-fn a_damaged_newest_snapshot_is_passed_over_and_named() {
+fn a_corrupt_newest_snapshot_is_skipped_and_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new();
     client.put(b"key", b"one");
@@ -173,8 +173,8 @@ fn a_damaged_newest_snapshot_is_passed_over_and_named() {
     fs::write(&temporary, b"half").unwrap();
     let recovery = at(dir.path()).load_newest(OPTIONS).unwrap();
     assert_eq!(recovery.loaded.unwrap().0.state_hash(), hash);
-    let [Error::Corrupt { path, .. }] = &recovery.damaged[..] else {
-        panic!("{:?}", recovery.damaged)
+    let [Error::Corrupt { path, .. }] = &recovery.corrupt[..] else {
+        panic!("{:?}", recovery.corrupt)
     };
     assert_eq!(*path, newest.path);
     assert!(!temporary.exists() && newest.path.exists());
@@ -235,7 +235,7 @@ fn a_session_has_its_owner_after_a_restart_too() {
     write(&mut store, session, 1, 1, Op::Put { key: b"k", value: b"x" });
     let info = save(&mut store, dir.path());
     let (mut loaded, _) = load(&info.path, OPTIONS).unwrap();
-    assert_eq!(loaded.side_bytes(), store.side_bytes());
+    assert_eq!(loaded.metadata_bytes(), store.metadata_bytes());
     for store in [&mut store, &mut loaded] {
         let append = Op::Append { key: b"k", value: b"x" };
         assert_eq!(write(store, foreign, 1, 1, append.clone()), Outcome::SessionUnknown);
@@ -255,9 +255,9 @@ fn with_section(dir: &Dir, path: &Path, section: Section) -> std::path::PathBuf 
     let known = header.sections.clone();
     header.sections.push(section);
     let file = NewFile::create(dir, "newer", Pace::default()).unwrap();
-    let mut output = Output::begin(file, &header).unwrap();
+    let mut output = Output::create(file, &header).unwrap();
     for section in known {
-        input.pass(section.bytes, |block| output.block(block)).unwrap();
+        input.for_each_block(section.bytes, |block| output.block(block)).unwrap();
     }
     output.block(b"extra").unwrap();
     output.end().unwrap();
@@ -266,17 +266,17 @@ fn with_section(dir: &Dir, path: &Path, section: Section) -> std::path::PathBuf 
 }
 
 #[test]
-fn an_unknown_section_is_left_out_unless_it_must_be_understood() {
-    let place = tempfile::tempdir().unwrap();
-    let dir = at(place.path());
+fn an_unknown_section_is_skipped_unless_it_is_required() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = at(temp.path());
     let mut client = Client::of(Store::new(OPTIONS).unwrap());
     client.put(b"key", b"value");
-    let info = save(&mut client.store, place.path());
+    let info = save(&mut client.store, temp.path());
     let newer = with_section(&dir, &info.path, news(false, 0));
     assert_same(&load(&newer, OPTIONS).unwrap().0, &client.store);
     // A restore preserves the unknown section.
     let other = tempfile::tempdir().unwrap();
-    let copy = at(other.path()).adopt(&dir, &newer, 0, |meta| meta).unwrap();
+    let copy = at(other.path()).restore_from(&dir, &newer, 0, |meta| meta).unwrap();
     assert_eq!(fs::read(copy.path).unwrap(), fs::read(&newer).unwrap());
     let newer = with_section(&dir, &info.path, news(true, 0));
     let error = verify(&newer).unwrap_err().to_string();
@@ -296,15 +296,15 @@ fn an_unknown_section_is_left_out_unless_it_must_be_understood() {
 }
 
 #[test]
-fn a_snapshot_names_the_feature_level_also_to_those_who_cannot_read_it() {
-    let place = tempfile::tempdir().unwrap();
-    let dir = at(place.path());
+fn the_feature_level_is_reported_even_for_an_unsupported_snapshot() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = at(temp.path());
     let mut client = Client::of(Store::new(OPTIONS).unwrap());
-    let before = save(&mut client.store, place.path());
+    let before = save(&mut client.store, temp.path());
     apply(&mut client.store, &Command::RaiseLevel { to: Level(3) });
     apply(&mut client.store, &Command::RaiseLevel { to: Level(2) });
     assert_eq!(client.store.level(), Level(3), "the feature level never decreases");
-    let info = save(&mut client.store, place.path());
+    let info = save(&mut client.store, temp.path());
     let (loaded, _) = load(&info.path, OPTIONS).unwrap();
     assert_eq!(loaded.level(), Level(3));
     let levels = [&before, &info].map(|info| dir.describe(&info.path).unwrap().level);

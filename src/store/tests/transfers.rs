@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::history::rows;
-use super::shared_files::{CLUSTER, Place, dir_on};
+use super::shared_files::{CLUSTER, Fixture, dir_on};
 use super::{Client, OPTIONS, Random};
 use crate::disk::MemDisk;
 use crate::store::image::snapshot::{Dir, SnapshotInfo};
@@ -17,62 +17,63 @@ fn send(from: &Outgoing, to: &mut Incoming, bytes_max: u64) -> u64 {
         if random.below(3) > 0 {
             to.skip_to(to.wanted()).unwrap();
         }
-        let piece = from.read(to.bytes(), 1 + random.below(3000) as usize).unwrap();
-        to.write(&piece).unwrap();
-        sent += piece.len() as u64;
+        let chunk = from.read(to.bytes(), 1 + random.below(3000) as usize).unwrap();
+        to.write(&chunk).unwrap();
+        sent += chunk.len() as u64;
     }
     sent
 }
 
-fn receive(place: &Place, info: &SnapshotInfo, to: &Dir) -> (u64, Result<PathBuf, Error>) {
-    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+fn receive(fixture: &Fixture, info: &SnapshotInfo, to: &Dir) -> (u64, Result<PathBuf, Error>) {
+    let outgoing = Outgoing::open(&fixture.dir, info.index).unwrap().unwrap();
     let mut incoming = Incoming::create(to).unwrap();
     (send(&outgoing, &mut incoming, u64::MAX), incoming.finish(&CLUSTER))
 }
 
 /// Returns a receiver that was killed after 75% of a snapshot had arrived.
-fn interrupted(place: &mut Place) -> Place {
-    let (info, ..) = place.save();
-    let receiver = Place::of(Client::new());
-    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+fn interrupted(fixture: &mut Fixture) -> Fixture {
+    let (info, ..) = fixture.save();
+    let receiver = Fixture::of(Client::new());
+    let outgoing = Outgoing::open(&fixture.dir, info.index).unwrap().unwrap();
     let mut incoming = Incoming::create(&receiver.dir).unwrap();
     send(&outgoing, &mut incoming, info.bytes / 4 * 3);
     let disk = receiver.disk.fork();
-    let receiver = Place { dir: dir_on(&disk), disk, ..receiver };
+    let receiver = Fixture { dir: dir_on(&disk), disk, ..receiver };
     assert!(receiver.dir.load_newest(OPTIONS).unwrap().loaded.is_none());
     receiver
 }
 
 #[test]
-fn a_transfer_does_without_what_an_earlier_one_of_an_older_snapshot_has_left() {
-    let mut place = Place::new();
-    let receiver = interrupted(&mut place);
-    place.put(1);
-    let (info, ..) = place.save();
-    let (sent, path) = receive(&place, &info, &receiver.dir);
+fn a_transfer_reuses_files_from_an_interrupted_transfer() {
+    let mut fixture = Fixture::new();
+    let receiver = interrupted(&mut fixture);
+    fixture.put(1);
+    let (info, ..) = fixture.save();
+    let (sent, path) = receive(&fixture, &info, &receiver.dir);
     assert!(sent < info.bytes / 2, "{sent} of {}", info.bytes);
-    place.assert_loads(&receiver.dir, &path.unwrap());
+    fixture.assert_loads(&receiver.dir, &path.unwrap());
     // The receiver ends up with exactly the sender's files.
     receiver.dir.remove_unused().unwrap();
-    place.dir.retain(1).unwrap();
-    assert_eq!(receiver.names(), place.names());
+    fixture.dir.retain(1).unwrap();
+    assert_eq!(receiver.names(), fixture.names());
 }
 
 #[test]
-fn what_was_there_is_named_even_if_it_has_come_again() {
-    let mut place = Place::new();
-    let receiver = interrupted(&mut place);
-    let outgoing = Outgoing::open(&place.dir, place.client.store.applied_index()).unwrap().unwrap();
+fn existing_files_are_reported_as_skippable_even_if_resent() {
+    let mut fixture = Fixture::new();
+    let receiver = interrupted(&mut fixture);
+    let outgoing =
+        Outgoing::open(&fixture.dir, fixture.client.store.applied_index()).unwrap().unwrap();
     let mut incoming = Incoming::create(&receiver.dir).unwrap();
-    assert_eq!(incoming.needless(), None);
+    assert_eq!(incoming.skippable(), None);
     send(&outgoing, &mut incoming, u64::MAX);
-    let [there] = incoming.needless().unwrap() else { panic!("expected one contiguous range") };
+    let [there] = incoming.skippable().unwrap() else { panic!("expected one contiguous range") };
     assert!((outgoing.bytes() / 2..outgoing.bytes()).contains(&(there.end - there.start)));
 }
 
 #[test]
-fn a_start_removes_what_a_transfer_has_left_only_if_the_disk_is_short_of_room() {
-    let receiver = interrupted(&mut Place::new());
+fn startup_removes_transfer_leftovers_only_if_disk_space_is_low() {
+    let receiver = interrupted(&mut Fixture::new());
     assert!(!receiver.names().is_empty());
     receiver.disk.set_capacity(Some(700_000));
     receiver.dir.load_newest(OPTIONS).unwrap();
@@ -80,39 +81,39 @@ fn a_start_removes_what_a_transfer_has_left_only_if_the_disk_is_short_of_room() 
 }
 
 #[test]
-fn a_damaged_file_that_was_left_out_comes_with_the_next_try() {
-    let mut place = Place::new();
-    let receiver = interrupted(&mut place);
-    receiver.damage(&receiver.names()[0]);
-    let (info, ..) = place.save();
-    let (_, refused) = receive(&place, &info, &receiver.dir);
-    assert!(matches!(refused, Err(Error::Lacking { .. })), "{refused:?}");
+fn a_skipped_file_that_is_corrupt_is_fetched_on_the_next_attempt() {
+    let mut fixture = Fixture::new();
+    let receiver = interrupted(&mut fixture);
+    receiver.corrupt(&receiver.names()[0]);
+    let (info, ..) = fixture.save();
+    let (_, refused) = receive(&fixture, &info, &receiver.dir);
+    assert!(matches!(refused, Err(Error::LocalCopyCorrupt { .. })), "{refused:?}");
     assert!(receiver.dir.list().unwrap().is_empty());
-    let (sent, path) = receive(&place, &info, &receiver.dir);
+    let (sent, path) = receive(&fixture, &info, &receiver.dir);
     assert!(sent < info.bytes / 4, "{sent} of {}", info.bytes);
-    place.assert_loads(&receiver.dir, &path.unwrap());
+    fixture.assert_loads(&receiver.dir, &path.unwrap());
 }
 
 #[test]
-fn a_file_that_arrives_with_wrong_bytes_gets_no_name() {
-    let mut place = Place::new();
-    let (info, ..) = place.save();
-    let receiver = Place::of(Client::new());
-    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+fn a_file_that_arrives_corrupt_is_discarded() {
+    let mut fixture = Fixture::new();
+    let (info, ..) = fixture.save();
+    let receiver = Fixture::of(Client::new());
+    let outgoing = Outgoing::open(&fixture.dir, info.index).unwrap().unwrap();
     let mut incoming = Incoming::create(&receiver.dir).unwrap();
     send(&outgoing, &mut incoming, info.bytes / 2);
     incoming.write(&[!outgoing.read(incoming.bytes(), 1).unwrap()[0]]).unwrap();
     send(&outgoing, &mut incoming, u64::MAX);
-    assert_eq!(receiver.names().len(), place.names().len() - 1);
+    assert_eq!(receiver.names().len(), fixture.names().len() - 1);
     assert!(matches!(incoming.finish(&CLUSTER), Err(Error::Corrupt { .. })));
 }
 
 #[test]
-fn no_snapshot_that_changes_on_its_way_is_taken() {
-    let mut place = Place::of(Client::new());
-    place.put(1);
-    let (info, ..) = place.save();
-    let outgoing = Outgoing::open(&place.dir, info.index).unwrap().unwrap();
+fn a_snapshot_corrupted_in_transit_is_rejected() {
+    let mut fixture = Fixture::of(Client::new());
+    fixture.put(1);
+    let (info, ..) = fixture.save();
+    let outgoing = Outgoing::open(&fixture.dir, info.index).unwrap().unwrap();
     let mut good = Vec::new();
     while good.len() < info.bytes as usize {
         good.extend(outgoing.read(good.len() as u64, 1 << 20).unwrap());
@@ -125,7 +126,7 @@ fn no_snapshot_that_changes_on_its_way_is_taken() {
         path.map(|path| (to, path))
     };
     let (to, path) = arrives(&good).unwrap();
-    let store = place.assert_loads(&to, &path);
+    let store = fixture.assert_loads(&to, &path);
     assert_eq!(rows(&store.reader(), store.revision()).len(), 1);
     for at in 0..good.len() {
         let mut changed = good.clone();

@@ -15,7 +15,7 @@ use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 use crate::server::Watching;
 use crate::store::{Change, Reader};
-use crate::watch::Bell;
+use crate::watch::Notifier;
 
 /// One watch on an etcd watch stream.
 pub(crate) struct One {
@@ -57,7 +57,7 @@ impl One {
         call: &Call,
         request: &pb::WatchCreateRequest,
         id: i64,
-        bell: &Arc<Bell>,
+        bell: &Arc<Notifier>,
         latest: Revision,
     ) -> Result<One, String> {
         if let Err(status) = &call.user {
@@ -101,9 +101,9 @@ impl One {
         };
         let events = news.changes.iter().map(|change| event(change, self.has_previous));
         self.held.extend(events);
-        let (is_divided, goes_on) = (self.is_divided, news.goes_on);
+        let (is_divided, goes_on) = (self.is_divided, news.is_fragment);
         self.until = if goes_on { Revision(news.until.0 - 1) } else { news.until };
-        let is_told = !self.held.is_empty() || is_divided && news.ends_divided;
+        let is_told = !self.held.is_empty() || is_divided && news.ends_fragments;
         let is_held = goes_on && !is_divided;
         let events = (is_told && !is_held).then(|| std::mem::take(&mut self.held));
         Next::Events { events, fragment: goes_on, more: news.more }

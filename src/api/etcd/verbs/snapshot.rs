@@ -32,7 +32,7 @@ pub(crate) async fn snapshot(
     let (sending, mut pieces) = mpsc::channel(1);
     let sent = beside(place, move || {
         let mut left = snapshot.bytes();
-        snapshot.pieces(|piece| {
+        snapshot.chunks(|piece| {
             left -= piece.len() as u64;
             let version = CLUSTER_VERSION.to_owned();
             let blob = Bytes::from(piece);

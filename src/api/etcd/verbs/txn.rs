@@ -14,7 +14,7 @@ use crate::api::etcd::messages::etcdserverpb::response_op::Response;
 use crate::proto::lease::LeaseId;
 use crate::proto::range::End;
 use crate::proto::txn::{self, Operand, Relation, Step, Txn};
-use crate::store::{StepResult, Transacted};
+use crate::store::{StepResult, TxnOutcome};
 
 /// Runs a transaction. A read-only transaction does not go through the Raft log.
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
@@ -170,7 +170,7 @@ struct Results<'a> {
 }
 
 impl<'a> Results<'a> {
-    fn new(results: Vec<StepResult<'a>>, done: Transacted) -> Results<'a> {
+    fn new(results: Vec<StepResult<'a>>, done: TxnOutcome) -> Results<'a> {
         let after = done.revision.0 as i64;
         Results { left: results.into_iter(), now: after - i64::from(done.has_changed), after }
     }

@@ -21,7 +21,7 @@ use super::single_watch::{Next, One};
 use super::{Answers, Call, Requests, Result, pb};
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::command::Revision;
-use crate::watch::Bell;
+use crate::watch::Notifier;
 
 /// Serves a watch stream until the client disconnects or this node has no leader.
 pub(crate) async fn watch(
@@ -32,7 +32,7 @@ pub(crate) async fn watch(
     let every = call.shared.progress;
     let mut ticks = interval_at(Instant::now() + every, every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let bell = Arc::<Bell>::default();
+    let bell = Arc::<Notifier>::default();
     let mut stream = Stream {
         call,
         answers,
@@ -48,7 +48,7 @@ pub(crate) async fn watch(
                 Some(request) => stream.take(request).await?,
                 None => is_asked_on = false,
             },
-            numbers = bell.rung() => stream.ready.extend(numbers.into_iter().map(|id| id as i64)),
+            numbers = bell.notified() => stream.ready.extend(numbers.into_iter().map(|id| id as i64)),
             _ = ticks.tick() => stream.tell_progress().await,
             () = stream.answers.room(), if !stream.ready.is_empty() => {
                 if let Some(id) = stream.ready.pop_front() {
@@ -63,7 +63,7 @@ pub(crate) async fn watch(
 struct Stream {
     call: Call,
     answers: Answers<pb::WatchResponse>,
-    bell: Arc<Bell>,
+    bell: Arc<Notifier>,
     watches: BTreeMap<i64, One>,
     next_id: i64,
     /// The IDs of watches that may have new events. Some may have been cancelled since.

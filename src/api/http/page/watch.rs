@@ -75,8 +75,8 @@ async fn tell(
     while let Some(service) = node.upgrade().filter(|service| right.holds(service)) {
         let told = subscription.read(&service, |news| {
             let changes: Vec<Change> = news.changes.iter().map(change).collect();
-            let until = (!news.goes_on).then_some(news.until.0);
-            let is_told = !changes.is_empty() || news.ends_divided;
+            let until = (!news.is_fragment).then_some(news.until.0);
+            let is_told = !changes.is_empty() || news.ends_fragments;
             (is_told.then(|| write(&Changes { until: news.until.0, changes })), until)
         });
         drop(service);

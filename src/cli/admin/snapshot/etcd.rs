@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::cli::tools::{Failure, Format, Result, Target, counted, human_bytes, keys};
 use crate::disk::{PacedWriter, ReadDisk};
-use crate::migration::{self, Found, Snapshot};
+use crate::migration::{self, ImportSummary, Snapshot};
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::store::snapshot::{Description, Dir};
 use crate::store::{Options, Store};
@@ -21,7 +21,7 @@ pub(super) fn read(
     path: &Path,
     file: &File,
     skip_hash_check: bool,
-) -> Result<Option<(Store, Found)>> {
+) -> Result<Option<(Store, ImportSummary)>> {
     let mut begin = [0; 20];
     let is_etcd = file.read_exact_at(&mut begin, 0).is_ok() && migration::is_snapshot(&begin);
     if !is_etcd {
@@ -65,7 +65,7 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
 }
 
 /// Describes the parts of an etcd snapshot that a restore does not import, if there are any.
-pub(super) fn left_out(found: &Found) -> Option<String> {
+pub(super) fn left_out(found: &ImportSummary) -> Option<String> {
     let parts = [(found.users, "user"), (found.roles, "role"), (found.alarms, "alarm")];
     let parts = parts.into_iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = parts.map(|(count, name)| counted(count, name)).collect();
@@ -73,9 +73,14 @@ pub(super) fn left_out(found: &Found) -> Option<String> {
 }
 
 /// Formats the summary of an etcd snapshot as text or JSON.
-pub(super) fn shown(path: &Path, about: &Description, found: &Found, format: Format) -> String {
+pub(super) fn shown(
+    path: &Path,
+    about: &Description,
+    found: &ImportSummary,
+    format: Format,
+) -> String {
     let Description { keys, live_bytes, revision, oldest, .. } = about;
-    let Found { bytes, leases, users, roles, alarms } = found;
+    let ImportSummary { bytes, leases, users, roles, alarms } = found;
     match format {
         Format::Text => format!(
             "{}: OK (etcd snapshot)\nrevision {revision} (oldest readable: {oldest})\n{keys} \

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::{dir_of, etcd};
 use crate::cli::tools::{Failure, Result};
 use crate::disk::{Disk, OsDisk, ReadDisk};
-use crate::migration::{self, Found};
+use crate::migration::{self, ImportSummary};
 use crate::store::Store;
 use crate::store::snapshot::Dir;
 use crate::{node, wal};
@@ -23,7 +23,7 @@ pub(super) fn of_file(
     path: &Path,
     file: File,
     skip_hash_check: bool,
-) -> Result<(File, Option<Found>)> {
+) -> Result<(File, Option<ImportSummary>)> {
     if let Some((store, found)) = etcd::read(path, &file, skip_hash_check)? {
         return Ok((snapshot_of(store, [0; 16])?, Some(found)));
     }

@@ -22,11 +22,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use self::stored::{FileSource, Place, SUFFIXES, Set, Stored};
-use super::files::{DAMAGED, Dir};
+use self::stored::{FileId, FileSource, Location, SUFFIXES, Set};
+use super::files::{CORRUPT_EXTENSION, Dir};
 use super::format::Input;
 use super::header::Header;
-use super::in_use::Used;
+use super::in_use::PinGuard;
 use super::sections::Tag;
 use crate::raft::Index;
 use crate::store::Error;
@@ -36,16 +36,16 @@ use crate::store::Error;
 pub(crate) struct FileList {
     pub(super) set: Set,
     /// The dead bytes in extents that are too densely used to be worth compacting.
-    pub(super) spread_bytes: u64,
+    pub(super) fragmented_bytes: u64,
     /// The chunk files of all shards, followed by the extent files of all shards.
-    pub(super) files: Vec<Stored>,
+    pub(super) files: Vec<FileId>,
 }
 
 impl FileList {
     /// The sources for the listed files, stored next to the snapshot at `path`.
-    pub(super) fn beside(&self, dir: &Dir, path: &Path) -> Vec<FileSource> {
-        let place = || Place::Apart(dir.clone(), self.set, path.to_owned());
-        self.files.iter().map(|&stored| FileSource { stored, place: place() }).collect()
+    pub(super) fn external_sources(&self, dir: &Dir, path: &Path) -> Vec<FileSource> {
+        let location = || Location::External(dir.clone(), self.set, path.to_owned());
+        self.files.iter().map(|&file_id| FileSource { file_id, location: location() }).collect()
     }
 }
 
@@ -54,12 +54,12 @@ impl Input {
     pub(super) fn file_list(&self, header: &Header, section: &[u8]) -> Result<FileList, Error> {
         let bytes = header.shared_bytes();
         let list = postcard::take_from_bytes(section).ok().filter(|(list, rest)| {
-            let FileList { spread_bytes, files, .. } = list;
+            let FileList { fragmented_bytes, files, .. } = list;
             let sum: u64 = files.iter().map(|file| u64::from(file.bytes)).sum();
-            rest.is_empty() && sum == bytes && *spread_bytes <= bytes
+            rest.is_empty() && sum == bytes && *fragmented_bytes <= bytes
         });
-        let senseless = || self.source.corrupt(0, "invalid list of shared files");
-        list.map(|(list, _)| list).ok_or_else(senseless)
+        let invalid = || self.source.corrupt(0, "invalid list of shared files");
+        list.map(|(list, _)| list).ok_or_else(invalid)
     }
 
     /// The sources for the files listed in the `EXTE` section. The input must be at `VALS`.
@@ -69,25 +69,25 @@ impl Input {
         section: &[u8],
     ) -> Result<Vec<FileSource>, Error> {
         let list = self.file_list(header, section)?;
-        if !self.has_files_inside {
-            return Ok(list.beside(&self.source.dir, &self.source.path));
+        if !self.has_inline_files {
+            return Ok(list.external_sources(&self.source.dir, &self.source.path));
         }
-        let inside = list.files.into_iter().map(|stored| {
-            let place = Place::Inside(self.source.part(stored.bytes.into())?);
-            Ok(FileSource { stored, place })
+        let inline = list.files.into_iter().map(|file_id| {
+            let location = Location::Inline(self.source.split_off(file_id.bytes.into())?);
+            Ok(FileSource { file_id, location })
         });
-        inside.collect()
+        inline.collect()
     }
 
     /// Reads the file list from a freshly opened snapshot. `None` if it has no separate files.
-    pub(super) fn files_beside(mut self) -> Result<Option<FileList>, Error> {
+    pub(super) fn external_files(mut self) -> Result<Option<FileList>, Error> {
         let header = self.header()?;
-        if self.has_files_inside {
+        if self.has_inline_files {
             return Ok(None);
         }
         for section in header.sections.iter().take_while(|section| section.tag != Tag::VALUES) {
             if section.tag == Tag::EXTENTS {
-                let list = self.whole(section.bytes)?;
+                let list = self.read_section(section.bytes)?;
                 return self.file_list(&header, &list).map(Some);
             }
             self.skip(section.bytes)?;
@@ -98,13 +98,13 @@ impl Input {
 
 impl Dir {
     fn file_list(&self, path: &Path) -> Result<Option<FileList>, Error> {
-        Input::open(self, path)?.files_beside()
+        Input::open(self, path)?.external_files()
     }
 
     /// Pins the given files in both sets until the returned guard is dropped.
-    fn keep(&self, files: &[Stored]) -> Used {
+    fn pin(&self, files: &[FileId]) -> PinGuard {
         let names = files.iter().flat_map(|it| [Set::A, Set::B].map(|set| it.name(set)));
-        self.in_use.clone().unwrap_or_default().keep(names.collect())
+        self.in_use.clone().unwrap_or_default().pin(names.collect())
     }
 
     /// The file set for a new snapshot at `index`: the set that the newest other intact snapshot
@@ -123,9 +123,9 @@ impl Dir {
     }
 
     /// Returns a snapshot's file list, if it has one, and a guard that pins the files.
-    pub(super) fn used_files(&self, path: &Path) -> Result<Option<(FileList, Used)>, Error> {
+    pub(super) fn used_files(&self, path: &Path) -> Result<Option<(FileList, PinGuard)>, Error> {
         let Some(list) = self.file_list(path)? else { return Ok(None) };
-        let used = self.keep(&list.files);
+        let used = self.pin(&list.files);
         // Shared files are removed after their snapshot, so if it still exists, so do they.
         self.disk.open(path)?;
         Ok(Some((list, used)))
@@ -133,10 +133,10 @@ impl Dir {
 
     /// Durably removes a snapshot's corrupt shared files, which a later snapshot would otherwise
     /// reuse based on their names.
-    pub(super) fn remove_damaged_files(&self, path: &Path) -> Result<(), Error> {
+    pub(super) fn remove_corrupt_files(&self, path: &Path) -> Result<(), Error> {
         let Ok(Some(FileList { set, files, .. })) = self.file_list(path) else { return Ok(()) };
-        let mut lost = files.iter().filter(|stored| stored.is_lost(self, set));
-        lost.try_for_each(|stored| stored.remove(self, set))?;
+        let mut lost = files.iter().filter(|file_id| file_id.is_lost(self, set));
+        lost.try_for_each(|file_id| file_id.remove(self, set))?;
         Ok(self.disk.sync_dir(&self.path)?)
     }
 
@@ -155,9 +155,9 @@ impl Dir {
         }
         let mut needed = BTreeSet::new();
         let snapshots = self.list()?.into_iter().map(|(_, path)| (path, true));
-        let damaged = all.iter().filter(|name| name.ends_with(DAMAGED));
-        let damaged = damaged.map(|name| (self.path.join(name), false));
-        for (path, is_needed) in snapshots.chain(damaged) {
+        let corrupt = all.iter().filter(|name| name.ends_with(CORRUPT_EXTENSION));
+        let corrupt = corrupt.map(|name| (self.path.join(name), false));
+        for (path, is_needed) in snapshots.chain(corrupt) {
             let named = match self.file_list(&path) {
                 Ok(named) => named,
                 // A snapshot with an unreadable file list may reference any file.
@@ -165,11 +165,11 @@ impl Dir {
                 Err(_) => None,
             };
             let Some(FileList { set, files: named, .. }) = named else { continue };
-            for stored in named {
+            for file_id in named {
                 // If the file is missing, the snapshot depends on its second copy.
-                let name = stored.name(set);
-                let is_there = files.contains(&name);
-                needed.insert(if is_there { name } else { stored.name(set.other()) });
+                let name = file_id.name(set);
+                let exists = files.contains(&name);
+                needed.insert(if exists { name } else { file_id.name(set.other()) });
             }
         }
         files.retain(|name| !needed.contains(*name) && !in_use.contains_key(*name));

@@ -23,22 +23,22 @@ pub(crate) enum Set {
 
 /// The identity of a shared file: its length and BLAKE3 hash.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct FileId {
     pub(crate) bytes: u32,
     pub(crate) hash: [u8; 32],
 }
 
 /// A shared file and the location from which to read it.
 pub(crate) struct FileSource {
-    pub(crate) stored: Stored,
-    pub(super) place: Place,
+    pub(crate) file_id: FileId,
+    pub(super) location: Location,
 }
 
-pub(super) enum Place {
+pub(super) enum Location {
     /// Inlined in the main snapshot file.
-    Inside(Source),
+    Inline(Source),
     /// A separate file in the given directory and file set, for the snapshot at the given path.
-    Apart(Dir, Set, PathBuf),
+    External(Dir, Set, PathBuf),
 }
 
 impl Set {
@@ -50,7 +50,7 @@ impl Set {
     }
 }
 
-impl Stored {
+impl FileId {
     pub(super) fn name(&self, set: Set) -> String {
         let hash = blake3::Hash::from_bytes(self.hash).to_hex();
         format!("{hash}{}", if set == Set::A { SUFFIXES[0] } else { SUFFIXES[1] })
@@ -115,24 +115,24 @@ impl Stored {
 impl FileSource {
     /// Reads and verifies the whole file.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
-        self.read(|source| self.stored.read(source))
+        self.read(|source| self.file_id.read(source))
     }
 
     /// Verifies the file without keeping its contents.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        self.read(|source| self.stored.check(source))
+        self.read(|source| self.file_id.check(source))
     }
 
     /// Reads and verifies the file into `to`, which must have the file's length.
     pub(super) fn fill(&self, to: &mut [u8]) -> Result<(), Error> {
-        self.read(|source| self.stored.fill(source, to))
+        self.read(|source| self.file_id.fill(source, to))
     }
 
     /// Returns a corruption error for the snapshot that depends on this file.
     pub(super) fn corrupt(&self, reason: &'static str) -> Error {
-        match &self.place {
-            Place::Inside(source) => source.corrupt(source.offset, reason),
-            Place::Apart(.., snapshot) => {
+        match &self.location {
+            Location::Inline(source) => source.corrupt(source.offset, reason),
+            Location::External(.., snapshot) => {
                 Error::Corrupt { path: snapshot.clone(), offset: 0, reason }
             }
         }
@@ -141,11 +141,11 @@ impl FileSource {
     /// Calls `read` on the file. If the file is corrupt, falls back to its second copy and removes
     /// the corrupt one, so that the next snapshot in its set rewrites it.
     fn read<T>(&self, mut read: impl FnMut(&mut Source) -> Result<T, Error>) -> Result<T, Error> {
-        let (dir, set) = match &self.place {
-            Place::Inside(source) => return read(&mut source.clone()),
-            Place::Apart(dir, set, _) => (dir, *set),
+        let (dir, set) = match &self.location {
+            Location::Inline(source) => return read(&mut source.clone()),
+            Location::External(dir, set, _) => (dir, *set),
         };
-        let mut read = |set| self.stored.open(dir, set).and_then(|mut source| read(&mut source));
+        let mut read = |set| self.file_id.open(dir, set).and_then(|mut source| read(&mut source));
         let error = match read(set) {
             Err(error) if error.is_lost() => error,
             done => return done,
@@ -159,14 +159,14 @@ impl FileSource {
                 );
                 // Check again, because the file may have been rewritten in the meantime.
                 let again =
-                    self.stored.open(dir, set).and_then(|mut it| self.stored.check(&mut it));
+                    self.file_id.open(dir, set).and_then(|mut it| self.file_id.check(&mut it));
                 if again.is_err() {
                     // Ignore errors: the disk may be read-only.
-                    let _ = dir.remove(&dir.path.join(self.stored.name(set)));
+                    let _ = dir.remove(&dir.path.join(self.file_id.name(set)));
                 }
                 Ok(done)
             }
-            Err(twin) if twin.is_lost() => {
+            Err(other_copy) if other_copy.is_lost() => {
                 Err(self.corrupt("one of its shared key or value files is missing or corrupt"))
             }
             Err(other) => Err(other),
@@ -179,7 +179,7 @@ pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), 
     let (mut work, bytes) = (Vec::with_capacity(sources.len()), memory.len() as u64);
     for source in sources {
         let next;
-        (next, memory) = memory.split_at_mut(source.stored.bytes as usize);
+        (next, memory) = memory.split_at_mut(source.file_id.bytes as usize);
         work.push((source, next));
     }
     in_parallel(work, bytes, |(source, to)| source.fill(to)).map(drop)

@@ -10,7 +10,7 @@ use crate::store::keys::extents::Extents;
 
 impl Drop for Arena {
     fn drop(&mut self) {
-        self.give_back(0);
+        self.release(0);
     }
 }
 
@@ -31,7 +31,7 @@ impl Arena {
         let Some(arena) = Arc::get_mut(old) else { return };
         arena.extents = Extents::default();
         let keep = arena.written().min(keep as usize);
-        if arena.give_back(keep) {
+        if arena.release(keep) {
             // The freed pages now read as zeros.
             arena.used = AtomicU32::new(1);
             arena.stale = keep;
@@ -41,15 +41,15 @@ impl Arena {
     /// Frees all but the first `keep` bytes in small steps, because a single large call would block
     /// every thread that takes a page fault. Returns whether all calls succeeded; any remainder is
     /// freed when the arena is unmapped.
-    fn give_back(&mut self, keep: usize) -> bool {
+    fn release(&mut self, keep: usize) -> bool {
         let end = self.written();
         (keep..end).step_by(FREE_BYTES).fold(true, |all, from| {
             let len = FREE_BYTES.min(end - from);
             // SAFETY: the range is within the map and has no readers, because all references to it
             // borrow the arena and we hold `&mut self`.
-            let given =
+            let released =
                 unsafe { self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, from, len) };
-            given.is_ok() && all
+            released.is_ok() && all
         })
     }
 

@@ -2,16 +2,21 @@
 
 use std::sync::Arc;
 
-use super::{Before, ChangeAt, Live, Moment, Tree};
+use super::{Before, ChangeAt, ChangeId, Live, Tree};
 use crate::store::keys::arena::ArenaWriter;
 use crate::store::keys::extents::{Extent, Extents};
-use crate::store::keys::index::{self, Found};
-use crate::store::keys::saved::Saved;
+use crate::store::keys::index::{self, Lookup};
+use crate::store::keys::saved::Baseline;
 use crate::store::keys::versions::{Content, Version, VersionHeader};
 
 impl Tree {
     /// Creates an empty tree sized for `keys` keys and up to `bytes` bytes; see [`Tree::complete`].
-    pub(crate) fn with_room(writer: ArenaWriter, hash_seed: u64, keys: u64, bytes: u64) -> Tree {
+    pub(crate) fn with_capacity(
+        writer: ArenaWriter,
+        hash_seed: u64,
+        keys: u64,
+        bytes: u64,
+    ) -> Tree {
         let mut tree = Tree::in_arena(writer, hash_seed);
         tree.writer.expect_image(bytes);
         index::reserve(&mut tree.writer, keys);
@@ -25,19 +30,23 @@ impl Tree {
 
     /// Attaches the extents loaded from a snapshot, before the tree has any readers. Returns `None`
     /// if there are too many extents.
-    pub(crate) fn restore_values(&mut self, all: &[Arc<Extent>], spread_bytes: u64) -> Option<()> {
+    pub(crate) fn restore_values(
+        &mut self,
+        all: &[Arc<Extent>],
+        fragmented_bytes: u64,
+    ) -> Option<()> {
         let extents = Extents::default();
         for extent in all {
             self.values.share(&extents, Arc::clone(extent), 0, true)?;
         }
-        self.values.has_spread(spread_bytes);
+        self.values.add_fragmented(fragmented_bytes);
         self.writer.set_extents(extents);
         Some(())
     }
 
     /// Records the snapshot files from which the arena was loaded, so later snapshots reuse them.
-    pub(crate) fn is_saved(&mut self, saved: Saved) {
-        *self.saved.lock() = saved;
+    pub(crate) fn set_baseline(&mut self, baseline: Baseline) {
+        *self.baseline.lock() = baseline;
     }
 
     /// Shares another arena's extent, which contains `dead` dead bytes. Returns the extent's number
@@ -50,28 +59,28 @@ impl Tree {
     }
 
     /// Adopts the dead-byte statistics of a compacted copy that the store has declined.
-    pub(crate) fn learn_dead(&mut self, image: &Tree) {
+    pub(crate) fn adopt_dead_stats(&mut self, image: &Tree) {
         self.reclaimable_bytes = image.reclaimable_bytes;
-        self.undivided_bytes = self.undivided_bytes.max(image.undivided_bytes);
-        self.values.learn_dead(&image.values);
+        self.unsplit_bytes = self.unsplit_bytes.max(image.unsplit_bytes);
+        self.values.adopt_dead_stats(&image.values);
     }
 
     /// Adds the dead bytes recorded in a snapshot to the reclaimable bytes.
-    pub(crate) fn has_dead(&mut self, bytes: u64) {
+    pub(crate) fn add_dead(&mut self, bytes: u64) {
         self.reclaimable_bytes += bytes;
     }
 
     /// The revision of the key's newest version; 0 if it has none.
     pub(crate) fn revision(&self, key: &[u8]) -> u64 {
-        let Found::Node(node) = index::find(self.arena(), self.key(key)) else { return 0 };
+        let Lookup::Node(node) = index::find(self.arena(), self.key(key)) else { return 0 };
         node.newest().map_or(0, Version::revision)
     }
 
     /// Adds a copied version, and appends it to the change log with the sub-revision `sub`.
-    pub(crate) fn add(&mut self, key: &[u8], count: u32, header: VersionHeader, value: &[u8]) {
+    pub(crate) fn add(&mut self, key: &[u8], sub: u32, header: VersionHeader, value: &[u8]) {
         let key = self.key(key);
         let before = self.before(key);
-        self.change(before, key, (count, header), [value, &[]]);
+        self.change(before, key, (sub, header), [value, &[]]);
     }
 
     /// Adds a new key with all its versions, oldest first. They are not appended to the change log;
@@ -87,8 +96,8 @@ impl Tree {
         let node = self.insert(key, belongs_last);
         let mut live = None;
         for (header, content) in versions {
-            let place = self.push(Before::Node { node, live }, key, header, content);
-            added(header.revision, place);
+            let change = self.push(Before::Node { node, live }, key, header, content);
+            added(header.revision, change);
             let value_bytes = content.len();
             live = (!header.tombstone).then_some(Live { value_bytes, ..Live::default() });
         }
@@ -97,7 +106,7 @@ impl Tree {
     /// Appends changes to the change log in their original order. Their versions must exist.
     pub(crate) fn add_changes(
         &mut self,
-        changes: impl ExactSizeIterator<Item = (Moment, ChangeAt)>,
+        changes: impl ExactSizeIterator<Item = (ChangeId, ChangeAt)>,
     ) {
         if self.changes.add_all(&mut self.writer, changes).is_none() {
             self.exhausted();
@@ -105,7 +114,7 @@ impl Tree {
     }
 
     /// Prefetches the hash bucket that [`Tree::add_new`] will need for this key.
-    pub(crate) fn expect(&self, key: &[u8]) {
+    pub(crate) fn prefetch(&self, key: &[u8]) {
         index::prefetch(self.arena(), self.key(key));
     }
 }

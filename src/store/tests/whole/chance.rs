@@ -1,7 +1,7 @@
 //! Generates random commands over few keys, values and revisions, so that they often interact.
 
-use super::transact::Part;
-use super::truth::Truth;
+use super::transact::TxnNode;
+use super::truth::Oracle;
 use crate::proto::client::ScanMode;
 use crate::proto::command::{Command, Op};
 use crate::proto::lease::LeaseId;
@@ -13,37 +13,37 @@ use crate::store::tests::Random;
 
 /// The pool from which keys and values are drawn. The keys use a small alphabet that includes zero,
 /// and many are prefixes of each other.
-pub(super) struct Matter {
+pub(super) struct Corpus {
     keys: Vec<Vec<u8>>,
     noise: Vec<u8>,
 }
 
-pub(super) struct Chance<'a> {
+pub(super) struct Generator<'a> {
     pub(super) random: Random,
-    matter: &'a Matter,
+    corpus: &'a Corpus,
 }
 
 /// A generated command.
 pub(super) enum Next<'a> {
     Write(Op<'a>),
-    Transact(Vec<Part<'a>>),
+    Transact(Vec<TxnNode<'a>>),
     OfCluster(Command<'a>),
 }
 
-impl Matter {
-    pub(super) fn new() -> Matter {
+impl Corpus {
+    pub(super) fn new() -> Corpus {
         let letters = [0, 1, b'a', 0xff];
         let two = letters.iter().flat_map(|&a| letters.map(|b| vec![a, b]));
         let long = letters.iter().flat_map(|&a| letters.map(|b| vec![a, b, b'-', a, b'-', b]));
         let keys = letters.iter().map(|&a| vec![a]).chain(two).chain(long).collect();
         let mut random = Random(5);
-        Matter { keys, noise: (0..64).map(|_| b"xy"[random.below(2) as usize]).collect() }
+        Corpus { keys, noise: (0..64).map(|_| b"xy"[random.below(2) as usize]).collect() }
     }
 }
 
-impl<'a> Chance<'a> {
-    pub(super) fn new(seed: u64, matter: &'a Matter) -> Chance<'a> {
-        Chance { random: Random(seed), matter }
+impl<'a> Generator<'a> {
+    pub(super) fn new(seed: u64, corpus: &'a Corpus) -> Generator<'a> {
+        Generator { random: Random(seed), corpus }
     }
 
     pub(super) fn below(&mut self, bound: u64) -> u64 {
@@ -62,13 +62,13 @@ impl<'a> Chance<'a> {
         if self.one_in(500) {
             return &[];
         }
-        &self.matter.keys[self.below(self.matter.keys.len() as u64) as usize]
+        &self.corpus.keys[self.below(self.corpus.keys.len() as u64) as usize]
     }
 
     fn value(&mut self) -> &'a [u8] {
         let len = self.below(5) * self.below(4);
-        let from = self.below(self.matter.noise.len() as u64 - len);
-        &self.matter.noise[from as usize..][..len as usize]
+        let from = self.below(self.corpus.noise.len() as u64 - len);
+        &self.corpus.noise[from as usize..][..len as usize]
     }
 
     fn lease(&mut self) -> LeaseId {
@@ -87,31 +87,31 @@ impl<'a> Chance<'a> {
     }
 
     /// A random revision, which may be compacted or in the future.
-    fn revision(&mut self, truth: &Truth) -> u64 {
+    fn revision(&mut self, oracle: &Oracle) -> u64 {
         let far = if self.one_in(8) { 400 } else { 12 };
-        (truth.revision + 1).saturating_sub(self.below(far))
+        (oracle.revision + 1).saturating_sub(self.below(far))
     }
 
-    fn compare(&mut self, truth: &Truth) -> Compare<'a> {
+    fn compare(&mut self, oracle: &Oracle) -> Compare<'a> {
         let relations = [Relation::Equal, Relation::NotEqual, Relation::Greater, Relation::Less];
         let operand = match self.below(5) {
             0 => Operand::Value(self.value()),
             1 => Operand::Version(self.below(4)),
-            2 => Operand::CreateRevision(self.one_of([0, 1]) * self.revision(truth)),
-            3 => Operand::Revision(self.one_of([0, 1]) * self.revision(truth)),
+            2 => Operand::CreateRevision(self.one_of([0, 1]) * self.revision(oracle)),
+            3 => Operand::Revision(self.one_of([0, 1]) * self.revision(oracle)),
             _ => Operand::Lease(self.lease()),
         };
         Compare { keys: self.range(), relation: self.one_of(relations), operand }
     }
 
-    fn select(&mut self, truth: &Truth) -> Select<'a> {
+    fn select(&mut self, oracle: &Oracle) -> Select<'a> {
         let sorts = [Sort::Key, Sort::Version, Sort::CreateRevision, Sort::Revision, Sort::Value];
-        let bounds = |chance: &mut Chance<'a>| match chance.one_in(4) {
-            true => (chance.revision(truth), chance.one_of([truth.revision, u64::MAX])),
+        let bounds = |generator: &mut Generator<'a>| match generator.one_in(4) {
+            true => (generator.revision(oracle), generator.one_of([oracle.revision, u64::MAX])),
             false => (0, u64::MAX),
         };
         let filter = Filter { revision: bounds(self), create_revision: bounds(self) };
-        let at = self.revision(truth);
+        let at = self.revision(oracle);
         Select {
             keys: self.range(),
             revision: self.one_in(6).then_some(at),
@@ -138,25 +138,25 @@ impl<'a> Chance<'a> {
         Step::Put { key: self.key(), value, lease, previous: self.one_in(2) }
     }
 
-    fn parts(&mut self, truth: &Truth, depth: u64) -> Vec<Part<'a>> {
-        let mut parts = Vec::new();
+    fn nodes(&mut self, oracle: &Oracle, depth: u64) -> Vec<TxnNode<'a>> {
+        let mut nodes = Vec::new();
         for _ in 0..self.below(4) + u64::from(depth == 0) {
-            parts.push(match self.below(8) {
-                0..=2 if depth < 3 => Part::If {
-                    compares: (0..self.below(3)).map(|_| self.compare(truth)).collect(),
-                    then: self.parts(truth, depth + 1),
-                    otherwise: self.parts(truth, depth + 1),
+            nodes.push(match self.below(8) {
+                0..=2 if depth < 3 => TxnNode::If {
+                    compares: (0..self.below(3)).map(|_| self.compare(oracle)).collect(),
+                    then: self.nodes(oracle, depth + 1),
+                    otherwise: self.nodes(oracle, depth + 1),
                 },
-                3 => Part::Step(Step::Delete { keys: self.range(), previous: self.one_in(2) }),
-                4 | 5 => Part::Step(Step::Select(self.select(truth))),
-                _ => Part::Step(self.put()),
+                3 => TxnNode::Step(Step::Delete { keys: self.range(), previous: self.one_in(2) }),
+                4 | 5 => TxnNode::Step(Step::Select(self.select(oracle))),
+                _ => TxnNode::Step(self.put()),
             });
         }
-        parts
+        nodes
     }
 
     /// Generates the next command.
-    pub(super) fn next(&mut self, truth: &Truth) -> Next<'a> {
+    pub(super) fn next(&mut self, oracle: &Oracle) -> Next<'a> {
         let (key, value, id) = (self.key(), self.value(), self.lease());
         match self.below(64) {
             0..=12 => Next::Write(Op::Put { key, value }),
@@ -178,13 +178,13 @@ impl<'a> Chance<'a> {
             }
             32 => Next::OfCluster(Command::RenewLease { id }),
             33 if self.one_in(16) => {
-                Next::Write(Op::Compact { revision: self.revision(truth).saturating_sub(300) })
+                Next::Write(Op::Compact { revision: self.revision(oracle).saturating_sub(300) })
             }
             34 if self.one_in(16) => {
-                let below = self.revision(truth).saturating_sub(200);
+                let below = self.revision(oracle).saturating_sub(200);
                 Next::OfCluster(Command::Compact { below })
             }
-            _ => Next::Transact(self.parts(truth, 0)),
+            _ => Next::Transact(self.nodes(oracle, 0)),
         }
     }
 }

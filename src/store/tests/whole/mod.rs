@@ -8,121 +8,122 @@ mod chance;
 mod transact;
 mod truth;
 
-use chance::{Chance, Matter, Next};
-use transact::{Told, flat};
-use truth::{Key, State, Truth, Value};
+use chance::{Corpus, Generator, Next};
+use transact::{Expected, flat};
+use truth::{Key, Oracle, State, Value};
 
-use super::history::{compacted, dir, save, tidy, whole};
+use super::history::{compact_round, compacted, dir, merge_all, save};
 use super::{OPTIONS, apply, newest, open};
 use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::Txn;
 use crate::store::snapshot::Dir;
-use crate::store::{Options, Range, Reader, Row, StepResult, Store, Transacted, Versioned};
+use crate::store::{Options, Range, Reader, Row, StepResult, Store, TxnOutcome, Versioned};
 use crate::test_size::test_size;
 
 /// The number of commands between restarts.
 const RESTART_EVERY: u64 = 20_000;
 /// The number of commands between full comparisons with the model.
-const LOOK_EVERY: u64 = 200;
+const CHECK_EVERY: u64 = 200;
 /// The number of transactions that are kept so that their results can be checked again later.
 const REMEMBERED: usize = 50;
 
 /// An applied transaction and its expected results.
-struct Done<'a> {
+struct AppliedTxn<'a> {
     txn: Txn<'a>,
-    done: Transacted,
-    told: Vec<Told>,
+    done: TxnOutcome,
+    wanted: Vec<Expected>,
 }
 
 struct Run<'a> {
-    truth: Truth,
+    oracle: Oracle,
     /// The first store is never restarted, and the second is restarted periodically.
     stores: [Store; 2],
     session: SessionId,
     seq: u64,
-    remembered: Vec<Done<'a>>,
+    remembered: Vec<AppliedTxn<'a>>,
     /// A revision, and the state obtained by replaying the store's changes up to that revision.
     folded: (u64, State),
     /// The highest shard count seen so far.
-    parts: usize,
+    shards: usize,
     /// The snapshot directory of the store that is restarted.
     dir: Dir,
 }
 
 #[test]
-fn millions_of_commands_of_every_kind_are_like_plain_maps() {
-    let asked = std::env::var("MODEL_COMMANDS").ok();
+fn random_commands_of_every_kind_match_the_reference_model() {
+    let configured = std::env::var("MODEL_COMMANDS").ok();
     let commands =
-        asked.map_or(test_size(40_000, 1_000_000), |count| count.parse().expect("a number"));
-    let matter = Matter::new();
-    let mut chance = Chance::new(31, &matter);
-    let options = Options { part_bytes: 4 << 10, ..OPTIONS };
+        configured.map_or(test_size(40_000, 1_000_000), |count| count.parse().expect("a number"));
+    let corpus = Corpus::new();
+    let mut generator = Generator::new(31, &corpus);
+    let options = Options { shard_bytes: 4 << 10, ..OPTIONS };
     let mut stores = [(); 2].map(|()| newest(options));
     let [session, _] = stores.each_mut().map(open);
     let (remembered, folded) = (Vec::new(), (1, State::new()));
     let mut run = Run {
-        truth: Truth::new(),
+        oracle: Oracle::new(),
         stores,
         session,
         seq: 0,
         remembered,
         folded,
-        parts: 1,
+        shards: 1,
         dir: dir().sharing_files(),
     };
     let mut outcomes = [0; 2];
     for count in 1..=commands {
-        let is_done = run.step(&mut chance);
+        let is_done = run.step(&mut generator);
         outcomes[usize::from(is_done)] += 1;
-        if count.is_multiple_of(LOOK_EVERY) {
-            run.look(&mut chance);
+        if count.is_multiple_of(CHECK_EVERY) {
+            run.check_all(&mut generator);
         }
         if count.is_multiple_of(RESTART_EVERY) {
             run.restart();
         }
     }
-    assert!(run.parts > 2, "{} shards", run.parts);
+    assert!(run.shards > 2, "{} shards", run.shards);
     let [refused, done] = outcomes;
     assert!(done > refused && refused > commands / 100, "{done} applied, {refused} rejected");
-    eprintln!("{done} commands applied, {refused} rejected, revision {}", run.truth.revision);
+    eprintln!("{done} commands applied, {refused} rejected, revision {}", run.oracle.revision);
 }
 
 impl<'a> Run<'a> {
     /// Runs one random command, and returns whether it was applied rather than rejected.
-    fn step(&mut self, chance: &mut Chance<'a>) -> bool {
+    fn step(&mut self, generator: &mut Generator<'a>) -> bool {
         self.seq += 1;
         let (session, seq) = (self.session, self.seq);
         let write = |op| Command::Write { session, seq, acked_below: seq, op };
-        let mut told = None;
-        let (command, expected) = match chance.next(&self.truth) {
+        let mut wanted = None;
+        let (command, expected) = match generator.next(&self.oracle) {
             Next::Write(op) => {
                 let command = write(op);
-                let expected = self.truth.apply(&command);
+                let expected = self.oracle.apply(&command);
                 (command, expected)
             }
             Next::OfCluster(command) => {
-                let expected = self.truth.apply(&command);
+                let expected = self.oracle.apply(&command);
                 (command, expected)
             }
-            Next::Transact(parts) => {
-                let (expected, results) = self.truth.transact(&parts);
-                told = Some(results);
-                (write(Op::Transact(flat(&parts))), expected)
+            Next::Transact(nodes) => {
+                let (expected, results) = self.oracle.transact(&nodes);
+                wanted = Some(results);
+                (write(Op::Transact(flat(&nodes))), expected)
             }
         };
         for store in &mut self.stores {
             let outcome = apply(store, &command);
             assert_eq!(outcome, expected, "write {seq}: {command:?}");
-            assert_eq!(store.revision().0, self.truth.revision, "write {seq}: {command:?}");
+            assert_eq!(store.revision().0, self.oracle.revision, "write {seq}: {command:?}");
         }
         if let Outcome::Transacted { revision, has_changed, .. } = expected
             && let Command::Write { op: Op::Transact(txn), .. } = command
         {
-            let done = Transacted { revision: Revision(revision), has_changed };
-            let done = Done { txn, done, told: told.expect("the command is a transaction") };
-            self.ask(&done, chance);
-            self.remember(done, chance);
+            let done = TxnOutcome { revision: Revision(revision), has_changed };
+            let done =
+                AppliedTxn { txn, done, wanted: wanted.expect("the command is a transaction") };
+            self.check_results(&done, generator);
+            self.remember(done, generator);
         }
         matches!(
             expected,
@@ -134,63 +135,68 @@ impl<'a> Run<'a> {
     }
 
     /// Checks the results of a transaction, which may have been applied long ago.
-    fn ask(&self, Done { txn, done, told }: &Done<'a>, chance: &mut Chance<'a>) {
-        let reader = self.stores[chance.below(2) as usize].reader();
+    fn check_results(
+        &self,
+        AppliedTxn { txn, done, wanted }: &AppliedTxn<'a>,
+        generator: &mut Generator<'a>,
+    ) {
+        let reader = self.stores[generator.below(2) as usize].reader();
         let before = done.revision.0 - u64::from(done.has_changed);
-        let oldest = self.truth.oldest;
-        let is_gone = |told: &Told| matches!(told, Told::Rows { at: Some(at), .. } if *at < oldest);
+        let oldest = self.oracle.oldest;
+        let is_gone = |wanted: &Expected| matches!(wanted, Expected::Rows { at: Some(at), .. } if *at < oldest);
         let Some(results) = reader.results(txn, *done) else {
-            return assert!(before < oldest || told.iter().any(is_gone), "{txn:?}");
+            return assert!(before < oldest || wanted.iter().any(is_gone), "{txn:?}");
         };
-        let is_equal = results.len() == told.len() && results.iter().zip(told).all(is_told);
-        assert!(is_equal, "{txn:#?}\ngave {results:#?}\nand not {told:#?}");
+        let is_equal = results.len() == wanted.len() && results.iter().zip(wanted).all(is_expected);
+        assert!(is_equal, "{txn:#?}\ngave {results:#?}\nand not {wanted:#?}");
     }
 
     /// Keeps the transaction for a later check, and rechecks the one that it displaces.
-    fn remember(&mut self, done: Done<'a>, chance: &mut Chance<'a>) {
+    fn remember(&mut self, done: AppliedTxn<'a>, generator: &mut Generator<'a>) {
         if self.remembered.len() < REMEMBERED {
             return self.remembered.push(done);
         }
-        let place = chance.below(REMEMBERED as u64) as usize;
-        let other = std::mem::replace(&mut self.remembered[place], done);
-        self.ask(&other, chance);
+        let index = generator.below(REMEMBERED as u64) as usize;
+        let other = std::mem::replace(&mut self.remembered[index], done);
+        self.check_results(&other, generator);
     }
 
     /// Compares the complete state of both stores with the model.
-    fn look(&mut self, chance: &mut Chance<'a>) {
-        let at = self.truth.oldest + chance.below(self.truth.revision - self.truth.oldest + 1);
-        let past = self.truth.keys_at(at);
+    fn check_all(&mut self, generator: &mut Generator<'a>) {
+        let at =
+            self.oracle.oldest + generator.below(self.oracle.revision - self.oracle.oldest + 1);
+        let past = self.oracle.keys_at(at);
         for store in &self.stores {
             let reader = store.reader();
-            assert!(are_rows(&reader, self.truth.revision, &self.truth.keys));
+            assert!(are_rows(&reader, self.oracle.revision, &self.oracle.keys));
             assert!(are_rows(&reader, at, &past), "at {at}");
             assert_eq!(
                 (store.oldest().0, reader.oldest().0),
-                (self.truth.oldest, self.truth.oldest)
+                (self.oracle.oldest, self.oracle.oldest)
             );
             let leases = store.leases_after(LeaseId::NONE).map(|(id, lease)| {
                 let keys = lease.keys.iter().map(<[u8]>::to_vec).collect();
                 (id.0, lease.ttl_s, lease.left_ms, keys)
             });
-            let expected = self.truth.leases.iter();
+            let expected = self.oracle.leases.iter();
             let expected =
-                expected.map(|(&id, it)| (id, it.ttl_s, it.left_ms, self.truth.keys_of(id)));
-            assert!(leases.eq(expected), "{:?}", self.truth.leases);
+                expected.map(|(&id, it)| (id, it.ttl_s, it.left_ms, self.oracle.keys_of(id)));
+            assert!(leases.eq(expected), "{:?}", self.oracle.leases);
         }
         assert_eq!(self.stores[0].state_hash(), self.stores[1].state_hash());
-        self.fold(chance);
+        self.fold(generator);
     }
 
     /// Replays the store's changes, and checks each against the model and the preceding state.
-    fn fold(&mut self, chance: &mut Chance<'a>) {
-        let reader = self.stores[chance.below(2) as usize].reader();
+    fn fold(&mut self, generator: &mut Generator<'a>) {
+        let reader = self.stores[generator.below(2) as usize].reader();
         let (until, keys) = &mut self.folded;
-        if *until < self.truth.oldest {
-            assert!(*until + 1 >= self.truth.oldest || reader.changes(Revision(*until)).is_none());
-            (*until, *keys) = (self.truth.oldest, self.truth.keys_at(self.truth.oldest));
+        if *until < self.oracle.oldest {
+            assert!(*until + 1 >= self.oracle.oldest || reader.changes(Revision(*until)).is_none());
+            (*until, *keys) = (self.oracle.oldest, self.oracle.keys_at(self.oracle.oldest));
         }
         let mut changes = reader.changes(Revision(*until + 1)).expect("the revision is readable");
-        for expected in self.truth.changes.iter().filter(|change| change.revision > *until) {
+        for expected in self.oracle.changes.iter().filter(|change| change.revision > *until) {
             let change = changes.next().expect("every change is reported");
             assert_eq!((change.revision().0, change.key()), (expected.revision, &expected.key[..]));
             assert_eq!(change.before().map(value), keys.remove(change.key()));
@@ -198,20 +204,20 @@ impl<'a> Run<'a> {
             keys.extend(change.now().map(|now| (change.key().to_vec(), value(now))));
         }
         assert!(changes.next().is_none());
-        *until = self.truth.revision;
-        assert_eq!(*keys, self.truth.keys);
+        *until = self.oracle.revision;
+        assert_eq!(*keys, self.oracle.keys);
     }
 
     /// Compacts the memory of one store, and restarts the other from a snapshot.
     fn restart(&mut self) {
         let [kept, restarted] = &mut self.stores;
         match kept.revision().0 % 8 {
-            0 => _ = kept.adopt(compacted(whole(kept))),
-            _ => tidy(kept),
+            0 => _ = kept.adopt(compacted(merge_all(kept))),
+            _ => compact_round(kept),
         }
-        self.parts = self.parts.max(kept.parts());
+        self.shards = self.shards.max(kept.shards());
         if restarted.revision().0 % 2 == 0 {
-            tidy(restarted);
+            compact_round(restarted);
         }
         let info = save(restarted, &self.dir);
         *restarted = Store::load(&self.dir, &info.path, OPTIONS).unwrap().0;
@@ -241,19 +247,19 @@ fn is_row(row: &Row<'_>, key: &[u8], expected: &Value) -> bool {
     row.key == key && value(row.versioned()) == *expected
 }
 
-fn is_told((result, told): (&StepResult<'_>, &Told)) -> bool {
+fn is_expected((result, wanted): (&StepResult<'_>, &Expected)) -> bool {
     let are = |rows: &[Row<'_>], expected: &[(Key, Value)]| {
         let mut pairs = rows.iter().zip(expected);
         rows.len() == expected.len() && pairs.all(|(row, (key, value))| is_row(row, key, value))
     };
-    match (result, told) {
-        (StepResult::If(holds), Told::If(expected)) => holds == expected,
-        (StepResult::Put(old), Told::Put(expected)) => are(old.as_slice(), expected.as_slice()),
-        (StepResult::Deleted(count, rows), Told::Deleted(expected, told)) => {
-            count == expected && are(rows, told)
+    match (result, wanted) {
+        (StepResult::If(holds), Expected::If(expected)) => holds == expected,
+        (StepResult::Put(old), Expected::Put(expected)) => are(old.as_slice(), expected.as_slice()),
+        (StepResult::Deleted(count, rows), Expected::Deleted(expected, wanted)) => {
+            count == expected && are(rows, wanted)
         }
-        (StepResult::Rows(rows), Told::Rows { rows: told, count, more, .. }) => {
-            are(&rows.rows, told) && (rows.count, rows.more) == (*count, *more)
+        (StepResult::Rows(rows), Expected::Rows { rows: wanted, count, more, .. }) => {
+            are(&rows.rows, wanted) && (rows.count, rows.more) == (*count, *more)
         }
         _ => false,
     }

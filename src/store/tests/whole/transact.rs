@@ -1,6 +1,6 @@
 //! Transactions represented as trees, and their effect on the reference model.
 
-use super::truth::{Key, Lease, State, Truth, Value, has};
+use super::truth::{Key, Lease, Oracle, State, Value, has};
 use crate::proto::client::ScanMode;
 use crate::proto::command::Outcome;
 use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
@@ -9,14 +9,14 @@ use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Select, 
 
 /// A node of a transaction tree: a plain step, or a condition with its two branches.
 #[derive(Clone, Debug)]
-pub(super) enum Part<'a> {
-    If { compares: Vec<Compare<'a>>, then: Vec<Part<'a>>, otherwise: Vec<Part<'a>> },
+pub(super) enum TxnNode<'a> {
+    If { compares: Vec<Compare<'a>>, then: Vec<TxnNode<'a>>, otherwise: Vec<TxnNode<'a>> },
     Step(Step<'a>),
 }
 
 /// The expected result of a step.
 #[derive(Clone, Debug)]
-pub(super) enum Told {
+pub(super) enum Expected {
     If(bool),
     Put(Option<(Key, Value)>),
     Deleted(u64, Vec<(Key, Value)>),
@@ -28,12 +28,12 @@ pub(super) enum Told {
 type Write<'a> = (KeyRange<'a>, bool, Vec<(usize, bool)>);
 
 /// Flattens a transaction tree into its wire representation.
-pub(super) fn flat<'a>(parts: &[Part<'a>]) -> Txn<'a> {
+pub(super) fn flat<'a>(nodes: &[TxnNode<'a>]) -> Txn<'a> {
     let mut steps = Vec::new();
-    for part in parts {
-        match part {
-            Part::Step(step) => steps.push(step.clone()),
-            Part::If { compares, then, otherwise } => {
+    for node in nodes {
+        match node {
+            TxnNode::Step(step) => steps.push(step.clone()),
+            TxnNode::If { compares, then, otherwise } => {
                 let [then, otherwise] = [then, otherwise].map(|run| flat(run).steps);
                 let [first, second] = [&then, &otherwise].map(|run| run.len() as u32);
                 steps.push(Step::If { compares: compares.clone(), then: first, otherwise: second });
@@ -44,15 +44,15 @@ pub(super) fn flat<'a>(parts: &[Part<'a>]) -> Txn<'a> {
     Txn { steps }
 }
 
-impl Truth {
+impl Oracle {
     /// Applies a transaction. Returns its outcome, and its results unless it was rejected.
-    pub(super) fn transact(&mut self, parts: &[Part<'_>]) -> (Outcome, Vec<Told>) {
+    pub(super) fn transact(&mut self, nodes: &[TxnNode<'_>]) -> (Outcome, Vec<Expected>) {
         let (mut writes, mut ifs) = (Vec::new(), 0);
-        if !collect(parts, &mut Vec::new(), &mut ifs, &mut writes) || collides(&writes) {
+        if !collect(nodes, &mut Vec::new(), &mut ifs, &mut writes) || collides(&writes) {
             return (Outcome::TxnInvalid, Vec::new());
         }
-        let (mut taken, mut told) = (Vec::new(), Vec::new());
-        self.choose(parts, &mut taken);
+        let (mut taken, mut results) = (Vec::new(), Vec::new());
+        self.choose(nodes, &mut taken);
         let mistake = |of_puts| {
             let steps = taken.iter().filter_map(|step| step.as_ref().ok());
             let mut steps = steps.filter(|step| matches!(step, Step::Put { .. }) == of_puts);
@@ -62,22 +62,22 @@ impl Truth {
             return (refused, Vec::new());
         }
         for step in &taken {
-            told.push(match step {
-                Err(holds) => Told::If(*holds),
+            results.push(match step {
+                Err(holds) => Expected::If(*holds),
                 Ok(step) => self.take(step),
             });
         }
         let has_changed = self.end_of_write();
-        let succeeded = !matches!(told.first(), Some(Told::If(false)));
-        (Outcome::Transacted { revision: self.revision, succeeded, has_changed }, told)
+        let succeeded = !matches!(results.first(), Some(Expected::If(false)));
+        (Outcome::Transacted { revision: self.revision, succeeded, has_changed }, results)
     }
 
     /// Collects the steps to execute (`Ok`) and the results of the conditions between them (`Err`).
-    fn choose<'a>(&self, parts: &[Part<'a>], taken: &mut Vec<Result<Step<'a>, bool>>) {
-        for part in parts {
-            match part {
-                Part::Step(step) => taken.push(Ok(step.clone())),
-                Part::If { compares, then, otherwise } => {
+    fn choose<'a>(&self, nodes: &[TxnNode<'a>], taken: &mut Vec<Result<Step<'a>, bool>>) {
+        for node in nodes {
+            match node {
+                TxnNode::Step(step) => taken.push(Ok(step.clone())),
+                TxnNode::If { compares, then, otherwise } => {
                     let holds = compares.iter().all(|compare| self.holds(compare));
                     taken.push(Err(holds));
                     self.choose(if holds { then } else { otherwise }, taken);
@@ -140,7 +140,7 @@ impl Truth {
         }
     }
 
-    fn take(&mut self, step: &Step<'_>) -> Told {
+    fn take(&mut self, step: &Step<'_>) -> Expected {
         match *step {
             Step::Put { key, value, lease, previous } => {
                 let old = self.keys.get(key).cloned();
@@ -155,21 +155,21 @@ impl Truth {
                     NewLease::Attach(id) => id.0,
                     NewLease::Own { id, ttl_s } => {
                         let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
-                        let new = Lease { ttl_s, left_ms: None, is_own: true };
+                        let new = Lease { ttl_s, left_ms: None, is_implicit: true };
                         self.leases.entry(id.0).or_insert(new);
                         id.0
                     }
                     NewLease::Keep => old.as_ref().map_or(0, |old| old.lease),
                 };
                 self.set(key, bytes, lease);
-                Told::Put(old.filter(|_| previous).map(|old| (key.to_vec(), old)))
+                Expected::Put(old.filter(|_| previous).map(|old| (key.to_vec(), old)))
             }
             Step::Delete { keys, previous } => {
                 let mut rows = rows(&self.keys, &keys);
                 rows.iter().for_each(|(key, _)| _ = self.remove(key));
                 let count = rows.len() as u64;
                 rows.retain(|_| previous);
-                Told::Deleted(count, rows)
+                Expected::Deleted(count, rows)
             }
             Step::Select(ref wanted) => match wanted.revision {
                 Some(at) => select(&self.keys_at(at), wanted),
@@ -185,7 +185,7 @@ fn rows(state: &State, range: &KeyRange<'_>) -> Vec<(Key, Value)> {
     inside.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-fn select(state: &State, wanted: &Select<'_>) -> Told {
+fn select(state: &State, wanted: &Select<'_>) -> Expected {
     let mut rows = rows(state, &wanted.keys);
     let count = rows.len() as u64;
     let within = |(least, most): (u64, u64), number| (least..=most).contains(&number);
@@ -209,7 +209,7 @@ fn select(state: &State, wanted: &Select<'_>) -> Told {
     if wanted.mode == ScanMode::Keys {
         rows.iter_mut().for_each(|(_, value)| value.bytes.clear());
     }
-    Told::Rows { at: wanted.revision, rows, count, more }
+    Expected::Rows { at: wanted.revision, rows, count, more }
 }
 
 fn relates<T: Ord>(property: T, relation: Relation, operand: T) -> bool {
@@ -223,14 +223,14 @@ fn relates<T: Ord>(property: T, relation: Relation, operand: T) -> bool {
 
 /// Collects all writes in a transaction tree. Returns false if a key is invalid.
 fn collect<'a>(
-    parts: &[Part<'a>],
+    nodes: &[TxnNode<'a>],
     runs: &mut Vec<(usize, bool)>,
     ifs: &mut usize,
     writes: &mut Vec<Write<'a>>,
 ) -> bool {
     let is_valid = |keys: &KeyRange<'_>| keys.to != End::One || !keys.from.is_empty();
-    parts.iter().all(|part| match part {
-        Part::If { compares, then, otherwise } => {
+    nodes.iter().all(|node| match node {
+        TxnNode::If { compares, then, otherwise } => {
             *ifs += 1;
             let own = *ifs;
             [(then, true), (otherwise, false)].into_iter().all(|(run, which)| {
@@ -240,16 +240,16 @@ fn collect<'a>(
                 all
             }) && compares.iter().all(|compare| is_valid(&compare.keys))
         }
-        Part::Step(Step::Put { key, .. }) => {
+        TxnNode::Step(Step::Put { key, .. }) => {
             writes.push((KeyRange::key(key), true, runs.clone()));
             !key.is_empty()
         }
-        Part::Step(Step::Delete { keys, .. }) => {
+        TxnNode::Step(Step::Delete { keys, .. }) => {
             writes.push((*keys, false, runs.clone()));
             is_valid(keys)
         }
-        Part::Step(Step::Select(Select { keys, .. })) => is_valid(keys),
-        Part::Step(Step::If { .. }) => panic!("a tree has no flat `If` steps"),
+        TxnNode::Step(Step::Select(Select { keys, .. })) => is_valid(keys),
+        TxnNode::Step(Step::If { .. }) => panic!("a tree has no flat `If` steps"),
     })
 }
 
@@ -258,10 +258,10 @@ fn collides(writes: &[Write<'_>]) -> bool {
     let both_happen = |a: &[(usize, bool)], b: &[(usize, bool)]| {
         !a.iter().any(|(own, which)| b.contains(&(*own, !which)))
     };
-    writes.iter().enumerate().any(|(place, (keys, is_put, runs))| {
+    writes.iter().enumerate().any(|(index, (keys, is_put, runs))| {
         *is_put
             && writes.iter().enumerate().any(|(other, (others, _, their_runs))| {
-                place != other && has(others, keys.from) && both_happen(runs, their_runs)
+                index != other && has(others, keys.from) && both_happen(runs, their_runs)
             })
     })
 }

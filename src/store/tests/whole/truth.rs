@@ -25,7 +25,7 @@ pub(super) struct Lease {
     pub(super) ttl_s: u64,
     pub(super) left_ms: Option<u64>,
     /// Whether the lease is implicit, and so is removed with its last key.
-    pub(super) is_own: bool,
+    pub(super) is_implicit: bool,
 }
 
 /// A put or deletion of one key.
@@ -37,7 +37,7 @@ pub(super) struct Change {
     pub(super) now: Option<Value>,
 }
 
-pub(super) struct Truth {
+pub(super) struct Oracle {
     pub(super) keys: State,
     pub(super) leases: BTreeMap<u64, Lease>,
     pub(super) revision: u64,
@@ -46,10 +46,10 @@ pub(super) struct Truth {
     pub(super) changes: VecDeque<Change>,
 }
 
-impl Truth {
-    pub(super) fn new() -> Truth {
+impl Oracle {
+    pub(super) fn new() -> Oracle {
         let (keys, leases, changes) = Default::default();
-        Truth { keys, leases, revision: 1, oldest: 1, changes }
+        Oracle { keys, leases, revision: 1, oldest: 1, changes }
     }
 
     /// Applies a command to the model. Transactions are handled in `transact`.
@@ -78,19 +78,19 @@ impl Truth {
             Op::Put { key: [], .. } | Op::Append { key: [], .. } | Op::Delete { key: [] } => {
                 Outcome::KeyInvalid
             }
-            Op::Put { key, value } => self.written(|truth| truth.set(key, value.to_vec(), 0)),
-            Op::Append { key, value } => self.written(|truth| {
+            Op::Put { key, value } => self.written(|oracle| oracle.set(key, value.to_vec(), 0)),
+            Op::Append { key, value } => self.written(|oracle| {
                 let Value { mut bytes, lease, .. } =
-                    truth.keys.get(key).cloned().unwrap_or_default();
+                    oracle.keys.get(key).cloned().unwrap_or_default();
                 bytes.extend(value);
-                truth.set(key, bytes, lease)
+                oracle.set(key, bytes, lease)
             }),
-            Op::Delete { key } => self.written(|truth| truth.remove(key)),
+            Op::Delete { key } => self.written(|oracle| oracle.remove(key)),
             Op::GrantLease { id, .. } if id.0 == 0 => Outcome::LeaseUnknown,
             Op::GrantLease { id, .. } if self.leases.contains_key(&id.0) => Outcome::LeaseExists,
             Op::GrantLease { id, ttl_s } => {
                 let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
-                self.leases.insert(id.0, Lease { ttl_s, left_ms: None, is_own: false });
+                self.leases.insert(id.0, Lease { ttl_s, left_ms: None, is_implicit: false });
                 Outcome::LeaseGranted { ttl_s }
             }
             Op::RevokeLease { id } => match self.end_lease(id.0) {
@@ -117,7 +117,7 @@ impl Truth {
         }
     }
 
-    fn written(&mut self, write: impl FnOnce(&mut Truth) -> bool) -> Outcome {
+    fn written(&mut self, write: impl FnOnce(&mut Oracle) -> bool) -> Outcome {
         let existed = write(self);
         self.end_of_write();
         Outcome::Written { revision: self.revision, existed }
@@ -127,7 +127,7 @@ impl Truth {
     pub(super) fn end_of_write(&mut self) -> bool {
         let has_changed = self.changes.back().is_some_and(|last| last.revision > self.revision);
         self.revision += u64::from(has_changed);
-        let own = self.leases.iter().filter(|(_, lease)| lease.is_own).map(|(&id, _)| id);
+        let own = self.leases.iter().filter(|(_, lease)| lease.is_implicit).map(|(&id, _)| id);
         let over: Vec<u64> = own.filter(|&id| self.keys_of(id).is_empty()).collect();
         over.iter().for_each(|id| _ = self.leases.remove(id));
         has_changed

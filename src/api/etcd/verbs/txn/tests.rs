@@ -121,7 +121,7 @@ fn headers_of_operations_tell_how_far_the_transaction_was() {
         StepResult::If(true),
         rows(),
     ];
-    let done = Transacted { revision: at, has_changed: true };
+    let done = TxnOutcome { revision: at, has_changed: true };
     let answer = Results::new(results, done).answer(&request).unwrap();
     let revisions: Vec<_> = answer
         .responses

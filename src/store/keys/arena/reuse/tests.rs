@@ -4,7 +4,7 @@ use super::super::ARENA_BYTES_MIN;
 use super::*;
 
 #[test]
-fn recycled_memory_is_the_same_and_what_is_allocated_in_it_is_as_in_fresh_memory() {
+fn a_recycled_arena_reuses_its_mapping_and_behaves_like_a_fresh_one() {
     let bytes = ARENA_BYTES_MIN;
     let dirty = || {
         let mut old = Arena::reserve(bytes).unwrap();
@@ -16,13 +16,13 @@ fn recycled_memory_is_the_same_and_what_is_allocated_in_it_is_as_in_fresh_memory
     };
     for keep in [None, Some(0), Some(5000), Some(bytes)] {
         let old = dirty();
-        let place = old.arena().map.as_ptr();
+        let address = old.arena().map.as_ptr();
         let mut old = old.arena;
         if let Some(keep) = keep {
             Arena::shrink(&mut old, keep);
         }
         let mut new = Arena::recycle(old).expect("the arena is not shared");
-        assert_eq!(new.arena().map.as_ptr(), place);
+        assert_eq!(new.arena().map.as_ptr(), address);
         assert_eq!(new.arena().used_bytes(), 8);
         let mut fresh = Arena::reserve(bytes).unwrap();
         for len in (0..1000).chain([9999]) {
@@ -36,7 +36,7 @@ fn recycled_memory_is_the_same_and_what_is_allocated_in_it_is_as_in_fresh_memory
 }
 
 #[test]
-fn an_arena_that_somebody_reads_is_neither_recycled_nor_shrunk() {
+fn an_arena_with_readers_is_neither_recycled_nor_shrunk() {
     let mut writer = Arena::reserve(ARENA_BYTES_MIN).unwrap();
     let at = writer.alloc(&[], [&[1; 9000], &[]]).unwrap();
     let reader = Arc::clone(writer.arena());
