@@ -21,12 +21,12 @@ pub fn release(version: &str) -> (&str, &str) {
 
 /// Sanitizes an untrusted fragment of a message.
 pub fn part(text: &str) -> String {
-    cut(text, PART_CHARS_MAX)
+    sanitize(text, PART_CHARS_MAX)
 }
 
 /// Sanitizes a complete line.
 pub fn line(text: &str) -> String {
-    cut(text, LINE_CHARS_MAX)
+    sanitize(text, LINE_CHARS_MAX)
 }
 
 /// Whether a terminal displays the character as is: it is visible, is not a control character, and
@@ -44,17 +44,17 @@ pub fn is_plain(c: char) -> bool {
 }
 
 /// Escapes the text and truncates it to `chars_max` characters.
-fn cut(text: &str, chars_max: usize) -> String {
+fn sanitize(text: &str, chars_max: usize) -> String {
     let mut safe = String::with_capacity(text.len().min(chars_max));
-    let mut room = chars_max - 1;
+    let mut remaining = chars_max - 1;
     for c in text.chars() {
         let is_plain = is_plain(c);
         let chars = if is_plain { 1 } else { c.escape_debug().len() };
-        if chars > room {
+        if chars > remaining {
             safe.push('…');
             break;
         }
-        room -= chars;
+        remaining -= chars;
         if is_plain { safe.push(c) } else { safe.extend(c.escape_debug()) }
     }
     safe
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_text_stays_and_what_commands_or_hides_is_escaped() {
+    fn control_and_invisible_characters_are_escaped() {
         for plain in
             ["", "n1 at [::1]:7001", r#"a "quoted" \ it's"#, "grüße 你好", "e\u{301} हिन्दी"]
         {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn long_text_is_cut() {
+    fn long_text_is_truncated() {
         let long = part(&"x".repeat(10_000));
         assert_eq!(long.chars().count(), PART_CHARS_MAX);
         assert!(long.ends_with("x…"));
@@ -94,7 +94,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_becomes_plain_text_that_may_pass_again(text in any::<String>()) {
+        fn sanitizing_is_idempotent(text in any::<String>()) {
             let safe = part(&text);
             prop_assert!(safe.chars().all(is_plain) && safe.chars().count() <= PART_CHARS_MAX);
             prop_assert_eq!(part(&safe), safe);

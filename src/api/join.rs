@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use super::port::{self, Port};
 use super::tls::Acceptors;
-use crate::enrollment::{ALPN, Answer, Request, Welcome, receive, secret_of, send};
-use crate::pki::{has_signed, has_signer};
+use crate::enrollment::{ALPN, Request, Response, Welcome, channel_binding, receive, send};
+use crate::pki::{has_signer, verify_signature};
 use crate::server::{Places, Service, Settings};
-use crate::tls::{ClientAuth, Refusals};
+use crate::tls::{ClientAuth, RejectionLog};
 
 /// Binds the listener if this node can issue certificates. A failure is logged but not fatal.
 pub(super) fn bind(settings: &Settings) -> Option<Port> {
@@ -31,7 +31,7 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
 /// Starts accepting enrollment requests.
 pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Open> {
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
-    let (places, refusals) = (Places::of_http(), Arc::new(Refusals::default()));
+    let (places, refusals) = (Places::of_http(), Arc::new(RejectionLog::default()));
     service.desk.open();
     let take = move || places.take();
     port.serve(("join", 1), take, move |stream, _| {
@@ -46,12 +46,12 @@ async fn serve(
     stream: TcpStream,
     acceptors: &Acceptors,
     service: &Service,
-    refusals: &Refusals,
+    refusals: &RejectionLog,
 ) -> io::Result<()> {
     let mut stream = acceptors.accept(stream, service.credentials()).await?;
     let request: Request = receive(&mut stream).await?;
-    let secret = secret_of(stream.get_ref().1)?;
-    let answer: Answer = match has_signed(&request.public_key, &secret, &request.proof) {
+    let secret = channel_binding(stream.get_ref().1)?;
+    let answer: Response = match verify_signature(&request.public_key, &secret, &request.proof) {
         true => service.welcome(&request).await,
         false => Err("the joining machine did not prove that it holds its private key".to_owned()),
     };

@@ -2,19 +2,19 @@
 
 use std::time::SystemTime;
 
-use super::Desk;
+use super::Issuer;
 use crate::pki::{
     Certificate, Credentials, Error, distrust, signer_certificate, trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 
-impl Desk {
+impl Issuer {
     /// Runs one rotation step, and returns the CAs that the node's current `credentials` trust.
     /// Changed files take effect a few seconds later, when the credentials are reloaded.
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn take_step(
+    pub fn rotate_ca(
         &self,
         credentials: &Credentials,
         step: &AuthorityStep,
@@ -24,7 +24,7 @@ impl Desk {
             AuthorityStep::Status => Ok(()),
             AuthorityStep::Trust { certificate } => trust(dir, certificate),
             AuthorityStep::Sign { certificate, key } => {
-                use_signer(dir, name, (certificate, key), self.life)
+                use_signer(dir, name, (certificate, key), self.lifetime)
             }
             AuthorityStep::Drop { id } => distrust(dir, name, id),
         };
@@ -36,13 +36,13 @@ impl Desk {
         let own = known.iter().find(|it| it.is_own).map_or_else(String::new, |it| it.id.clone());
         let trusted = known.into_iter().map(|it| TrustedAuthority {
             id: it.id,
-            made_s: seconds(it.certificate.made_at()),
+            made_s: seconds(it.certificate.issued_at()),
             not_after_s: seconds(it.certificate.not_after),
         });
         let signer = signer_certificate(&self.certs).ok();
         let signer = signer.and_then(|der| Certificate::parse(&der).ok());
-        let signs_since_s = signer.map(|signer| seconds(signer.made_at()));
-        let (trusted, life_s) = (trusted.collect(), self.life.as_secs());
+        let signs_since_s = signer.map(|signer| seconds(signer.issued_at()));
+        let (trusted, life_s) = (trusted.collect(), self.lifetime.as_secs());
         Ok(Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new() })
     }
 }

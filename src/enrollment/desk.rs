@@ -6,25 +6,25 @@ use std::time::{Duration, SystemTime};
 
 use super::message::Request;
 use crate::pki::{
-    Authority, CLOCKS_DIFFER, Enrolled, Identity, JoinToken, Joins, Terms, Who, check_leaf_name,
-    has_signer, read,
+    Authority, CLOCK_SKEW_MAX, Enrolled, Identity, JoinKind, JoinToken, Terms, Who,
+    check_leaf_name, has_signer, read,
 };
 use crate::proto::users::Invitation;
 use crate::text;
 
 /// Issues certificates with the node's intermediate CA.
-pub struct Desk {
+pub struct Issuer {
     /// The directory that contains the intermediate CA.
     pub(super) certs: PathBuf,
     /// The lifetime of issued certificates.
-    pub(super) life: Duration,
+    pub(super) lifetime: Duration,
     /// Whether the node accepts enrollment requests.
     is_open: AtomicBool,
 }
 
-impl Desk {
-    pub fn new(certs: PathBuf, life: Duration) -> Desk {
-        Desk { certs, life, is_open: AtomicBool::new(false) }
+impl Issuer {
+    pub fn new(certs: PathBuf, lifetime: Duration) -> Issuer {
+        Issuer { certs, lifetime, is_open: AtomicBool::new(false) }
     }
 
     /// Starts accepting enrollment requests.
@@ -36,7 +36,11 @@ impl Desk {
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn draw(&self, joins: Joins, signer: Option<&[u8]>) -> Result<JoinToken, String> {
+    pub fn generate_token(
+        &self,
+        joins: JoinKind,
+        signer: Option<&[u8]>,
+    ) -> Result<JoinToken, String> {
         let has_signer = has_signer(&self.certs);
         let signer = signer.filter(|_| has_signer && self.is_open.load(Ordering::Relaxed));
         let signer = signer.ok_or(match has_signer {
@@ -47,22 +51,22 @@ impl Desk {
                  has ca.key"
             }
         })?;
-        JoinToken::draw(joins, signer).map_err(|error| error.to_string())
+        JoinToken::generate(joins, signer).map_err(|error| error.to_string())
     }
 
     /// Issues the files for a machine that has presented a valid token.
     ///
     /// # Errors
     /// A message for the operator.
-    pub fn welcome(
+    pub fn issue_files(
         &self,
         request: &Request,
         who: Who,
-        made: SystemTime,
+        issued_at: SystemTime,
     ) -> Result<Enrolled, String> {
         let is_node = matches!(who, Who::Node { .. });
         let hosts = if is_node { &request.hosts[..] } else { &[] };
-        let mut files = self.certify(who, hosts, &request.public_key, made)?;
+        let mut files = self.certify(who, hosts, &request.public_key, issued_at)?;
         if is_node {
             files.signer = Some((self.text("signer.ca.crt")?, self.text("signer.ca.key")?));
         }
@@ -79,12 +83,12 @@ impl Desk {
         who: Who,
         hosts: &[String],
         public_key: &[u8],
-        made: SystemTime,
+        issued_at: SystemTime,
     ) -> Result<Enrolled, String> {
         let bad = |error: crate::pki::Error| error.to_string();
         let signer = Authority::load_signer(&self.certs).map_err(bad)?;
         let identity = Identity { cluster: signer.cluster().to_owned(), who };
-        let terms = Terms { made, life: self.life, renews: true };
+        let terms = Terms { issued_at, lifetime: self.lifetime, renews: true };
         let certificate = signer.certify(&identity, hosts, public_key, terms).map_err(bad)?;
         let authorities = self.text("ca.crt")?;
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })
@@ -149,7 +153,7 @@ pub fn check_clock(request: &Request) -> Result<(), String> {
         Some(ahead) => (ahead, "ahead of"),
         None => (ours.saturating_sub(theirs), "behind"),
     };
-    if difference < CLOCKS_DIFFER {
+    if difference < CLOCK_SKEW_MAX {
         return Ok(());
     }
     let minutes = difference.as_secs() / 60;
@@ -167,19 +171,19 @@ mod tests {
 
     const LIFE: Duration = Duration::from_secs(86_400);
 
-    fn desk() -> (tempfile::TempDir, Desk) {
+    fn issuer() -> (tempfile::TempDir, Issuer) {
         let dir = tempfile::tempdir().unwrap();
         Authority::create(dir.path(), "demo").unwrap().create_signer().unwrap();
-        let desk = Desk::new(dir.path().to_owned(), LIFE);
-        desk.open();
-        (dir, desk)
+        let issuer = Issuer::new(dir.path().to_owned(), LIFE);
+        issuer.open();
+        (dir, issuer)
     }
 
-    fn request(desk: &Desk, name: Option<&str>) -> (tempfile::TempDir, NewKey, Request) {
-        let signer = signer_certificate(&desk.certs).unwrap();
-        let token = desk.draw(Joins::Node, Some(&signer)).unwrap();
+    fn request(issuer: &Issuer, name: Option<&str>) -> (tempfile::TempDir, NewKey, Request) {
+        let signer = signer_certificate(&issuer.certs).unwrap();
+        let token = issuer.generate_token(JoinKind::Node, Some(&signer)).unwrap();
         let dir = tempfile::tempdir().unwrap();
-        let key = NewKey::load_or_make(dir.path()).unwrap();
+        let key = NewKey::load_or_generate(dir.path()).unwrap();
         let hosts = vec!["10.0.0.2".to_owned()];
         let (name, host_name) = (name.map(str::to_owned), Some("localhost.".to_owned()));
         let request =
@@ -188,11 +192,11 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gets_the_signer_and_a_client_its_role_alone() {
-        let (_certs, desk) = desk();
-        let (dir, key, request) = request(&desk, None);
+    fn only_nodes_receive_the_intermediate_ca() {
+        let (_certs, issuer) = issuer();
+        let (dir, key, request) = request(&issuer, None);
         let node = Who::Node { name: "n2".to_owned() };
-        let files = desk.welcome(&request, node.clone(), SystemTime::now()).unwrap();
+        let files = issuer.issue_files(&request, node.clone(), SystemTime::now()).unwrap();
         assert!(files.signer.is_some());
         files.write(dir.path(), &key).unwrap();
         let credentials = Credentials::load(dir.path(), "n2").unwrap();
@@ -200,7 +204,7 @@ mod tests {
         assert!(credentials.certificate().hosts.contains(&"10.0.0.2".to_owned()));
 
         let app = Who::Client { name: "app".to_owned(), role: Role::ReadOnly };
-        let files = desk.welcome(&request, app.clone(), SystemTime::now()).unwrap();
+        let files = issuer.issue_files(&request, app.clone(), SystemTime::now()).unwrap();
         assert!(files.signer.is_none());
         files.write(dir.path(), &key).unwrap();
         let credentials = Credentials::load(dir.path(), "app").unwrap();
@@ -210,9 +214,9 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_a_wrong_clock_is_told_by_how_much() {
-        let (_certs, desk) = desk();
-        let (_dir, _key, request) = request(&desk, None);
+    fn clock_skew_is_reported_with_its_size() {
+        let (_certs, issuer) = issuer();
+        let (_dir, _key, request) = request(&issuer, None);
         let check = |off_by_s: i64| {
             let now_ms = request.now_ms.saturating_add_signed(off_by_s * 1000);
             check_clock(&Request { now_ms, ..request.clone() })
@@ -234,13 +238,13 @@ mod tests {
     }
 
     #[test]
-    fn a_token_may_be_for_one_name_and_a_machine_may_want_one() {
-        let (_certs, desk) = desk();
+    fn the_name_comes_from_the_token_or_the_request() {
+        let (_certs, issuer) = issuer();
         let taken = |name: &str| name == "n1";
         let named = |invited: Option<&str>, wanted: Option<&str>| {
             let name = invited.map(str::to_owned);
             let invitation = Invitation { name, ..Invitation::default() };
-            name_for(&invitation, &request(&desk, wanted).2, taken)
+            name_for(&invitation, &request(&issuer, wanted).2, taken)
         };
         for (invited, wanted, name) in [
             (None, None, "n2"),
@@ -259,11 +263,11 @@ mod tests {
     fn without_a_signer_or_a_port_there_are_no_tokens() {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "demo").unwrap();
-        let desk = Desk::new(dir.path().to_owned(), LIFE);
-        let refused = desk.draw(Joins::Node, None).unwrap_err();
+        let issuer = Issuer::new(dir.path().to_owned(), LIFE);
+        let refused = issuer.generate_token(JoinKind::Node, None).unwrap_err();
         assert!(refused.contains("quicraft cert"), "{refused}");
         authority.create_signer().unwrap();
-        let refused = desk.draw(Joins::Node, Some(b"signer")).unwrap_err();
+        let refused = issuer.generate_token(JoinKind::Node, Some(b"signer")).unwrap_err();
         assert!(refused.contains("restart it"), "{refused}");
     }
 }

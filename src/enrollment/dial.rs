@@ -9,9 +9,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::message::{ALPN, Answer, Request, Welcome, receive, secret_of, send};
+use super::message::{ALPN, Request, Response, Welcome, channel_binding, receive, send};
 use crate::pki::{JoinToken, NewKey};
-use crate::tls::{Judge, pinned_client};
+use crate::tls::{ServerVerifier, pinned_client};
 
 /// Presents the token to the node whose client address is `address` (`HOST:PORT`), and returns the
 /// issued certificate.
@@ -23,12 +23,12 @@ pub async fn enroll(
     token: &JoinToken,
     (request, key): (&Request, &NewKey),
 ) -> Result<Welcome, (String, bool)> {
-    let judge = Arc::new(Judge::of_token(token.clone()));
-    let asked = timeout(PATIENCE, ask(address, &judge, (request, key))).await;
-    match asked.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+    let verifier = Arc::new(ServerVerifier::from_token(token.clone()));
+    let result = timeout(ENROLL_TIMEOUT, exchange(address, &verifier, (request, key))).await;
+    match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(Ok(welcome)) => Ok(welcome),
         Ok(Err(refusal)) => Err((refusal, false)),
-        Err(error) => match judge.rejection() {
+        Err(error) => match verifier.rejection() {
             Some(rejection) => Err((
                 format!("refusing to send the token to the node at {address}: {rejection}"),
                 false,
@@ -49,21 +49,21 @@ pub async fn enroll(
     }
 }
 
-async fn ask(
+async fn exchange(
     address: &str,
-    judge: &Arc<Judge>,
+    verifier: &Arc<ServerVerifier>,
     (request, key): (&Request, &NewKey),
-) -> io::Result<Answer> {
+) -> io::Result<Response> {
     let stream = TcpStream::connect(address).await?;
-    let settings = pinned_client(ALPN, Arc::clone(judge)).map_err(io::Error::other)?;
+    let settings = pinned_client(ALPN, Arc::clone(verifier)).map_err(io::Error::other)?;
     // With an IP address as the server name, TLS sends no SNI.
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().to_canonical().into());
     let connector = TlsConnector::from(Arc::new(settings));
     let mut stream = connector.connect(name, stream).await?;
-    let proof = key.sign(&secret_of(stream.get_ref().1)?).map_err(io::Error::other)?;
+    let proof = key.sign(&channel_binding(stream.get_ref().1)?).map_err(io::Error::other)?;
     send(&mut stream, &Request { proof, ..request.clone() }).await?;
     receive(&mut stream).await
 }
 
 /// The timeout of an enrollment. A node responds immediately unless its disk hangs.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -52,7 +52,7 @@ impl Request {
 ///
 /// # Errors
 /// If the handshake is not complete.
-pub fn secret_of<S>(tls: &ConnectionCommon<S>) -> io::Result<[u8; 32]> {
+pub fn channel_binding<S>(tls: &ConnectionCommon<S>) -> io::Result<[u8; 32]> {
     tls.export_keying_material([0; 32], ALPN, None).map_err(io::Error::other)
 }
 
@@ -65,7 +65,7 @@ pub struct Welcome {
 }
 
 /// The response to an enrollment request. A rejection is a message for the operator.
-pub type Answer = Result<Welcome, String>;
+pub type Response = Result<Welcome, String>;
 
 /// Sends a length-prefixed message.
 ///

@@ -12,6 +12,6 @@ mod desk;
 mod dial;
 mod message;
 
-pub use desk::{Desk, check_clock, name_for};
+pub use desk::{Issuer, check_clock, name_for};
 pub use dial::enroll;
-pub use message::{ALPN, Answer, Request, Welcome, receive, secret_of, send};
+pub use message::{ALPN, Request, Response, Welcome, channel_binding, receive, send};

@@ -32,7 +32,7 @@ pub const AUTHORITY_DAYS: u32 = 3650;
 /// The default validity period of a node or client certificate, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 365;
 /// How far certificates are backdated, to tolerate machines whose clocks are behind.
-const CLOCK_SKEW: Duration = Duration::from_secs(3600);
+const BACKDATE: Duration = Duration::from_secs(3600);
 /// The key usages of a CA certificate.
 pub(super) const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
     [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
@@ -71,17 +71,17 @@ impl Default for Issue {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
     /// The issue time to record, which may be slightly in the past.
-    pub(crate) made: SystemTime,
+    pub(crate) issued_at: SystemTime,
     /// How long the certificate is valid.
-    pub(crate) life: Duration,
+    pub(crate) lifetime: Duration,
     /// Whether nodes renew the certificate automatically.
     pub(crate) renews: bool,
 }
 
 impl Terms {
     /// Parameters for a certificate that is issued now.
-    pub(crate) fn now(life: Duration, renews: bool) -> Terms {
-        Terms { made: SystemTime::now(), life, renews }
+    pub(crate) fn now(lifetime: Duration, renews: bool) -> Terms {
+        Terms { issued_at: SystemTime::now(), lifetime, renews }
     }
 }
 
@@ -99,7 +99,7 @@ impl Authority {
         let mut made = DirBuilder::new();
         made.recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
 
-        let (certificate, key) = make_root(&format!("{cluster_name}-{}", random_suffix()?))?;
+        let (certificate, key) = generate_root(&format!("{cluster_name}-{}", random_suffix()?))?;
         create_file(&key_path, 0o600, key.as_bytes())?;
         create_file(&certificate_path, 0o644, certificate.as_bytes())?;
         sync_dir(dir)?;
@@ -135,8 +135,8 @@ impl Authority {
             let found = "a node or client certificate";
             return Err(at(Problem::Kind { expected: "a CA certificate", found }));
         };
-        let allows_signer = !is_last_authority(der);
-        let issuer = Issuer::from_ca_cert_der(der, key).map_err(make)?;
+        let allows_signer = !forbids_intermediates(der);
+        let issuer = Issuer::from_ca_cert_der(der, key).map_err(issue_error)?;
         let (dir, not_after, chain) = (dir.to_owned(), certificate.not_after, String::new());
         let certificate = der.clone();
         Ok(Authority { dir, cluster, not_after, issuer, chain, certificate, allows_signer })
@@ -154,7 +154,7 @@ impl Authority {
     /// [`Error`] for an invalid name, host or lifetime, or if the files exist or cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::node(&self.cluster, name);
-        self.issue(&identity, hosts, Terms::now(life_of(how.days)?, false), how.overwrite)
+        self.issue(&identity, hosts, Terms::now(lifetime_of(how.days)?, false), how.overwrite)
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a client. Returns the path of the certificate.
@@ -163,7 +163,7 @@ impl Authority {
     /// [`Error`] for an invalid name or lifetime, or if the files exist or cannot be written.
     pub fn issue_client(&self, name: &str, role: Role, how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::client(&self.cluster, name, role);
-        self.issue(&identity, &[], Terms::now(life_of(how.days)?, false), how.overwrite)
+        self.issue(&identity, &[], Terms::now(lifetime_of(how.days)?, false), how.overwrite)
     }
 
     /// Issues a certificate and key for a node or client of this cluster.
@@ -208,20 +208,20 @@ impl Authority {
         let others = hosts.iter().filter(|host| own.as_ref() != Some(host)).cloned();
         let names = own.iter().cloned().chain(others).collect();
         let mut params = params(names, &identity.to_string(), identity.name())?;
-        set_validity(&mut params, (terms.made + terms.life).min(self.not_after));
-        params.serial_number = Some(serial_number(terms.made, terms.renews)?);
+        set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.not_after));
+        params.serial_number = Some(serial_number(terms.issued_at, terms.renews)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match identity.is_node() {
             true => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
             false => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(key, &self.issuer).map_err(make)?.pem() + &self.chain)
+        Ok(params.signed_by(key, &self.issuer).map_err(issue_error)?.pem() + &self.chain)
     }
 }
 
 /// Generates a self-signed root CA, and returns its certificate and key as PEM.
-pub(super) fn make_root(cluster: &str) -> Result<(String, String), Error> {
+pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
     let key = new_key()?;
     let key_pem = key.serialize_pem();
     let mut params = params(vec![], &authority_uri(cluster), &format!("{cluster} authority"))?;
@@ -229,7 +229,7 @@ pub(super) fn make_root(cluster: &str) -> Result<(String, String), Error> {
     params.serial_number = Some(serial_number(SystemTime::now(), false)?);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = AUTHORITY_USAGES.to_vec();
-    let issuer = CertifiedIssuer::self_signed(params, key).map_err(make)?;
+    let issuer = CertifiedIssuer::self_signed(params, key).map_err(issue_error)?;
     Ok((issuer.pem(), key_pem))
 }
 
@@ -244,7 +244,7 @@ pub(super) fn serial_number(made: SystemTime, renews: bool) -> Result<SerialNumb
 }
 
 pub(super) fn new_key() -> Result<KeyPair, Error> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(make)
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(issue_error)
 }
 
 /// Parses a PEM private key as written by Quicraft, OpenSSL or cert-manager.
@@ -277,20 +277,20 @@ pub(super) fn params(
         // certificate.
         name.truncate(name.trim_end_matches('.').len());
     }
-    let mut params = CertificateParams::new(names).map_err(make)?;
-    params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(make)?));
+    let mut params = CertificateParams::new(names).map_err(issue_error)?;
+    params.subject_alt_names.push(SanType::URI(uri.try_into().map_err(issue_error)?));
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, title);
     Ok(params)
 }
 
 pub(super) fn set_validity(params: &mut CertificateParams, not_after: SystemTime) {
-    params.not_before = (SystemTime::now() - CLOCK_SKEW).into();
+    params.not_before = (SystemTime::now() - BACKDATE).into();
     params.not_after = not_after.into();
 }
 
 /// Whether the CA has a path length constraint of 0, so that it cannot sign intermediate CAs.
-fn is_last_authority(certificate: &[u8]) -> bool {
+fn forbids_intermediates(certificate: &[u8]) -> bool {
     let parsed = X509Certificate::from_der(certificate).ok();
     let constraints = parsed.and_then(|(_, it)| {
         it.basic_constraints().ok().flatten().map(|it| it.value.path_len_constraint)
@@ -317,7 +317,7 @@ fn random_suffix() -> Result<String, Error> {
     Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
-pub(super) fn make(error: rcgen::Error) -> Error {
+pub(super) fn issue_error(error: rcgen::Error) -> Error {
     Error::Make(error.to_string())
 }
 
@@ -326,7 +326,7 @@ fn days(days: u32) -> Duration {
 }
 
 /// Validates a lifetime in days and converts it to a `Duration`.
-pub(super) fn life_of(days_valid: u32) -> Result<Duration, Error> {
+pub(super) fn lifetime_of(days_valid: u32) -> Result<Duration, Error> {
     match days_valid {
         1..=AUTHORITY_DAYS => Ok(days(days_valid)),
         _ => Err(Error::Days(days_valid)),

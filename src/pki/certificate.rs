@@ -57,7 +57,7 @@ impl Certificate {
     /// Returns the days until expiry if renewal is overdue, which is when less than 25% of the
     /// lifetime and less than 14 days remain.
     pub fn ends_in_days(&self) -> Option<u64> {
-        let all = self.not_after.duration_since(self.made_at()).unwrap_or_default();
+        let all = self.not_after.duration_since(self.issued_at()).unwrap_or_default();
         let left = self.not_after.duration_since(SystemTime::now()).unwrap_or_default();
         let is_due = left < (all / 4).min(DAY * 14);
         is_due.then(|| left.as_secs() / DAY.as_secs())
@@ -65,36 +65,38 @@ impl Certificate {
 
     /// The issue time, which our CAs encode in the serial number because `not_before` is backdated
     /// by an hour. Falls back to `not_before` for other certificates.
-    pub(crate) fn made_at(&self) -> SystemTime {
-        let says_time = [SERIAL_BYTES, SERIAL_BYTES_RENEWING].contains(&(self.serial.len() / 2));
-        let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| says_time);
+    pub(crate) fn issued_at(&self) -> SystemTime {
+        let has_timestamp =
+            [SERIAL_BYTES, SERIAL_BYTES_RENEWING].contains(&(self.serial.len() / 2));
+        let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| has_timestamp);
         let time = time.and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let made = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
         // A random serial number from another CA may look like a timestamp.
-        let is_sound = |made: &SystemTime| (self.not_before..self.not_after).contains(made);
-        made.filter(is_sound).unwrap_or(self.not_before)
+        let is_plausible = |made: &SystemTime| (self.not_before..self.not_after).contains(made);
+        made.filter(is_plausible).unwrap_or(self.not_before)
     }
 
     /// Whether the certificate was issued before a revocation at `moment`. For a certificate issued
     /// by a node, allows for that node's clock being ahead.
-    pub(crate) fn is_from_before(&self, moment: SystemTime) -> bool {
-        let margin = if self.renews_itself() { CLOCKS_DIFFER } else { Duration::ZERO };
-        self.made_at() < moment + margin
+    pub(crate) fn is_issued_before(&self, moment: SystemTime) -> bool {
+        let margin = if self.is_auto_renewed() { CLOCK_SKEW_MAX } else { Duration::ZERO };
+        self.issued_at() < moment + margin
     }
 
     /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.
-    pub(crate) fn renews_itself(&self) -> bool {
-        self.serial.len() / 2 == SERIAL_BYTES_RENEWING && self.made_at() != self.not_before
+    pub(crate) fn is_auto_renewed(&self) -> bool {
+        self.serial.len() / 2 == SERIAL_BYTES_RENEWING && self.issued_at() != self.not_before
     }
 
     /// When automatic renewal is due: after 55% to 65% of the lifetime, with jitter so that
     /// certificates issued together are not renewed together. A three-month certificate then has a
     /// month left, so no expiry alert fires.
     pub(crate) fn renewal_at(&self) -> SystemTime {
-        let made = self.made_at();
+        let made = self.issued_at();
         let all = self.not_after.duration_since(made).unwrap_or_default();
-        let lot = self.serial.bytes().fold(0, |sum: u32, digit| sum * 7 % 101 + u32::from(digit));
-        made + all * (550 + lot % 100) / 1000
+        let jitter =
+            self.serial.bytes().fold(0, |sum: u32, digit| sum * 7 % 101 + u32::from(digit));
+        made + all * (550 + jitter % 100) / 1000
     }
 
     /// The time until renewal is due, or zero if it is due now.
@@ -107,8 +109,8 @@ impl Certificate {
     }
 
     /// The delay before retrying a failed renewal: 1/30 of the lifetime, at most one hour.
-    pub(crate) fn renewal_pause(&self) -> Duration {
-        let all = self.not_after.duration_since(self.made_at()).unwrap_or_default();
+    pub(crate) fn renewal_retry_delay(&self) -> Duration {
+        let all = self.not_after.duration_since(self.issued_at()).unwrap_or_default();
         (all / 30).min(Duration::from_secs(3600))
     }
 
@@ -195,7 +197,7 @@ pub(super) const SERIAL_BYTES: usize = SERIAL_TIME_BYTES + 8;
 /// The serial number length that marks a certificate as automatically renewed.
 pub(super) const SERIAL_BYTES_RENEWING: usize = SERIAL_BYTES + 1;
 /// The maximum tolerated clock skew between a node and a joining machine.
-pub(crate) const CLOCKS_DIFFER: Duration = Duration::from_secs(600);
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Converts Unix seconds to a `SystemTime`, clamping negative values to the epoch.

@@ -169,9 +169,9 @@ impl Credentials {
     }
 
     /// Verifies that a chain leads to a trusted CA and is currently valid.
-    pub(crate) fn vouch_for(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+    pub(crate) fn verify_chain(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         let [leaf, rest @ ..] = chain else { return Err(rustls::Error::NoCertificatesPresented) };
-        self.trust.vouch_for(leaf, rest, UnixTime::now())
+        self.trust.verify_chain(leaf, rest, UnixTime::now())
     }
 }
 
@@ -242,7 +242,7 @@ impl Files<'_> {
             let bad = |_| Error::Pem { path: self.lists.to_owned(), what: "revocation list" };
             made.trust = Trust::new(store, lists).map_err(bad)?;
         }
-        made.vouch_for(&made.key.cert).map_err(|error| match error {
+        made.verify_chain(&made.key.cert).map_err(|error| match error {
             rustls::Error::InvalidCertificate(CertificateError::Revoked) => {
                 Error::Revoked { path: self.certificate.to_owned() }
             }
@@ -262,7 +262,7 @@ impl Files<'_> {
     ) -> Result<(Vec<CertificateDer<'static>>, Vec<String>), Error> {
         let path = self.authorities;
         let (mut good, mut left_out, mut first) = (Vec::new(), Vec::new(), None);
-        for (place, der) in (1..).zip(found) {
+        for (position, der) in (1..).zip(found) {
             let damaged =
                 || Error::Certificate { path: path.to_owned(), problem: Problem::Encoding };
             let checked =
@@ -279,7 +279,8 @@ impl Files<'_> {
                 other => other.to_string(),
             };
             let path = path.display();
-            left_out.push(format!("certificate {place} in {path}{whose} {why}: it is not trusted"));
+            left_out
+                .push(format!("certificate {position} in {path}{whose} {why}: it is not trusted"));
             first.get_or_insert(error);
         }
         let none = || Error::Pem { path: path.to_owned(), what: "certificate" };

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::authority::{
-    check_leaf_name, create_file, make, new_key, parse_key, replace_file, sync_dir,
+    check_leaf_name, create_file, issue_error, new_key, parse_key, replace_file, sync_dir,
 };
 use super::files::{check_private, read, read_certificates};
-use super::renewal::keep;
+use super::renewal::back_up;
 use super::replacement::cluster_of;
 use super::{Certificate, Credentials, Error, signer};
 
@@ -45,7 +45,7 @@ impl NewKey {
     ///
     /// # Errors
     /// [`Error`] if the key file cannot be read or written.
-    pub fn load_or_make(dir: &Path) -> Result<NewKey, Error> {
+    pub fn load_or_generate(dir: &Path) -> Result<NewKey, Error> {
         let path = dir.join("new.ca.key");
         let mut made = DirBuilder::new();
         made.recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
@@ -71,18 +71,18 @@ impl NewKey {
     /// # Errors
     /// [`Error`] if signing fails.
     pub fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        KeyPair::from_pem(&self.pem).and_then(|key| key.sign(message)).map_err(make)
+        KeyPair::from_pem(&self.pem).and_then(|key| key.sign(message)).map_err(issue_error)
     }
 
     /// Deletes the temporary key file once enrollment is complete.
-    pub fn forget(self) {
+    pub fn remove(self) {
         // A leftover file is harmless: the next enrollment reuses the key.
         let _ = fs::remove_file(&self.path);
     }
 }
 
 /// Verifies an ECDSA P-256 signature with a DER-encoded public key.
-pub fn has_signed(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
+pub fn verify_signature(public_key: &[u8], message: &[u8], signature: &[u8]) -> bool {
     SubjectPublicKeyInfo::from_der(public_key).is_ok_and(|(_, key)| {
         let bytes = &key.subject_public_key.data[..];
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, bytes);
@@ -106,7 +106,7 @@ impl Enrolled {
             let (path, authority) = (dir.join(format!("{}.crt", self.name)), authorities);
             return Err(Error::Foreign { path, authority, left_out: String::new() });
         }
-        if authorities.symlink_metadata().is_ok() && !is_of(&authorities, &identity.cluster) {
+        if authorities.symlink_metadata().is_ok() && !belongs_to(&authorities, &identity.cluster) {
             let hint = ": it belongs to another cluster. Create a new token, and pass a different \
                  directory with --certs";
             return Err(Error::Exists { path: authorities, hint });
@@ -123,8 +123,8 @@ impl Enrolled {
                 let hint = ": move it away if it is unused, and run the same command again";
                 return Err(Error::Exists { path: own("key"), hint });
             }
-            keep(&own("key"), 0o600)?;
-            keep(&own("crt"), 0o644)?;
+            back_up(&own("key"), 0o600)?;
+            back_up(&own("crt"), 0o644)?;
         }
         replace_file(&authorities, 0o644, self.authorities.as_bytes())?;
         if let Some((certificate, key)) = &self.signer {
@@ -138,7 +138,7 @@ impl Enrolled {
 }
 
 /// Whether a CA bundle file contains a CA of this cluster.
-fn is_of(authorities: &Path, cluster: &str) -> bool {
+fn belongs_to(authorities: &Path, cluster: &str) -> bool {
     read_certificates(authorities, "")
         .is_ok_and(|found| found.iter().any(|der| cluster_of(der).as_deref() == Some(cluster)))
 }

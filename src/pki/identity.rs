@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_principal_is_a_name_of_a_kind_whatever_its_role() {
+    fn a_principal_depends_on_kind_and_name_but_not_role() {
         let client = |name, role| Identity::client("demo-00c0ffee", name, role).principal();
         let alice = client("alice", Role::ReadWrite);
         // Persisted in the WAL and snapshots: the first 8 bytes of SHA-256("client/alice").

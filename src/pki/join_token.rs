@@ -13,11 +13,11 @@ use super::token::token_digest;
 /// The error for a string that is not a valid join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid join token: expected qcj_ or qcc_ followed by 64 hex digits. Was it truncated?")]
-pub struct NoToken;
+pub struct InvalidToken;
 
 /// The kind of machine that a join token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Joins {
+pub enum JoinKind {
     Node,
     Client,
 }
@@ -26,9 +26,9 @@ pub enum Joins {
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// Whether the token admits a node or a client.
-    pub joins: Joins,
-    secret: [u8; HALF],
-    pin: [u8; HALF],
+    pub kind: JoinKind,
+    secret: [u8; PART_BYTES],
+    pin: [u8; PART_BYTES],
 }
 
 impl JoinToken {
@@ -36,12 +36,12 @@ impl JoinToken {
     ///
     /// # Errors
     /// If the system's random number generator fails.
-    pub fn draw(joins: Joins, signer: &[u8]) -> Result<JoinToken, Error> {
-        Ok(JoinToken { joins, secret: random()?, pin: pin_of(signer) })
+    pub fn generate(kind: JoinKind, signer: &[u8]) -> Result<JoinToken, Error> {
+        Ok(JoinToken { kind, secret: random()?, pin: pin_of(signer) })
     }
 
     /// The secret that the joining machine presents.
-    pub fn secret(&self) -> [u8; HALF] {
+    pub fn secret(&self) -> [u8; PART_BYTES] {
         self.secret
     }
 
@@ -50,21 +50,21 @@ impl JoinToken {
         self.pin == pin_of(certificate)
     }
 
-    fn prefix(joins: Joins) -> &'static str {
-        match joins {
-            Joins::Node => "qcj_",
-            Joins::Client => "qcc_",
+    fn prefix(kind: JoinKind) -> &'static str {
+        match kind {
+            JoinKind::Node => "qcj_",
+            JoinKind::Client => "qcc_",
         }
     }
 }
 
-fn pin_of(certificate: &[u8]) -> [u8; HALF] {
+fn pin_of(certificate: &[u8]) -> [u8; PART_BYTES] {
     *token_digest(certificate).first_chunk().expect("a digest is longer than a pin")
 }
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(JoinToken::prefix(self.joins))?;
+        f.write_str(JoinToken::prefix(self.kind))?;
         self.secret.iter().chain(&self.pin).try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
@@ -72,29 +72,29 @@ impl fmt::Display for JoinToken {
 /// Omits the secret.
 impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "JoinToken({:?})", self.joins)
+        write!(f, "JoinToken({:?})", self.kind)
     }
 }
 
 impl FromStr for JoinToken {
-    type Err = NoToken;
+    type Err = InvalidToken;
 
-    fn from_str(text: &str) -> Result<JoinToken, NoToken> {
-        let parsed = [Joins::Node, Joins::Client].into_iter().find_map(|joins| {
-            let digits = text.trim().strip_prefix(JoinToken::prefix(joins))?.as_bytes();
+    fn from_str(text: &str) -> Result<JoinToken, InvalidToken> {
+        let parsed = [JoinKind::Node, JoinKind::Client].into_iter().find_map(|kind| {
+            let digits = text.trim().strip_prefix(JoinToken::prefix(kind))?.as_bytes();
             let digit = |digit: &u8| char::from(*digit).to_digit(16).map(|digit| digit as u8);
             let digits: Vec<u8> = digits.iter().map(digit).collect::<Option<_>>()?;
             let bytes: Vec<u8> = digits.chunks_exact(2).map(|it| it[0] << 4 | it[1]).collect();
             let (secret, pin) = bytes.split_first_chunk()?;
-            let is_whole = digits.len() == 4 * HALF;
-            is_whole.then_some(JoinToken { joins, secret: *secret, pin: pin.try_into().ok()? })
+            let is_complete = digits.len() == 4 * PART_BYTES;
+            is_complete.then_some(JoinToken { kind, secret: *secret, pin: pin.try_into().ok()? })
         });
-        parsed.ok_or(NoToken)
+        parsed.ok_or(InvalidToken)
     }
 }
 
 /// The length in bytes of both the secret and the pin.
-const HALF: usize = 16;
+const PART_BYTES: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -103,15 +103,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_reads_back_and_a_part_of_one_is_none() {
-        for joins in [Joins::Node, Joins::Client] {
-            let token = JoinToken::draw(joins, b"signer").unwrap();
+    fn a_token_round_trips_and_a_truncated_one_is_rejected() {
+        for kind in [JoinKind::Node, JoinKind::Client] {
+            let token = JoinToken::generate(kind, b"signer").unwrap();
             let text = token.to_string();
             assert_eq!(text.parse(), Ok(token.clone()));
             assert!(token.pins(b"signer") && !token.pins(b"other"));
             assert!(!format!("{token:?}").contains(&text[4..]));
             for part in [&text[1..], &text[..text.len() - 1], &format!("{text}0")] {
-                assert_eq!(part.parse::<JoinToken>(), Err(NoToken), "{part}");
+                assert_eq!(part.parse::<JoinToken>(), Err(InvalidToken), "{part}");
             }
         }
     }

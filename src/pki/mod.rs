@@ -59,17 +59,17 @@ use std::path::PathBuf;
 #[cfg(feature = "server")]
 pub(crate) use self::{
     authority::{Terms, check_leaf_name},
-    certificate::CLOCKS_DIFFER,
+    certificate::CLOCK_SKEW_MAX,
     files::read,
     replacement::{
-        distrust, has_next, newest_signer, next_authority, take_over, trust, trusted, use_signer,
+        distrust, has_next, newest_signer, next_authority, promote_next, trust, trusted, use_signer,
     },
 };
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
-    enrolled::{Enrolled, NewKey, has_signed},
-    join_token::{JoinToken, Joins, NoToken},
+    enrolled::{Enrolled, NewKey, verify_signature},
+    join_token::{InvalidToken, JoinKind, JoinToken},
     signer::{has_signer, signer_certificate},
 };
 #[cfg(feature = "server")]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::authority::{Terms, check_leaf_name, life_of, new_key, replace_file, sync_dir};
+use super::authority::{Terms, check_leaf_name, lifetime_of, new_key, replace_file, sync_dir};
 use super::files::{read, read_certificates};
 use super::{Authority, Certificate, Error, Problem};
 
@@ -18,11 +18,11 @@ impl Authority {
     /// # Errors
     /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
     pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
-        self.renew_on(name, Terms::now(life_of(days)?, false), with_new_key)
+        self.renew_with(name, Terms::now(lifetime_of(days)?, false), with_new_key)
     }
 
     /// Like [`Authority::renew`], with explicit validity parameters.
-    pub(crate) fn renew_on(
+    pub(crate) fn renew_with(
         &self,
         name: &str,
         terms: Terms,
@@ -44,15 +44,15 @@ impl Authority {
         let certificate = if with_new_key {
             let key = new_key()?;
             let certificate = self.sign(identity, &old.hosts, terms, &key)?;
-            keep(&key_path, 0o600)?;
-            keep(&path, 0o644)?;
+            back_up(&key_path, 0o600)?;
+            back_up(&path, 0o644)?;
             replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
             certificate
         } else {
             let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
             let key = x509.public_key().raw;
             let certificate = self.certify(identity, &old.hosts, key, terms)?;
-            keep(&path, 0o644)?;
+            back_up(&path, 0o644)?;
             certificate
         };
         replace_file(&path, 0o644, certificate.as_bytes())?;
@@ -62,7 +62,7 @@ impl Authority {
 }
 
 /// Copies a file to `PATH.old`, if it exists.
-pub(super) fn keep(path: &Path, mode: u32) -> Result<(), Error> {
+pub(super) fn back_up(path: &Path, mode: u32) -> Result<(), Error> {
     if fs::exists(path).unwrap_or(true) {
         let mut old = path.as_os_str().to_owned();
         old.push(".old");

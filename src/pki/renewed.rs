@@ -13,7 +13,7 @@ use super::{Credentials, Error};
 impl Credentials {
     /// The public key, if the certificate is eligible for automatic renewal.
     pub(crate) fn renewable_key(&self) -> Option<Vec<u8>> {
-        self.certificate().renews_itself().then(|| self.public_key())
+        self.certificate().is_auto_renewed().then(|| self.public_key())
     }
 
     /// The certificate of the intermediate CA that issued this certificate, if any.

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::authority::{Terms, make_root, replace_file, sync_dir};
+use super::authority::{Terms, generate_root, replace_file, sync_dir};
 use super::credentials::check_authority;
 use super::files::{certificates_in, parse_certificates, read, read_certificates};
 use super::signer;
@@ -45,19 +45,19 @@ pub(crate) fn trusted(dir: &Path, credentials: &Credentials) -> Result<Vec<Trust
     for der in certificates_in(&read(&dir.join(AUTHORITIES), HINT)?).into_iter().flatten() {
         let Ok(certificate) = Certificate::parse(&der) else { continue };
         if credentials.authorities().contains(&certificate) {
-            let is_own = vouches(&der, &credentials.key.cert);
+            let is_own = chains_to(&der, &credentials.key.cert);
             found.push(Trusted { id: id_of(&der), certificate, is_own });
         }
     }
     Ok(found)
 }
 
-fn vouches(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
+fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
     let mut alone = RootCertStore::empty();
     let [leaf, rest @ ..] = chain else { return false };
     alone.add(authority.clone().into_owned()).is_ok()
         && Trust::new(alone, Vec::new())
-            .is_ok_and(|trust| trust.vouch_for(leaf, rest, UnixTime::now()).is_ok())
+            .is_ok_and(|trust| trust.verify_chain(leaf, rest, UnixTime::now()).is_ok())
 }
 
 fn id_of(der: &[u8]) -> String {
@@ -125,7 +125,7 @@ pub(crate) fn use_signer(
     dir: &Path,
     name: &str,
     (certificate, key): (&str, &str),
-    life: Duration,
+    lifetime: Duration,
 ) -> Result<(), Error> {
     let [next, next_key] = NEXT_SIGNER;
     replace_file(&dir.join(next), 0o644, certificate.as_bytes())?;
@@ -134,8 +134,8 @@ pub(crate) fn use_signer(
     let old = Credentials::load(dir, name)?;
     let hosts = &old.certificate().hosts;
     // A revocation can extend into the future, so never move the issue time backward.
-    let made = SystemTime::now().max(old.certificate().made_at());
-    let terms = Terms { made, life, renews: old.certificate().renews_itself() };
+    let made = SystemTime::now().max(old.certificate().issued_at());
+    let terms = Terms { issued_at: made, lifetime, renews: old.certificate().is_auto_renewed() };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
     let (authorities, key) =
         (read(&dir.join(AUTHORITIES), HINT)?, read(&dir.join(format!("{name}.key")), HINT)?);
@@ -158,7 +158,7 @@ pub(crate) fn next_authority(dir: &Path) -> Result<(String, String), Error> {
         let known = read_certificates(&dir.join(AUTHORITIES), HINT)?;
         let cluster = known.iter().find_map(|der| cluster_of(der));
         let none = || Error::Pem { path: dir.join(AUTHORITIES), what: "CA certificate" };
-        let (new, new_key) = make_root(&cluster.ok_or_else(none)?)?;
+        let (new, new_key) = generate_root(&cluster.ok_or_else(none)?)?;
         // If only one of the two files exists, it is an unused leftover of an interrupted step.
         replace_file(&key, 0o600, new_key.as_bytes())?;
         replace_file(&certificate, 0o644, new.as_bytes())?;
@@ -181,14 +181,14 @@ pub(crate) fn has_next(dir: &Path) -> bool {
 pub(crate) fn newest_signer(dir: &Path) -> Result<(String, [String; 2]), Error> {
     let [certificate, key] = if has_next(dir) { NEXT } else { [AUTHORITIES, "ca.key"] };
     let authority = Authority::load_from(dir, certificate, key)?;
-    Ok((id_of(&authority.certificate), authority.make_signer()?))
+    Ok((id_of(&authority.certificate), authority.generate_signer()?))
 }
 
 /// Makes the new CA the current one. The old CA's key is kept as `ca.key.old`.
 ///
 /// # Errors
 /// [`Error`] if the files cannot be renamed.
-pub(crate) fn take_over(dir: &Path) -> Result<(), Error> {
+pub(crate) fn promote_next(dir: &Path) -> Result<(), Error> {
     let [certificate, key] = NEXT.map(|file| dir.join(file));
     let (own, old) = (dir.join("ca.key"), dir.join("ca.key.old"));
     if !key.exists() {

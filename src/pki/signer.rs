@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, IsCa, SubjectPublicKeyInfo};
 use rustls::pki_types::CertificateDer;
 
 use super::authority::{
-    AUTHORITY_USAGES, HINT, Terms, check_leaf_name, make, new_key, params, replace_file,
+    AUTHORITY_USAGES, HINT, Terms, check_leaf_name, issue_error, new_key, params, replace_file,
     serial_number, set_validity, sync_dir,
 };
 use super::files::{read, read_certificates};
@@ -46,7 +46,7 @@ impl Authority {
     /// [`Error`] if this CA does not allow intermediates, or if the files cannot be written.
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn create_signer(&self) -> Result<(), Error> {
-        let [certificate, key] = self.make_signer()?;
+        let [certificate, key] = self.generate_signer()?;
         // Write the key last, because its presence marks the intermediate CA as complete.
         replace_file(&self.dir.join(CERTIFICATE), 0o644, certificate.as_bytes())?;
         replace_file(&self.dir.join(KEY), 0o600, key.as_bytes())?;
@@ -54,7 +54,7 @@ impl Authority {
     }
 
     /// Generates an intermediate CA under this CA, and returns its certificate and key as PEM.
-    pub(super) fn make_signer(&self) -> Result<[String; 2], Error> {
+    pub(super) fn generate_signer(&self) -> Result<[String; 2], Error> {
         if !self.allows_signer {
             let reason = "this CA was created by an older version and cannot sign an intermediate \
                  CA: pass an empty directory with --certs";
@@ -67,7 +67,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = AUTHORITY_USAGES.to_vec();
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(make)?.pem();
+        let certificate = params.signed_by(&key, &self.issuer).map_err(issue_error)?.pem();
         Ok([certificate, key.serialize_pem()])
     }
 
@@ -103,7 +103,7 @@ impl Authority {
         terms: Terms,
     ) -> Result<String, Error> {
         check_leaf_name(identity.name())?;
-        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(make)?;
+        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(issue_error)?;
         self.sign(identity, hosts, terms, &key)
     }
 }

@@ -74,15 +74,15 @@ fn overwriting_gives_a_new_pair_that_loads() {
 }
 
 /// The PKCS#8 prefix: version 0, and the algorithm `id-ecPublicKey` with curve `secp256r1`.
-const P256_KEY_BEGINS: &[u8] = b"\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\
+const P256_KEY_PREFIX: &[u8] = b"\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\
     \x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
 
 /// Encodes a key in the format of `openssl ecparam -name prime256v1 -genkey`.
 fn as_openssl(key: &rcgen::KeyPair) -> String {
     let whole = key.serialize_der();
-    let begins = P256_KEY_BEGINS;
-    let at = whole.windows(begins.len()).position(|part| part == begins).unwrap();
-    let inner = base64::engine::general_purpose::STANDARD.encode(&whole[at + begins.len() + 2..]);
+    let prefix = P256_KEY_PREFIX;
+    let at = whole.windows(prefix.len()).position(|part| part == prefix).unwrap();
+    let inner = base64::engine::general_purpose::STANDARD.encode(&whole[at + prefix.len() + 2..]);
     format!(
         "-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n\
          -----BEGIN EC PRIVATE KEY-----\n{inner}\n-----END EC PRIVATE KEY-----\n"
@@ -90,7 +90,7 @@ fn as_openssl(key: &rcgen::KeyPair) -> String {
 }
 
 #[test]
-fn a_key_of_openssl_makes_certificates() {
+fn an_openssl_key_can_issue_certificates() {
     let pem = as_openssl(&rcgen::KeyPair::generate().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let key = super::authority::parse_key(pem.as_bytes()).unwrap();
@@ -110,7 +110,7 @@ fn a_key_of_openssl_makes_certificates() {
 }
 
 #[test]
-fn a_missing_file_is_named_with_what_to_do() {
+fn a_missing_file_is_reported_with_a_fix() {
     let (dir, _) = cluster();
     let missing = message(dir.path(), "n2");
     assert!(missing.contains("n2.crt") && missing.contains("quicraft cert node n2"), "{missing}");
@@ -133,7 +133,7 @@ fn a_key_that_others_may_read_is_refused() {
 }
 
 #[test]
-fn garbage_is_named() {
+fn a_corrupt_file_is_reported_by_name() {
     for file in ["ca.crt", "n1.crt", "n1.key"] {
         let (dir, _) = cluster();
         for garbage in [
@@ -158,7 +158,7 @@ fn a_key_of_another_certificate_is_refused() {
 }
 
 #[test]
-fn a_certificate_of_another_authority_is_refused() {
+fn a_certificate_from_another_ca_is_rejected() {
     let ((one, _), (two, _)) = (cluster(), cluster());
     fs::copy(two.path().join("ca.crt"), one.path().join("ca.crt")).unwrap();
     assert!(matches!(Credentials::load(one.path(), "n1"), Err(Error::Foreign { .. })));
@@ -167,7 +167,7 @@ fn a_certificate_of_another_authority_is_refused() {
 }
 
 #[test]
-fn certificates_out_of_their_time_are_refused() {
+fn expired_and_not_yet_valid_certificates_are_rejected() {
     let (dir, _) = cluster();
     write_leaf(
         dir.path(),
@@ -200,7 +200,7 @@ fn another_authority(dir: &Path, title: &str, (from, to): (i32, i32)) -> String 
 }
 
 #[test]
-fn an_authority_that_cannot_be_trusted_now_is_left_out_and_named() {
+fn an_invalid_ca_in_the_bundle_is_ignored_and_reported() {
     let (dir, _) = cluster();
     let path = dir.path().join("ca.crt");
     let good = fs::read_to_string(&path).unwrap();
@@ -216,12 +216,12 @@ fn an_authority_that_cannot_be_trusted_now_is_left_out_and_named() {
         (empty, "cannot be parsed"),
         (&leaf, "is a node or client certificate"),
     ] {
-        for (place, bundle) in [(1, format!("{other}{good}")), (2, format!("{good}{other}"))] {
+        for (position, bundle) in [(1, format!("{other}{good}")), (2, format!("{good}{other}"))] {
             fs::write(&path, bundle).unwrap();
             let credentials = Credentials::load(dir.path(), "n1").unwrap();
             assert_eq!(credentials.authorities().len(), 1);
             let [line] = credentials.left_out() else { panic!("{:?}", credentials.left_out()) };
-            assert!(line.contains(&format!("certificate {place} in ")), "{line}");
+            assert!(line.contains(&format!("certificate {position} in ")), "{line}");
             assert!(line.contains("ca.crt") && line.contains(why), "{line}");
             assert!(line.chars().all(crate::text::is_plain), "{line}");
         }
@@ -237,7 +237,7 @@ fn an_authority_that_cannot_be_trusted_now_is_left_out_and_named() {
 }
 
 #[test]
-fn credentials_from_memory_are_those_of_files_and_errors_name_the_part() {
+fn in_memory_credentials_match_files_and_errors_identify_the_input() {
     let (dir, _) = cluster();
     let read = |file: &str| fs::read(dir.path().join(file)).unwrap();
     let [ca, certificate, key] = ["ca.crt", "alice.crt", "alice.key"].map(read);
@@ -255,7 +255,7 @@ fn credentials_from_memory_are_those_of_files_and_errors_name_the_part() {
 }
 
 #[test]
-fn hosts_that_could_command_a_terminal_are_in_no_certificate() {
+fn hosts_with_control_characters_are_rejected() {
     let (_dir, authority) = cluster();
     for host in ["\x1b[2J", "a\nb", "n1/..", "*", "n\u{202e}1", &"a".repeat(300)] {
         let error = authority.issue_node("n9", &[host.to_owned()], Issue::default()).unwrap_err();
@@ -289,7 +289,7 @@ where
 }
 
 #[test]
-fn a_certificate_on_a_revocation_list_counts_no_more() {
+fn a_certificate_on_a_revocation_list_is_rejected() {
     let (dir, _) = cluster();
     let other = Credentials::load(dir.path(), "alice").unwrap();
     let read = |file: &str| fs::read_to_string(dir.path().join(file)).unwrap();
@@ -316,9 +316,9 @@ fn a_certificate_on_a_revocation_list_counts_no_more() {
     fs::write(dir.path().join("crl.pem"), params.signed_by(&issuer).unwrap().pem().unwrap())
         .unwrap();
     let node = Credentials::load(dir.path(), "n1").unwrap();
-    assert!(node.vouch_for(&node.key.cert).is_ok());
+    assert!(node.verify_chain(&node.key.cert).is_ok());
     let revoked = rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked);
-    assert_eq!(node.vouch_for(&other.key.cert), Err(revoked));
+    assert_eq!(node.verify_chain(&other.key.cert), Err(revoked));
     assert!(message(dir.path(), "alice").contains("was revoked by its CA"));
 
     fs::write(dir.path().join("crl.pem"), "no list").unwrap();
@@ -326,7 +326,7 @@ fn a_certificate_on_a_revocation_list_counts_no_more() {
 }
 
 #[test]
-fn each_step_to_another_authority_leaves_files_that_fit() {
+fn each_ca_rotation_step_leaves_consistent_files() {
     const LIFE: std::time::Duration = std::time::Duration::from_secs(86_400);
     let dir = tempdir().unwrap();
     let dir = dir.path();
@@ -355,13 +355,13 @@ fn each_step_to_another_authority_leaves_files_that_fit() {
 
     let before = load();
     use_signer(dir, "n1", (&signer, &key), LIFE).unwrap();
-    take_over(dir).unwrap();
+    promote_next(dir).unwrap();
     assert_eq!(trusted(), [(first.clone(), false), (second.clone(), true)]);
     assert_eq!(load().certificate().hosts, before.certificate().hosts);
     assert_eq!(load().public_key(), before.public_key());
     distrust(dir, "n1", &first).unwrap();
     assert_eq!(trusted(), [(second.clone(), true)]);
-    assert!(load().vouch_for(&before.key.cert).is_err());
+    assert!(load().verify_chain(&before.key.cert).is_err());
     // The new CA issues certificates, and can itself be rotated.
     Authority::load_root(dir).unwrap().issue_client("app", Role::Admin, Issue::default()).unwrap();
     Credentials::load(dir, "app").unwrap();

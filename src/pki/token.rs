@@ -23,7 +23,7 @@ impl Token {
         check_key_mode(path, hint)?;
         let text = read(path, hint)?;
         match text.trim_ascii() {
-            short if short.len() < LETTERS_MIN => Err(Error::Token { path: path.to_owned() }),
+            short if short.len() < CHARS_MIN => Err(Error::Token { path: path.to_owned() }),
             token => Ok(Token(token_digest(token))),
         }
     }
@@ -55,4 +55,4 @@ pub fn draw_token() -> Option<String> {
 }
 
 /// The minimum token length. Shorter tokens could be guessed.
-const LETTERS_MIN: usize = 16;
+const CHARS_MIN: usize = 16;

@@ -44,7 +44,7 @@ impl Trust {
 
     /// Verifies a certificate chain as a TLS client, which both nodes and clients may be. A node's
     /// server usage is checked by [`Certificate::identity`].
-    pub(crate) fn vouch_for(
+    pub(crate) fn verify_chain(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -64,6 +64,6 @@ impl Trust {
             certificate.owner().and_then(|owner| self.revocations.get(&owner).copied());
         let before =
             revocation.map(|it| SystemTime::UNIX_EPOCH + Duration::from_millis(it.before_ms));
-        before.is_some_and(|before| certificate.is_from_before(before))
+        before.is_some_and(|before| certificate.is_issued_before(before))
     }
 }

@@ -59,7 +59,7 @@ impl ControllerFactory for Bounded {
             inner,
             mtu: current_mtu,
             ceiling: CEILING_BYTES_MIN,
-            began: None,
+            restarted_at: None,
             losses: Losses { ends: now, acked: [0; 2], lost: [0; 2] },
         })
     }
@@ -71,7 +71,7 @@ struct BoundedCubic {
     mtu: u16,
     ceiling: u64,
     /// When Cubic was last restarted. Losses of packets sent before then are ignored.
-    began: Option<Instant>,
+    restarted_at: Option<Instant>,
     losses: Losses,
 }
 
@@ -141,13 +141,13 @@ impl Controller for BoundedCubic {
     ) {
         if is_persistent_congestion {
             self.inner = Arc::clone(&self.factory.cubic).build(now, self.mtu);
-            self.began = Some(now);
+            self.restarted_at = Some(now);
             self.losses = Losses { ends: now, acked: [0; 2], lost: [0; 2] };
             return;
         }
         // An event without lost bytes is an explicit congestion notification (ECN).
         let is_full = self.losses.on_lost(lost_bytes) || lost_bytes == 0;
-        if is_full && self.began.is_none_or(|began| sent > began) {
+        if is_full && self.restarted_at.is_none_or(|restarted_at| sent > restarted_at) {
             self.inner.on_congestion_event(now, sent, false, lost_bytes);
         }
     }
@@ -201,10 +201,10 @@ mod tests {
 
     #[test]
     fn losses_never_take_the_window_below_the_floor() {
-        let begun = Instant::now();
-        let mut controller = controller(begun);
+        let start = Instant::now();
+        let mut controller = controller(start);
         for round in 1..100 {
-            let now = begun + Duration::from_millis(round * 10);
+            let now = start + Duration::from_millis(round * 10);
             controller.on_congestion_event(now, now - Duration::from_millis(1), false, 100_000);
             assert!(controller.window() >= FLOOR_BYTES);
         }
@@ -212,10 +212,10 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_starts_the_connection_over_and_old_losses_do_not_count() {
-        let begun = Instant::now();
-        let mut controller = controller(begun);
-        let at = |ms| begun + Duration::from_millis(ms);
+    fn a_partition_restarts_cubic_and_earlier_losses_are_ignored() {
+        let start = Instant::now();
+        let mut controller = controller(start);
+        let at = |ms| start + Duration::from_millis(ms);
         for ms in 1..50 {
             controller.on_congestion_event(at(10 * ms), at(10 * ms - 1), false, 100_000);
         }
@@ -228,10 +228,10 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_counts_when_it_is_more_than_one_now_and_then() {
-        let begun = Instant::now();
-        let at = |ms| begun + Duration::from_millis(ms);
-        let mut losses = Losses { ends: begun, acked: [0; 2], lost: [0; 2] };
+    fn sporadic_loss_is_not_congestion() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut losses = Losses { ends: start, acked: [0; 2], lost: [0; 2] };
         assert!(!losses.on_lost(3600), "a few packets of a handshake");
         for ms in 0..140 {
             losses.on_ack(at(ms), 60_000, Duration::from_millis(70));
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ceiling_follows_the_distance_between_its_bounds() {
+    fn the_ceiling_scales_with_the_rtt_within_its_bounds() {
         assert_eq!(ceiling(Duration::from_micros(200)), CEILING_BYTES_MIN);
         let far = ceiling(Duration::from_millis(70));
         assert!((9_000_000..CEILING_BYTES_MAX).contains(&far), "{far}");

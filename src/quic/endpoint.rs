@@ -176,8 +176,8 @@ async fn dial_as(
     credentials: &Credentials,
     kind: PortKind,
 ) -> Result<Connection, Error> {
-    let judge = Arc::new(tls::Judge::new(credentials, node_name));
-    let tls = tls::client(kind.alpn(), credentials, judge.clone()).map_err(refused)?;
+    let verifier = Arc::new(tls::ServerVerifier::new(credentials, node_name));
+    let tls = tls::client(kind.alpn(), credentials, verifier.clone()).map_err(refused)?;
     let crypto = QuicClientConfig::try_from(tls).map_err(refused)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(transport::transport(kind, true));
@@ -195,7 +195,7 @@ async fn dial_as(
     match outcome {
         Ok(Ok(connection)) => Ok(connection),
         Err(_) | Ok(Err(ConnectionError::TimedOut)) => Err(Error::TimedOut { addr }),
-        Ok(Err(error)) => Err(match judge.rejection() {
+        Ok(Err(error)) => Err(match verifier.rejection() {
             Some(rejection) => Error::Rejected { addr, rejection },
             None => disconnected(addr, &error),
         }),

@@ -91,12 +91,16 @@ pub fn explain(error: &ConnectionError) -> Disconnect {
             }
             _ => {
                 let code = close.error_code.into_inner();
-                Disconnect::Closed { code, reason: words(&close.reason) }
+                Disconnect::Closed { code, reason: reason_suffix(&close.reason) }
             }
         },
         ConnectionError::ConnectionClosed(close) => refusal(u64::from(close.error_code))
             .unwrap_or_else(|| {
-                Disconnect::Protocol(format!("{}{}", close.error_code, words(&close.reason)))
+                Disconnect::Protocol(format!(
+                    "{}{}",
+                    close.error_code,
+                    reason_suffix(&close.reason)
+                ))
             }),
         ConnectionError::TransportError(failed) => match alert(u64::from(failed.code)) {
             Some(alert) => Disconnect::RefusedHere { alert, reason: text::part(&failed.reason) },
@@ -134,7 +138,7 @@ fn alert(code: u64) -> Option<u8> {
 }
 
 /// Sanitizes a peer's close reason and formats it as a message suffix.
-fn words(reason: &[u8]) -> String {
+fn reason_suffix(reason: &[u8]) -> String {
     match reason {
         [] => String::new(),
         _ => format!(": {}", text::part(&String::from_utf8_lossy(reason))),
@@ -169,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_from_outside_stays_on_its_line_and_has_a_length() {
+    fn a_close_reason_is_escaped_and_truncated() {
         let close = |reason: &[u8]| {
             let (error_code, reason) = (3_u32.into(), reason.to_vec().into());
             let close = quinn::ApplicationClose { error_code, reason };

@@ -21,12 +21,12 @@ use crate::proto::limits::LARGE_BYTES;
 
 /// Accounts for the partially received frames of one connection.
 #[derive(Debug)]
-pub struct HalfFrames {
+pub struct PartialFrames {
     meter: Arc<Meter>,
     bytes: AtomicUsize,
     /// Whether the connection holds the overdraft permit. Lets most readers skip the lock.
-    exceeds: AtomicBool,
-    permission: Mutex<Option<Permission>>,
+    has_overdraft: AtomicBool,
+    overdraft: Mutex<Option<Overdraft>>,
     /// Whether the connection has closed, which its readers can discover only by reading.
     has_ended: AtomicBool,
     /// Notified when waiting readers of this connection must recheck whether they may read.
@@ -34,20 +34,20 @@ pub struct HalfFrames {
 }
 
 #[derive(Debug)]
-struct Permission {
-    _exceeding: OwnedSemaphorePermit,
+struct Overdraft {
+    _permit: OwnedSemaphorePermit,
     /// The bytes that the connection held when it acquired the permit.
     bytes: usize,
 }
 
-impl HalfFrames {
+impl PartialFrames {
     /// Creates the accounting for a connection. `meter` counts its principal's partial frames.
-    pub fn new(meter: Arc<Meter>) -> Arc<HalfFrames> {
-        Arc::new(HalfFrames {
+    pub fn new(meter: Arc<Meter>) -> Arc<PartialFrames> {
+        Arc::new(PartialFrames {
             meter,
             bytes: AtomicUsize::new(0),
-            exceeds: AtomicBool::new(false),
-            permission: Mutex::default(),
+            has_overdraft: AtomicBool::new(false),
+            overdraft: Mutex::default(),
             has_ended: AtomicBool::new(false),
             changed: Notify::new(),
         })
@@ -68,31 +68,31 @@ impl HalfFrames {
         let bytes = self.bytes.load(Ordering::SeqCst);
         let others = bytes.saturating_sub(own_bytes);
         bytes < LARGE_BYTES
-            || self.exceeds.load(Ordering::SeqCst) && others < self.meter.bytes_max()
+            || self.has_overdraft.load(Ordering::SeqCst) && others < self.meter.bytes_max()
     }
 
     /// Waits until a reader that holds `own_bytes` may keep reading. Only readers in the middle of
     /// a frame request the overdraft permit, because other readers may have nothing to read.
-    pub(super) async fn room(&self, own_bytes: usize) {
+    pub(super) async fn wait_for_capacity(&self, own_bytes: usize) {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
             if self.may_read(own_bytes) {
                 return;
             }
-            let asks = own_bytes > 0 && !self.exceeds.load(Ordering::SeqCst);
+            let needs_permit = own_bytes > 0 && !self.has_overdraft.load(Ordering::SeqCst);
             tokio::select! {
                 () = changed => {}
-                () = self.meter.room() => {}
-                exceeding = self.meter.exceed(), if asks => self.begin(exceeding),
+                () = self.meter.wait_for_capacity() => {}
+                permit = self.meter.acquire_overdraft(), if needs_permit => self.start_overdraft(permit),
             }
         }
     }
 
-    fn begin(&self, exceeding: OwnedSemaphorePermit) {
+    fn start_overdraft(&self, permit: OwnedSemaphorePermit) {
         let bytes = self.bytes.load(Ordering::SeqCst);
-        *self.permission.lock() = Some(Permission { _exceeding: exceeding, bytes });
-        self.exceeds.store(true, Ordering::SeqCst);
+        *self.overdraft.lock() = Some(Overdraft { _permit: permit, bytes });
+        self.has_overdraft.store(true, Ordering::SeqCst);
         self.changed.notify_waiters();
     }
 
@@ -110,14 +110,14 @@ impl HalfFrames {
 
     /// Releases the overdraft permit if possible. Called when a frame completes or a stream ends.
     pub(super) fn settle(&self) {
-        if !self.exceeds.load(Ordering::SeqCst) {
+        if !self.has_overdraft.load(Ordering::SeqCst) {
             return;
         }
-        let mut permission = self.permission.lock();
+        let mut overdraft = self.overdraft.lock();
         let bytes = self.bytes.load(Ordering::SeqCst);
-        if permission.as_ref().is_some_and(|it| bytes <= it.bytes) || !self.meter.is_full() {
-            self.exceeds.store(false, Ordering::SeqCst);
-            *permission = None;
+        if overdraft.as_ref().is_some_and(|it| bytes <= it.bytes) || !self.meter.is_full() {
+            self.has_overdraft.store(false, Ordering::SeqCst);
+            *overdraft = None;
             self.changed.notify_waiters();
         }
     }
@@ -134,37 +134,37 @@ mod tests {
     const KIB: usize = 1 << 10;
 
     /// Two connections whose partial frames together fill their principal's meter.
-    fn full() -> [Arc<HalfFrames>; 2] {
+    fn full() -> [Arc<PartialFrames>; 2] {
         let meter = Meter::new(1000 * KIB);
-        let both = [(); 2].map(|()| HalfFrames::new(Arc::clone(&meter)));
+        let both = [(); 2].map(|()| PartialFrames::new(Arc::clone(&meter)));
         both.iter().for_each(|it| it.count(0, 500 * KIB));
         both
     }
 
-    async fn goes_on(connection: &HalfFrames, own_bytes: usize) -> bool {
-        timeout(Duration::ZERO, connection.room(own_bytes)).await.is_ok()
+    async fn can_read(connection: &PartialFrames, own_bytes: usize) -> bool {
+        timeout(Duration::ZERO, connection.wait_for_capacity(own_bytes)).await.is_ok()
     }
 
     #[tokio::test]
-    async fn one_connection_goes_on_with_all_its_streams_until_it_holds_no_more_than_before() {
+    async fn the_overdraft_covers_all_streams_until_it_is_repaid() {
         let [first, second] = full();
-        assert!(!goes_on(&first, 0).await, "a reader between two frames may have nothing to read");
-        assert!(goes_on(&first, 500 * KIB).await && goes_on(&first, 0).await);
-        assert!(!goes_on(&second, 500 * KIB).await);
+        assert!(!can_read(&first, 0).await, "a reader between two frames may have nothing to read");
+        assert!(can_read(&first, 500 * KIB).await && can_read(&first, 0).await);
+        assert!(!can_read(&second, 500 * KIB).await);
         // Meanwhile, another stream of the first connection starts a frame.
         first.count(0, 600 * KIB);
         first.count(500 * KIB, 0);
         first.settle();
-        assert!(goes_on(&first, 600 * KIB).await && !goes_on(&second, 500 * KIB).await);
+        assert!(can_read(&first, 600 * KIB).await && !can_read(&second, 500 * KIB).await);
         first.count(600 * KIB, 500 * KIB);
         first.settle();
-        assert!(goes_on(&second, 500 * KIB).await && !goes_on(&first, 500 * KIB).await);
+        assert!(can_read(&second, 500 * KIB).await && !can_read(&first, 500 * KIB).await);
     }
 
     #[tokio::test]
-    async fn a_connection_that_goes_on_holds_the_limit_and_one_frame_at_most() {
+    async fn an_overdraft_is_at_most_the_limit_plus_one_frame() {
         let [first, _second] = full();
-        assert!(goes_on(&first, 500 * KIB).await);
+        assert!(can_read(&first, 500 * KIB).await);
         first.count(0, 1000 * KIB);
         assert!(!first.may_read(500 * KIB), "the other streams are at the limit");
         assert!(first.may_read(1000 * KIB), "one frame may be longer than the limit");
@@ -172,33 +172,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn readers_of_a_connection_that_has_ended_need_no_room() {
+    async fn readers_of_a_closed_connection_are_unblocked() {
         let [first, _second] = full();
-        assert!(goes_on(&first, 500 * KIB).await);
+        assert!(can_read(&first, 500 * KIB).await);
         // Two streams are deadlocked, each waiting for the other.
         first.count(0, 1000 * KIB);
         first.count(500 * KIB, 1000 * KIB);
-        assert!(!goes_on(&first, 1000 * KIB).await);
+        assert!(!can_read(&first, 1000 * KIB).await);
         first.end();
-        assert!(goes_on(&first, 1000 * KIB).await);
+        assert!(can_read(&first, 1000 * KIB).await);
     }
 
     #[tokio::test]
-    async fn a_waiting_reader_goes_on_with_its_connection() {
+    async fn a_waiting_reader_resumes_when_its_connection_gets_the_permit() {
         let [first, _second] = full();
         let waiting = tokio::spawn({
             let first = Arc::clone(&first);
-            async move { first.room(0).await }
+            async move { first.wait_for_capacity(0).await }
         });
         tokio::task::yield_now().await;
-        assert!(goes_on(&first, 500 * KIB).await);
+        assert!(can_read(&first, 500 * KIB).await);
         timeout(Duration::from_secs(5), waiting).await.expect("it is notified").expect("it ends");
     }
 
     #[tokio::test]
     async fn a_connection_that_holds_little_is_always_read() {
         let [first, _second] = full();
-        let third = HalfFrames::new(Arc::clone(&first.meter));
+        let third = PartialFrames::new(Arc::clone(&first.meter));
         assert!(third.may_read(0));
         third.count(0, LARGE_BYTES);
         assert!(!third.may_read(LARGE_BYTES));

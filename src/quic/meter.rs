@@ -18,18 +18,18 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 pub struct Meter {
     bytes: AtomicUsize,
     bytes_max: usize,
-    whole: Option<Arc<Meter>>,
+    parent: Option<Arc<Meter>>,
     /// Notified when capacity is freed.
-    room: Notify,
+    capacity_freed: Notify,
     /// The number of waiting holders. A holder increments it before its final check of `bytes`, and
     /// `remove` reads it after subtracting, so no wakeup is lost.
     waiting: AtomicUsize,
     /// The bytes removed since waiters were last notified.
     freed: AtomicUsize,
     /// The permit that lets one holder proceed although the meter is full.
-    exceeding: Arc<Semaphore>,
+    overdraft: Arc<Semaphore>,
     /// Notified when bytes are added while the meter is overloaded.
-    crowd: Notify,
+    overload: Notify,
 }
 
 impl Meter {
@@ -39,20 +39,20 @@ impl Meter {
     }
 
     /// Creates a child meter, whose bytes also count toward `parent`.
-    pub fn part_of(whole: &Arc<Meter>, bytes_max: usize) -> Arc<Meter> {
-        Arc::new(Meter::with(bytes_max, Some(Arc::clone(whole))))
+    pub fn child_of(parent: &Arc<Meter>, bytes_max: usize) -> Arc<Meter> {
+        Arc::new(Meter::with(bytes_max, Some(Arc::clone(parent))))
     }
 
-    fn with(bytes_max: usize, whole: Option<Arc<Meter>>) -> Meter {
+    fn with(bytes_max: usize, parent: Option<Arc<Meter>>) -> Meter {
         Meter {
             bytes: AtomicUsize::new(0),
             bytes_max,
-            whole,
-            room: Notify::new(),
+            parent,
+            capacity_freed: Notify::new(),
             waiting: AtomicUsize::new(0),
             freed: AtomicUsize::new(0),
-            exceeding: Arc::new(Semaphore::new(1)),
-            crowd: Notify::new(),
+            overdraft: Arc::new(Semaphore::new(1)),
+            overload: Notify::new(),
         }
     }
 
@@ -67,17 +67,17 @@ impl Meter {
 
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        match &self.whole {
-            Some(whole) => whole.add(bytes),
-            None if self.is_crowded() => self.crowd.notify_waiters(),
+        match &self.parent {
+            Some(parent) => parent.add(bytes),
+            None if self.is_overloaded() => self.overload.notify_waiters(),
             None => {}
         }
     }
 
     /// Adds `bytes` until the returned guard is dropped.
-    pub fn weigh(self: &Arc<Meter>, bytes: usize) -> Weight {
+    pub fn track(self: &Arc<Meter>, bytes: usize) -> MeterGuard {
         self.add(bytes);
-        Weight { meter: Arc::clone(self), bytes }
+        MeterGuard { meter: Arc::clone(self), bytes }
     }
 
     /// Subtracts `bytes`, and wakes waiting holders once enough has been freed.
@@ -88,26 +88,26 @@ impl Meter {
             // Batch the wakeups, because each one makes every waiting holder recheck.
             let freed = self.freed.fetch_add(bytes, Ordering::Relaxed) + bytes;
             if freed >= self.bytes_max / STEPS {
-                self.ring();
+                self.notify();
             }
         }
-        if let Some(whole) = &self.whole {
-            whole.remove(bytes);
+        if let Some(parent) = &self.parent {
+            parent.remove(bytes);
         }
     }
 
     /// Wakes waiting holders so that they recheck.
-    pub fn ring(&self) {
+    pub fn notify(&self) {
         self.freed.store(0, Ordering::Relaxed);
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     /// The bytes that can still be added before a holder must wait.
-    pub fn room_bytes(&self) -> usize {
-        let held = self.bytes();
-        let own = self.bytes_max.saturating_sub(held);
-        let little = (self.bytes_max / STEPS).saturating_sub(held);
-        self.whole.as_ref().map_or(own, |whole| own.min(whole.room_bytes().max(little)))
+    pub fn available_bytes(&self) -> usize {
+        let buffered = self.bytes();
+        let own = self.bytes_max.saturating_sub(buffered);
+        let allowance = (self.bytes_max / STEPS).saturating_sub(buffered);
+        self.parent.as_ref().map_or(own, |parent| own.min(parent.available_bytes().max(allowance)))
     }
 
     /// Whether a holder must wait before it adds bytes.
@@ -116,87 +116,87 @@ impl Meter {
     }
 
     /// Whether the root meter is so far over its limit that even light users must wait.
-    pub fn is_crowded(&self) -> bool {
-        let outermost = self.outermost();
-        outermost.bytes() >= outermost.bytes_max.saturating_mul(CROWD)
+    pub fn is_overloaded(&self) -> bool {
+        let root = self.root();
+        root.bytes() >= root.bytes_max.saturating_mul(OVERLOAD_FACTOR)
     }
 
     /// Waits until the root meter is overloaded.
-    pub async fn crowded(&self) {
-        let mut rung = std::pin::pin!(self.outermost().crowd.notified());
-        rung.as_mut().enable();
-        if !self.is_crowded() {
-            rung.await;
+    pub async fn overloaded(&self) {
+        let mut notified = std::pin::pin!(self.root().overload.notified());
+        notified.as_mut().enable();
+        if !self.is_overloaded() {
+            notified.await;
         }
     }
 
-    fn outermost(&self) -> &Meter {
-        self.whole.as_ref().map_or(self, |whole| whole.outermost())
+    fn root(&self) -> &Meter {
+        self.parent.as_ref().map_or(self, |parent| parent.root())
     }
 
     /// Returns the meter that blocks this holder: this meter or one of its ancestors.
     fn full(&self) -> Option<&Meter> {
-        if self.is_crowded() {
-            return Some(self.outermost());
+        if self.is_overloaded() {
+            return Some(self.root());
         }
-        let held = self.bytes();
-        if held >= self.bytes_max {
+        let buffered = self.bytes();
+        if buffered >= self.bytes_max {
             return Some(self);
         }
-        self.whole.as_deref().filter(|_| held >= self.bytes_max / STEPS).and_then(Meter::full)
+        self.parent.as_deref().filter(|_| buffered >= self.bytes_max / STEPS).and_then(Meter::full)
     }
 
     /// Waits until the meter is no longer full.
-    pub async fn room(&self) {
+    pub async fn wait_for_capacity(&self) {
         while let Some(full) = self.full() {
-            let _waiting = Waiting::new(&full.waiting);
-            let mut rung = std::pin::pin!(full.room.notified());
-            rung.as_mut().enable();
+            let _waiting = WaiterGuard::new(&full.waiting);
+            let mut notified = std::pin::pin!(full.capacity_freed.notified());
+            notified.as_mut().enable();
             if !self.is_full() {
                 return;
             }
-            rung.await;
+            notified.await;
         }
     }
 
     /// Acquires the permit to proceed although the meter is full. One holder at a time has it, in
     /// FIFO order. Without it, holders of partial frames would deadlock.
-    pub async fn exceed(&self) -> OwnedSemaphorePermit {
-        let exceeding = Arc::clone(&self.full().unwrap_or(self).exceeding);
-        exceeding.acquire_owned().await.expect("the semaphore is never closed")
+    pub async fn acquire_overdraft(&self) -> OwnedSemaphorePermit {
+        let overdraft = Arc::clone(&self.full().unwrap_or(self).overdraft);
+        overdraft.acquire_owned().await.expect("the semaphore is never closed")
     }
 }
 
 /// A guard that counts bytes in a meter until it is dropped.
 #[derive(Debug)]
-pub struct Weight {
+pub struct MeterGuard {
     meter: Arc<Meter>,
     bytes: usize,
 }
 
-impl Drop for Weight {
+impl Drop for MeterGuard {
     fn drop(&mut self) {
         self.meter.remove(self.bytes);
     }
 }
 
-struct Waiting<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl Waiting<'_> {
-    fn new(waiting: &AtomicUsize) -> Waiting<'_> {
+impl WaiterGuard<'_> {
+    fn new(waiting: &AtomicUsize) -> WaiterGuard<'_> {
         waiting.fetch_add(1, Ordering::SeqCst);
-        Waiting(waiting)
+        WaiterGuard(waiting)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// A root meter is overloaded at this multiple of its limit.
-const CROWD: usize = 8;
+const OVERLOAD_FACTOR: usize = 8;
 /// Waiters are woken each time the limit divided by this has been freed.
 const STEPS: usize = 16;
 
@@ -209,28 +209,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_counts_in_the_whole_and_little_is_never_stopped_by_others() {
+    fn a_child_counts_in_its_parent_and_light_users_are_not_blocked() {
         let node = Meter::new(1000);
-        let (greedy, modest) = (Meter::part_of(&node, 1600), Meter::part_of(&node, 1600));
+        let (greedy, modest) = (Meter::child_of(&node, 1600), Meter::child_of(&node, 1600));
         greedy.add(1000);
         assert_eq!(node.bytes(), 1000);
         assert!(greedy.is_full() && !modest.is_full());
-        assert_eq!((greedy.room_bytes(), modest.room_bytes()), (0, 100));
+        assert_eq!((greedy.available_bytes(), modest.available_bytes()), (0, 100));
         modest.add(100);
         assert!(modest.is_full(), "it has reached the share allowed while the parent is full");
         greedy.remove(500);
         assert!(!modest.is_full() && !greedy.is_full());
-        assert_eq!(greedy.room_bytes(), 400);
+        assert_eq!(greedy.available_bytes(), 400);
     }
 
     #[tokio::test]
-    async fn who_waits_goes_on_when_enough_was_given_back() {
+    async fn a_waiter_resumes_when_enough_is_freed() {
         let node = Meter::new(1600);
-        let own = Meter::part_of(&node, 3200);
+        let own = Meter::child_of(&node, 3200);
         own.add(1600);
         let waiting = tokio::spawn({
             let own = Arc::clone(&own);
-            async move { own.room().await }
+            async move { own.wait_for_capacity().await }
         });
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished());
@@ -240,24 +240,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn once_it_is_crowded_holders_of_little_wait_too() {
+    async fn light_users_wait_once_the_root_is_overloaded() {
         let node = Meter::new(100);
-        let principal = Meter::part_of(&node, 1_000_000);
+        let principal = Meter::child_of(&node, 1_000_000);
         let (greedy, modest) =
-            (Meter::part_of(&principal, 1_000_000), Meter::part_of(&principal, 1_000_000));
+            (Meter::child_of(&principal, 1_000_000), Meter::child_of(&principal, 1_000_000));
         greedy.add(799);
-        assert!(!modest.is_full() && !modest.is_crowded());
-        let crowded = tokio::spawn({
+        assert!(!modest.is_full() && !modest.is_overloaded());
+        let overloaded = tokio::spawn({
             let modest = Arc::clone(&modest);
-            async move { modest.crowded().await }
+            async move { modest.overloaded().await }
         });
         tokio::task::yield_now().await;
         greedy.add(1);
-        timeout(Duration::from_secs(5), crowded).await.expect("it is notified").expect("it ends");
-        assert!(modest.is_full() && modest.is_crowded());
+        timeout(Duration::from_secs(5), overloaded)
+            .await
+            .expect("it is notified")
+            .expect("it ends");
+        assert!(modest.is_full() && modest.is_overloaded());
         let waiting = tokio::spawn({
             let modest = Arc::clone(&modest);
-            async move { modest.room().await }
+            async move { modest.wait_for_capacity().await }
         });
         tokio::task::yield_now().await;
         greedy.remove(100);
@@ -265,13 +268,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_at_a_time_goes_on_although_it_is_full() {
-        let own = Meter::part_of(&Meter::new(4000), 1000);
+    async fn only_one_holder_has_the_overdraft_permit() {
+        let own = Meter::child_of(&Meter::new(4000), 1000);
         own.add(1000);
-        let first = own.exceed().await;
-        assert!(timeout(Duration::ZERO, own.exceed()).await.is_err());
+        let first = own.acquire_overdraft().await;
+        assert!(timeout(Duration::ZERO, own.acquire_overdraft()).await.is_err());
         drop(first);
-        let next = timeout(Duration::from_secs(5), own.exceed()).await;
+        let next = timeout(Duration::from_secs(5), own.acquire_overdraft()).await;
         drop(next.expect("the next waiter gets the permit"));
     }
 }

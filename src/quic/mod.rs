@@ -47,13 +47,13 @@ pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
     endpoint::{CONNECTIONS_MAX_DEFAULT, unreachable},
-    half_frames::HalfFrames,
+    half_frames::PartialFrames,
     ids::IdMap,
-    meter::{Meter, Weight},
+    meter::{Meter, MeterGuard},
     names::{dial_anywhere, race, resolve},
     reader::{FrameReader, Progress},
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
-    validity::{chain_outlives, outlived, outlives, while_valid},
+    validity::{chain_invalidated, invalidated, revalidate, while_valid},
     writer::{FrameWriter, PushError, WriterDriver},
 };
 
@@ -64,7 +64,7 @@ use crate::proto::{
     CLIENT_ALPN, Malformed, PEER_ALPN, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD,
 };
 #[cfg_attr(not(interior), doc(hidden))]
-pub use crate::tls::{Keyring, Outlived, Refusals};
+pub use crate::tls::{CertificateInvalid, Keyring, RejectionLog};
 pub use crate::tls::{PortKind, Rejection};
 
 impl From<Closing> for quinn::VarInt {
@@ -183,7 +183,7 @@ pub enum Error {
     #[error("connection lost: {0}")]
     Lost(Disconnect),
     /// The peer reset or stopped the stream.
-    #[error("the peer aborted the stream with code {code}{}", stream_code_words(*.code))]
+    #[error("the peer aborted the stream with code {code}{}", stream_code_suffix(*.code))]
     StreamEnded {
         /// The application-defined error code.
         code: u64,
@@ -209,13 +209,13 @@ pub enum Error {
 
 impl Error {
     /// Combines several errors into one.
-    fn of_all(mut errors: Vec<Error>) -> Error {
+    fn combine(mut errors: Vec<Error>) -> Error {
         if errors.len() == 1 { errors.remove(0) } else { Error::Nowhere(errors) }
     }
 }
 
 /// Describes the codes with which a node aborts a stream, as a message suffix.
-fn stream_code_words(code: u64) -> &'static str {
+fn stream_code_suffix(code: u64) -> &'static str {
     match u32::try_from(code) {
         Ok(STREAM_REPLIES_UNREAD) => ": its responses were not read in time",
         Ok(STREAM_PARTIAL_FRAME) => ": a request was not received completely in time",

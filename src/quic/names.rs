@@ -43,7 +43,7 @@ pub async fn dial_anywhere(
         let dial = |&addr: &SocketAddr| dial(endpoint, addr, node_name, credentials, kind);
         race(&found, dial).await.map(|connection| (connection, address.clone()))
     });
-    dialled.await.map_err(|errors| Error::of_all(errors.into_iter().flatten().collect()))
+    dialled.await.map_err(|errors| Error::combine(errors.into_iter().flatten().collect()))
 }
 
 /// Resolves `HOST:PORT` to a non-empty list of addresses that the endpoint can send to, in the
@@ -54,7 +54,7 @@ pub async fn dial_anywhere(
 /// cannot send to any of its addresses.
 pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAddr>, Error> {
     let failed = |source| Error::Unresolved { address: address.to_owned(), source };
-    let mut found = look_up(address).await.map_err(failed)?;
+    let mut found = lookup(address).await.map_err(failed)?;
     found.retain(|addr| check_resolved(*addr).is_ok());
     let Some(&first) = found.first() else {
         return Err(failed(io::Error::other("it has no address that can be dialed")));
@@ -64,7 +64,7 @@ pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAdd
     if found.is_empty() {
         return Err(Error::OtherFamily { addr: first, local });
     }
-    let mut ordered = by_turns(found);
+    let mut ordered = interleave(found);
     ordered.truncate(ADDRESSES_MAX);
     Ok(ordered)
 }
@@ -75,7 +75,7 @@ pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAdd
 /// # Errors
 /// The errors of all attempts, in the order of the candidates.
 pub fn race<'a, P, T, E, F>(
-    places: &'a [P],
+    candidates: &'a [P],
     attempt: impl Fn(&'a P) -> F + Copy + Send + Sync + 'a,
 ) -> Pin<Box<dyn Future<Output = Result<T, Vec<E>>> + Send + 'a>>
 where
@@ -85,7 +85,7 @@ where
     F: Future<Output = Result<T, E>> + Send + 'a,
 {
     Box::pin(async move {
-        let Some((first, later)) = places.split_first() else { return Err(Vec::new()) };
+        let Some((first, later)) = candidates.split_first() else { return Err(Vec::new()) };
         let has_failed = Notify::new();
         let mut own = pin!(async { attempt(first).await.inspect_err(|_| has_failed.notify_one()) });
         let mut others = pin!(async {
@@ -114,24 +114,24 @@ where
 
 /// Runs the system resolver on a detached thread, because a hung lookup cannot be canceled and must
 /// not keep the process from exiting.
-async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
+async fn lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
-    let place = LOOKUPS.acquire().await.map_err(io::Error::other)?;
-    let (answer, answered) = oneshot::channel();
+    let permit = LOOKUPS.acquire().await.map_err(io::Error::other)?;
+    let (sender, receiver) = oneshot::channel();
     let address = address.to_owned();
     thread::Builder::new().name("lookup".to_owned()).spawn(move || {
-        let _place = place;
+        let _permit = permit;
         // The caller may have canceled the lookup.
-        let _ = answer.send(ask_system(&address));
+        let _ = sender.send(system_lookup(&address));
     })?;
-    answered.await.map_err(io::Error::other)?
+    receiver.await.map_err(io::Error::other)?
 }
 
-fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
+fn system_lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
     #[cfg(test)]
-    if let Some(found) = super::tests::names::look_up(address) {
+    if let Some(found) = super::tests::names::lookup(address) {
         return Ok(found);
     }
     address.to_socket_addrs().map(Iterator::collect)
@@ -145,7 +145,7 @@ fn can_send(local: SocketAddr, addr: SocketAddr) -> bool {
 }
 
 /// Interleaves IPv6 and IPv4 addresses, starting with the first address's family (RFC 8305, 4).
-fn by_turns(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+fn interleave(found: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let is_first = found.first().is_some_and(SocketAddr::is_ipv6);
     let (one, other): (Vec<_>, Vec<_>) =
         found.into_iter().partition(|addr| addr.is_ipv6() == is_first);

@@ -29,14 +29,14 @@ pub(super) struct RateLimit {
     socket: Arc<dyn AsyncUdpSocket>,
     ids: HashedConnectionIdGenerator,
     /// One budget for each [`IdOrigin`].
-    budgets: Mutex<[Firsts; 2]>,
+    budgets: Mutex<[Budget; 2]>,
     /// The number of dropped datagrams.
     dropped: Arc<AtomicU64>,
 }
 
 /// The number of Initial packets that may still pass in the current interval.
 #[derive(Clone, Copy)]
-struct Firsts {
+struct Budget {
     left: usize,
     since: Instant,
 }
@@ -50,37 +50,37 @@ impl RateLimit {
         dropped: Arc<AtomicU64>,
     ) -> RateLimit {
         let ids = HashedConnectionIdGenerator::from_key(id_key);
-        let budget = Firsts { left: FIRSTS_MAX, since: Instant::now() };
+        let budget = Budget { left: INITIALS_MAX, since: Instant::now() };
         RateLimit { socket, ids, budgets: Mutex::new([budget; 2]), dropped }
     }
 
     /// Filters a batch of coalesced datagrams in place, and returns the remaining length. Each
     /// datagram is `stride` bytes long, except that the last may be shorter.
-    fn sift(&self, datagrams: &mut [u8], stride: usize) -> usize {
+    fn filter(&self, datagrams: &mut [u8], stride: usize) -> usize {
         let mut kept = 0;
-        for begin in (0..datagrams.len()).step_by(stride.max(1)) {
-            let end = (begin + stride).min(datagrams.len());
-            if !self.passes(&datagrams[begin..end]) {
+        for start in (0..datagrams.len()).step_by(stride.max(1)) {
+            let end = (start + stride).min(datagrams.len());
+            if !self.passes(&datagrams[start..end]) {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
-            if kept < begin {
-                datagrams.copy_within(begin..end, kept);
+            if kept < start {
+                datagrams.copy_within(start..end, kept);
             }
-            kept += end - begin;
+            kept += end - start;
         }
         kept
     }
 
     /// Whether to pass a datagram on to QUIC.
     fn passes(&self, datagram: &[u8]) -> bool {
-        let Some(drawn_by) = self.initial_id(datagram) else { return true };
+        let Some(origin) = self.initial_id(datagram) else { return true };
         let mut budgets = self.budgets.lock();
-        budgets[drawn_by as usize].pass(Instant::now())
+        budgets[origin as usize].pass(Instant::now())
     }
 
     /// Which side chose the connection ID of an Initial packet; `None` for other datagrams.
-    fn initial_id(&self, datagram: &[u8]) -> Option<DrawnBy> {
+    fn initial_id(&self, datagram: &[u8]) -> Option<IdOrigin> {
         // The header starts with the flags (form, fixed bit, type), the version, and the length of
         // the destination connection ID. Only an ID of `ID_BYTES` can be ours.
         let [first, _, _, _, _, length, id @ ..] = datagram else { return None };
@@ -92,27 +92,27 @@ impl RateLimit {
                 if usize::from(*length) == ID_BYTES
                     && self.ids.validate(&ConnectionId::new(id)).is_ok() =>
             {
-                Some(DrawnBy::Us)
+                Some(IdOrigin::Us)
             }
-            _ => Some(DrawnBy::Them),
+            _ => Some(IdOrigin::Them),
         }
     }
 }
 
 /// Which side chose the destination connection ID of an Initial packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DrawnBy {
+enum IdOrigin {
     /// The peer: the packet requests a new connection.
     Them,
     /// This node: the packet continues a handshake, or replays an earlier ID.
     Us,
 }
 
-impl Firsts {
+impl Budget {
     /// Takes one packet from the budget. Returns false if the budget is exhausted.
     fn pass(&mut self, now: Instant) -> bool {
         if now.duration_since(self.since) >= INTERVAL {
-            (self.left, self.since) = (FIRSTS_MAX, now);
+            (self.left, self.since) = (INITIALS_MAX, now);
         }
         let passes = self.left > 0;
         self.left = self.left.saturating_sub(1);
@@ -137,7 +137,7 @@ impl AsyncUdpSocket for RateLimit {
     ) -> Poll<io::Result<usize>> {
         let count = ready!(self.socket.poll_recv(context, buffers, metas))?;
         for (meta, buffer) in metas.iter_mut().zip(buffers).take(count) {
-            meta.len = self.sift(&mut buffer[..meta.len], meta.stride);
+            meta.len = self.filter(&mut buffer[..meta.len], meta.stride);
         }
         Poll::Ready(Ok(count))
     }
@@ -168,7 +168,7 @@ impl fmt::Debug for RateLimit {
 /// The length of the connection IDs that this node generates.
 const ID_BYTES: usize = 8;
 /// The Initial packets allowed per interval: about 8,000 per second, which costs 3% of a core.
-const FIRSTS_MAX: usize = 2048;
+const INITIALS_MAX: usize = 2048;
 const INTERVAL: Duration = Duration::from_millis(250);
 
 #[cfg(test)]
@@ -189,51 +189,55 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_did_not_pass_takes_nothing_else_with_it() {
+    async fn dropping_a_datagram_keeps_the_rest_of_its_batch() {
         let (rate_limit, mut generator) = (rate_limit(), HashedConnectionIdGenerator::from_key(7));
         let own = packet(0xc0, &generator.generate_cid());
         let (first, data) = (packet(0xc0, &[1; 20]), packet(0x40, &[2; 8]));
         let mut together = [&first[..], &data, &first, &own, &data[..700]].concat();
         let all = together.clone();
-        assert_eq!(rate_limit.sift(&mut together, 1200), all.len(), "the budget is not exhausted");
+        assert_eq!(
+            rate_limit.filter(&mut together, 1200),
+            all.len(),
+            "the budget is not exhausted"
+        );
         assert_eq!(together, all);
         // The interval does not end within the test.
         let since = Instant::now() + Duration::from_secs(3600);
-        *rate_limit.budgets.lock() = [1, 2].map(|left| Firsts { left, since });
-        let left = rate_limit.sift(&mut together, 1200);
+        *rate_limit.budgets.lock() = [1, 2].map(|left| Budget { left, since });
+        let left = rate_limit.filter(&mut together, 1200);
         assert_eq!(together[..left], [&first[..], &data, &own, &data[..700]].concat());
-        assert_eq!(rate_limit.sift(&mut first.clone(), 1200), 0);
+        assert_eq!(rate_limit.filter(&mut first.clone(), 1200), 0);
         assert_eq!(rate_limit.dropped.load(Ordering::Relaxed), 2);
         assert_eq!(
-            rate_limit.sift(&mut own.clone(), 1200),
+            rate_limit.filter(&mut own.clone(), 1200),
             1200,
             "handshakes have a separate budget"
         );
-        assert_eq!(rate_limit.sift(&mut own.clone(), 1200), 0, "a replayed ID is limited too");
-        assert_eq!(rate_limit.sift(&mut [], 0), 0);
+        assert_eq!(rate_limit.filter(&mut own.clone(), 1200), 0, "a replayed ID is limited too");
+        assert_eq!(rate_limit.filter(&mut [], 0), 0);
     }
 
     #[tokio::test]
-    async fn only_what_begins_a_connection_is_first() {
+    async fn only_initial_packets_are_limited() {
         let (rate_limit, mut generator) = (rate_limit(), HashedConnectionIdGenerator::from_key(7));
         let own = generator.generate_cid();
-        let drawn_by = |datagram: &[u8]| rate_limit.initial_id(datagram);
-        assert_eq!(drawn_by(&packet(0xc3, &[1; 20])), Some(DrawnBy::Them));
-        assert_eq!(drawn_by(&packet(0xc0, &[1; 8])), Some(DrawnBy::Them), "same length as ours");
-        assert_eq!(drawn_by(&packet(0xc0, &[])), Some(DrawnBy::Them));
-        assert_eq!(drawn_by(&[0xc0, 0, 0, 0, 1, 8, 1]), Some(DrawnBy::Them));
-        assert_eq!(drawn_by(&packet(0xc0, &own)), Some(DrawnBy::Us), "a handshake in progress");
-        assert_eq!(drawn_by(&packet(0xe0, &[1; 8])), None, "a later step of a handshake");
-        assert_eq!(drawn_by(&packet(0x40, &[1; 8])), None);
-        assert_eq!(drawn_by(&[]), None);
+        let origin = |datagram: &[u8]| rate_limit.initial_id(datagram);
+        assert_eq!(origin(&packet(0xc3, &[1; 20])), Some(IdOrigin::Them));
+        assert_eq!(origin(&packet(0xc0, &[1; 8])), Some(IdOrigin::Them), "same length as ours");
+        assert_eq!(origin(&packet(0xc0, &[])), Some(IdOrigin::Them));
+        assert_eq!(origin(&[0xc0, 0, 0, 0, 1, 8, 1]), Some(IdOrigin::Them));
+        assert_eq!(origin(&packet(0xc0, &own)), Some(IdOrigin::Us), "a handshake in progress");
+        assert_eq!(origin(&packet(0xe0, &[1; 8])), None, "a later step of a handshake");
+        assert_eq!(origin(&packet(0x40, &[1; 8])), None);
+        assert_eq!(origin(&[]), None);
     }
 
     #[test]
-    fn first_packets_pass_up_to_a_rate() {
-        let begun = Instant::now();
-        let mut firsts = Firsts { left: FIRSTS_MAX, since: begun };
-        let passed = (0..3 * FIRSTS_MAX).filter(|_| firsts.pass(begun)).count();
-        assert_eq!(passed, FIRSTS_MAX);
-        assert!(firsts.pass(begun + INTERVAL), "the budget is refilled");
+    fn initial_packets_pass_up_to_a_rate() {
+        let start = Instant::now();
+        let mut budget = Budget { left: INITIALS_MAX, since: start };
+        let passed = (0..3 * INITIALS_MAX).filter(|_| budget.pass(start)).count();
+        assert_eq!(passed, INITIALS_MAX);
+        assert!(budget.pass(start + INTERVAL), "the budget is refilled");
     }
 }

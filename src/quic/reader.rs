@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream};
 
-use super::half_frames::HalfFrames;
+use super::half_frames::PartialFrames;
 use super::{Error, explain};
 use crate::proto::frame::{Frame, FrameDecoder};
 
@@ -30,20 +30,20 @@ pub struct FrameReader {
     stream: RecvStream,
     decoder: FrameDecoder,
     chunks: Vec<Bytes>,
-    halves: Option<Halves>,
+    partial: Option<PartialFrame>,
 }
 
 /// The memory accounting and progress tracking of a reader's partial frame.
 #[derive(Debug)]
-struct Halves {
-    connection: Arc<HalfFrames>,
+struct PartialFrame {
+    connection: Arc<PartialFrames>,
     /// The bytes currently counted in `connection`.
     counted: usize,
     progress: Arc<Progress>,
     /// The time spent so far waiting for the rest of the current partial frame.
-    waits: Duration,
+    current_wait: Duration,
     /// The time spent waiting for the rest of the most recently completed frame.
-    waited: Duration,
+    last_wait: Duration,
 }
 
 /// A reader's progress, which other tasks poll to detect a stalled frame.
@@ -55,14 +55,14 @@ pub struct Progress {
 
 impl Progress {
     /// The sequence number of the pending partial frame; `None` between frames.
-    pub fn half_frame(&self) -> Option<u64> {
+    pub fn partial_frame(&self) -> Option<u64> {
         let frames = self.frames.load(Ordering::Relaxed);
         (frames % 2 == 1).then_some(frames / 2)
     }
 
     /// Sets the number of complete frames, and whether a partial frame is pending.
-    pub(crate) fn set(&self, whole: u64, has_begun: bool) {
-        self.frames.store(2 * whole + u64::from(has_begun), Ordering::Relaxed);
+    pub(crate) fn set(&self, complete: u64, has_partial: bool) {
+        self.frames.store(2 * complete + u64::from(has_partial), Ordering::Relaxed);
     }
 }
 
@@ -70,7 +70,7 @@ impl FrameReader {
     /// Creates a reader that rejects frames longer than `frame_bytes_max`, including the header.
     pub fn new(stream: RecvStream, frame_bytes_max: usize) -> FrameReader {
         let decoder = FrameDecoder::new(frame_bytes_max);
-        FrameReader { stream, decoder, chunks: vec![Bytes::new(); CHUNKS_MAX], halves: None }
+        FrameReader { stream, decoder, chunks: vec![Bytes::new(); CHUNKS_MAX], partial: None }
     }
 
     /// Shrinks the reader for a mostly idle stream, which saves 8 KiB.
@@ -84,22 +84,31 @@ impl FrameReader {
     pub fn limited(
         stream: RecvStream,
         frame_bytes_max: usize,
-        connection: Arc<HalfFrames>,
+        connection: Arc<PartialFrames>,
     ) -> FrameReader {
-        let [waits, waited] = [Duration::ZERO; 2];
-        let halves = Halves { connection, counted: 0, progress: Arc::default(), waits, waited };
-        FrameReader { halves: Some(halves), ..FrameReader::new(stream, frame_bytes_max) }
+        let [current_wait, last_wait] = [Duration::ZERO; 2];
+        let partial = PartialFrame {
+            connection,
+            counted: 0,
+            progress: Arc::default(),
+            current_wait,
+            last_wait,
+        };
+        FrameReader { partial: Some(partial), ..FrameReader::new(stream, frame_bytes_max) }
     }
 
     /// The reader's progress. Only a [`FrameReader::limited`] reader updates it.
     pub fn progress(&self) -> Arc<Progress> {
-        self.halves.as_ref().map(|halves| Arc::clone(&halves.progress)).unwrap_or_default()
+        self.partial.as_ref().map(|partial| Arc::clone(&partial.progress)).unwrap_or_default()
     }
 
     /// Returns and resets the time spent waiting for the rest of the last completed frame. Only a
     /// [`FrameReader::limited`] reader measures it.
     pub fn take_waited(&mut self) -> Duration {
-        self.halves.as_mut().map(|halves| std::mem::take(&mut halves.waited)).unwrap_or_default()
+        self.partial
+            .as_mut()
+            .map(|partial| std::mem::take(&mut partial.last_wait))
+            .unwrap_or_default()
     }
 
     /// Changes the maximum frame size, including the header.
@@ -132,8 +141,8 @@ impl FrameReader {
             while let Some(frame) = self.decoder.next_frame()? {
                 frames.push(frame);
             }
-            if let Some(halves) = &mut self.halves {
-                halves.count(frames.len() - before, self.decoder.partial_bytes());
+            if let Some(partial) = &mut self.partial {
+                partial.count(frames.len() - before, self.decoder.partial_bytes());
             }
         }
         Ok(true)
@@ -142,14 +151,14 @@ impl FrameReader {
     /// Reads everything that has arrived, once the memory limit allows it. The limit is checked in
     /// the same poll as the read, because otherwise many ready streams could exceed it together.
     async fn read_chunks(&mut self) -> Result<Option<usize>, ReadError> {
-        let FrameReader { stream, decoder, chunks, halves } = self;
+        let FrameReader { stream, decoder, chunks, partial } = self;
         let mut read = pin!(stream.read_chunks(chunks));
         loop {
             // Time spent waiting between frames is not the sender's delay.
-            let since = (halves.is_some() && decoder.partial_bytes() > 0).then(Instant::now);
+            let since = (partial.is_some() && decoder.partial_bytes() > 0).then(Instant::now);
             let polled = poll_fn(|context| {
-                let held = decoder.partial_bytes();
-                if halves.as_ref().is_some_and(|halves| !halves.connection.may_read(held)) {
+                let buffered = decoder.partial_bytes();
+                if partial.as_ref().is_some_and(|partial| !partial.connection.may_read(buffered)) {
                     return Poll::Ready(None);
                 }
                 let polled = read.as_mut().poll(context);
@@ -158,14 +167,16 @@ impl FrameReader {
                 }
                 polled.map(Some)
             });
-            match (polled.await, &mut *halves) {
-                (Some(read), halves) => {
-                    if let Some((since, halves)) = since.zip(halves.as_mut()) {
-                        halves.waits += since.elapsed();
+            match (polled.await, &mut *partial) {
+                (Some(read), partial) => {
+                    if let Some((since, partial)) = since.zip(partial.as_mut()) {
+                        partial.current_wait += since.elapsed();
                     }
                     return read;
                 }
-                (None, Some(halves)) => halves.connection.room(decoder.partial_bytes()).await,
+                (None, Some(partial)) => {
+                    partial.connection.wait_for_capacity(decoder.partial_bytes()).await
+                }
                 (None, None) => {}
             }
         }
@@ -178,23 +189,23 @@ impl FrameReader {
     }
 }
 
-impl Halves {
+impl PartialFrame {
     /// Records newly completed frames, and the buffered bytes of the next frame.
-    fn count(&mut self, whole: usize, half_bytes: usize) {
+    fn count(&mut self, complete: usize, partial_bytes: usize) {
         // Small amounts are not worth counting, and the stream limit bounds their total.
-        let held = if half_bytes < COUNTED_BYTES_MIN { 0 } else { half_bytes };
-        self.connection.count(self.counted, held);
-        self.counted = held;
-        if whole > 0 {
+        let buffered = if partial_bytes < COUNTED_BYTES_MIN { 0 } else { partial_bytes };
+        self.connection.count(self.counted, buffered);
+        self.counted = buffered;
+        if complete > 0 {
             self.connection.settle();
-            self.waited = std::mem::take(&mut self.waits);
+            self.last_wait = std::mem::take(&mut self.current_wait);
         }
-        let frames = self.progress.frames.load(Ordering::Relaxed) / 2 + whole as u64;
-        self.progress.set(frames, half_bytes > 0);
+        let frames = self.progress.frames.load(Ordering::Relaxed) / 2 + complete as u64;
+        self.progress.set(frames, partial_bytes > 0);
     }
 }
 
-impl Drop for Halves {
+impl Drop for PartialFrame {
     fn drop(&mut self) {
         self.connection.count(self.counted, 0);
         self.connection.settle();

@@ -27,7 +27,7 @@ const CLIENT_STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// in flight according to the RTT.
 const PEER_STREAM_WINDOW_BYTES: u32 = CEILING_BYTES_MAX as u32;
 /// The receive window of an incoming peer connection until the peer has proved to be a member.
-const STRANGER_WINDOW_BYTES: u32 = 1 << 20;
+const UNKNOWN_PEER_WINDOW_BYTES: u32 = 1 << 20;
 /// The send and receive window of a peer connection. Log entries and a snapshot can each fill a
 /// stream's window, and heartbeats must still get through.
 const PEER_WINDOW_BYTES: u32 = 2 * PEER_STREAM_WINDOW_BYTES + (4 << 20);
@@ -57,7 +57,7 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig
         .datagram_receive_buffer_size(None);
     match kind {
         PortKind::Peer => {
-            let window = if is_dialler { PEER_WINDOW_BYTES } else { STRANGER_WINDOW_BYTES };
+            let window = if is_dialler { PEER_WINDOW_BYTES } else { UNKNOWN_PEER_WINDOW_BYTES };
             config
                 .congestion_controller_factory(Arc::new(Bounded::new()))
                 .stream_receive_window(VarInt::from_u32(PEER_STREAM_WINDOW_BYTES))

@@ -13,9 +13,9 @@ use tokio::time::sleep;
 use super::endpoint::chain_of;
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
-use crate::tls::{self, Keyring, Outlived};
+use crate::tls::{self, CertificateInvalid, Keyring};
 
-impl Outlived {
+impl CertificateInvalid {
     /// Closes the connection, and sends this reason to the peer.
     pub fn close(&self, connection: &Connection) {
         connection.close(Closing::CertificateInvalid.into(), self.to_string().as_bytes());
@@ -23,35 +23,41 @@ impl Outlived {
 }
 
 /// Revalidates the peer's certificate. Returns the reason if the connection must be closed.
-pub fn outlived(connection: &Connection, credentials: &Credentials) -> Option<Outlived> {
-    tls::outlived(&chain_of(connection), credentials)
+pub fn revalidate(
+    connection: &Connection,
+    credentials: &Credentials,
+) -> Option<CertificateInvalid> {
+    tls::revalidate(&chain_of(connection), credentials)
 }
 
 /// Completes when the peer's certificate is no longer valid.
-pub async fn outlives(connection: &Connection, keyring: &Keyring) -> Outlived {
-    chain_outlives(&chain_of(connection), keyring).await
+pub async fn invalidated(connection: &Connection, keyring: &Keyring) -> CertificateInvalid {
+    chain_invalidated(&chain_of(connection), keyring).await
 }
 
 /// Completes when a certificate chain is no longer valid. Never completes for an empty chain.
-pub async fn chain_outlives(chain: &[CertificateDer<'_>], keyring: &Keyring) -> Outlived {
+pub async fn chain_invalidated(
+    chain: &[CertificateDer<'_>],
+    keyring: &Keyring,
+) -> CertificateInvalid {
     let Ok(certificate) = tls::certificate(chain) else { return std::future::pending().await };
     let end = certificate.not_after + tls::LAST_SECOND;
-    let mut judged = keyring.current();
+    let mut verified = keyring.current();
     // The handshake may have used earlier credentials.
-    let mut outlived = tls::outlived(chain, &judged);
+    let mut reason = tls::revalidate(chain, &verified);
     loop {
-        if let Some(outlived) = outlived {
-            return outlived;
+        if let Some(reason) = reason {
+            return reason;
         }
         let left = end.duration_since(SystemTime::now()).unwrap_or_default();
         tokio::select! {
             // Sleep in steps, because the machine may be suspended or its clock may be changed.
-            () = sleep(left.min(LOOK_EVERY) + Duration::from_millis(1)) => {}
-            () = keyring.changed(&judged) => {}
+            () = sleep(left.min(CHECK_INTERVAL) + Duration::from_millis(1)) => {}
+            () = keyring.changed(&verified) => {}
         }
         let current = keyring.current();
-        outlived = tls::outlived_since(chain, &current, &judged);
-        judged = current;
+        reason = tls::revalidate_since(chain, &current, &verified);
+        verified = current;
     }
 }
 
@@ -63,12 +69,12 @@ pub async fn while_valid(
 ) {
     tokio::select! {
         () = work => {}
-        outlived = outlives(connection, keyring) => {
-            tracing::info!("closing a connection: {outlived}");
-            outlived.close(connection);
+        reason = invalidated(connection, keyring) => {
+            tracing::info!("closing a connection: {reason}");
+            reason.close(connection);
         }
     }
 }
 
 /// The maximum interval between expiry checks, which bounds how long a clock change is missed.
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);

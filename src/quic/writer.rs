@@ -64,7 +64,7 @@ struct Shared {
     /// Notified when the stream must be reset immediately.
     aborted: Notify,
     /// Notified when the queue drops below a waiter's threshold or is closed.
-    room: Notify,
+    capacity_freed: Notify,
     /// Counts the queued bytes.
     meter: Option<Arc<Meter>>,
 }
@@ -78,9 +78,9 @@ struct Queue {
     tail_bytes_hint: usize,
     queued_bytes: usize,
     /// Waiters are woken when fewer than this many bytes are queued.
-    room_below: usize,
+    wake_below: usize,
     /// The total number of bytes that QUIC has accepted.
-    taken_bytes: u64,
+    accepted_bytes: u64,
     /// The longest time for which QUIC accepted no bytes.
     longest_wait: Duration,
     is_closed: bool,
@@ -107,9 +107,9 @@ impl FrameWriter {
     }
 
     fn with(limit_bytes: usize, meter: Option<Arc<Meter>>) -> (FrameWriter, WriterDriver) {
-        let [wake, aborted, room] = [(); 3].map(|()| Notify::new());
+        let [wake, aborted, capacity_freed] = [(); 3].map(|()| Notify::new());
         let queue = Mutex::default();
-        let shared = Arc::new(Shared { limit_bytes, queue, wake, aborted, room, meter });
+        let shared = Arc::new(Shared { limit_bytes, queue, wake, aborted, capacity_freed, meter });
         let handles = Arc::new(Handles { shared: shared.clone() });
         (FrameWriter { handles }, WriterDriver { shared })
     }
@@ -152,7 +152,7 @@ impl FrameWriter {
     }
 
     /// The bytes that can be queued before reaching `limit_bytes`; 0 if the stream is closed.
-    pub fn room_bytes(&self, limit_bytes: usize) -> usize {
+    pub fn available_bytes(&self, limit_bytes: usize) -> usize {
         let queue = self.handles.shared.lock().filter(|queue| !queue.is_closed);
         queue.map_or(0, |queue| limit_bytes.saturating_sub(queue.queued_bytes))
     }
@@ -163,8 +163,8 @@ impl FrameWriter {
 
     /// The total number of bytes that QUIC has accepted. It stops growing if the peer stops
     /// reading.
-    pub fn taken_bytes(&self) -> u64 {
-        self.handles.shared.lock().map_or(0, |queue| queue.taken_bytes)
+    pub fn accepted_bytes(&self) -> u64 {
+        self.handles.shared.lock().map_or(0, |queue| queue.accepted_bytes)
     }
 
     /// Returns and resets the longest time for which the peer accepted no data.
@@ -174,18 +174,18 @@ impl FrameWriter {
     }
 
     /// Waits until fewer than `bytes` are queued, or the stream is closed.
-    pub async fn room(&self, bytes: usize) {
+    pub async fn wait_for_capacity(&self, bytes: usize) {
         let shared = &self.handles.shared;
         loop {
-            let mut rung = std::pin::pin!(shared.room.notified());
-            rung.as_mut().enable();
+            let mut notified = std::pin::pin!(shared.capacity_freed.notified());
+            notified.as_mut().enable();
             match shared.lock() {
                 Some(mut queue) if !queue.is_closed && queue.queued_bytes >= bytes => {
-                    queue.room_below = queue.room_below.max(bytes);
+                    queue.wake_below = queue.wake_below.max(bytes);
                 }
                 Some(_) | None => return,
             }
-            rung.await;
+            notified.await;
         }
     }
 
@@ -259,7 +259,7 @@ impl WriterDriver {
             }
             if self.shared.take(&mut batch) {
                 while !batch.is_empty() {
-                    let (chunks, begun) = (batch.make_contiguous(), Instant::now());
+                    let (chunks, start) = (batch.make_contiguous(), Instant::now());
                     let written = tokio::select! {
                         biased;
                         written = guard.stream.write_chunks(chunks) => written,
@@ -268,7 +268,7 @@ impl WriterDriver {
                     };
                     let written = written.map_err(write_error)?;
                     batch.drain(..written.chunks);
-                    self.shared.on_written(written.bytes, begun.elapsed());
+                    self.shared.on_written(written.bytes, start.elapsed());
                 }
             } else if is_closed {
                 break;
@@ -296,7 +296,7 @@ impl Drop for WriterDriver {
             }
             *queue = Queue { is_closed: true, ..Queue::default() };
         }
-        self.shared.room.notify_waiters();
+        self.shared.capacity_freed.notify_waiters();
     }
 }
 
@@ -328,7 +328,7 @@ impl Shared {
             queue.is_closed = true;
         }
         self.wake.notify_one();
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     fn abort_code(&self) -> Option<u32> {
@@ -351,14 +351,14 @@ impl Shared {
         let Some(mut queue) = self.lock() else { return };
         queue.longest_wait = queue.longest_wait.max(waited);
         queue.queued_bytes -= bytes;
-        queue.taken_bytes += bytes as u64;
-        let has_room = queue.queued_bytes < queue.room_below;
-        if has_room {
-            queue.room_below = 0;
+        queue.accepted_bytes += bytes as u64;
+        let has_capacity = queue.queued_bytes < queue.wake_below;
+        if has_capacity {
+            queue.wake_below = 0;
         }
         drop(queue);
-        if has_room {
-            self.room.notify_waiters();
+        if has_capacity {
+            self.capacity_freed.notify_waiters();
         }
         if let Some(meter) = &self.meter {
             meter.remove(bytes);

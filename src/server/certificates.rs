@@ -93,7 +93,7 @@ impl Watcher {
         if !is_due || Instant::now() < self.next_renewal || !has_signer(certs) {
             return;
         }
-        self.next_renewal = Instant::now() + current.certificate().renewal_pause();
+        self.next_renewal = Instant::now() + current.certificate().renewal_retry_delay();
         let settings = Arc::clone(&self.settings);
         match task::spawn_blocking(move || renew(&settings)).await {
             Ok(Ok(path)) => tracing::info!("renewed {}", path.display()),

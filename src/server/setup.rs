@@ -51,7 +51,7 @@ pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
 /// See [`Authority::renew`].
 pub(super) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
     let terms = Terms::now(settings.certificate_life, true);
-    Authority::load_signer(&settings.certs)?.renew_on(&settings.name, terms, false)
+    Authority::load_signer(&settings.certs)?.renew_with(&settings.name, terms, false)
 }
 
 /// Rejects a data directory on a read-only file system.

@@ -38,7 +38,7 @@ impl Keyring {
 
 /// Why the peer certificate of an established connection is no longer valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outlived {
+pub enum CertificateInvalid {
     /// The peer's certificate has expired.
     Expired { name: String },
     /// The peer's certificate was revoked.
@@ -47,14 +47,16 @@ pub enum Outlived {
     Untrusted { name: String },
 }
 
-impl fmt::Display for Outlived {
+impl fmt::Display for CertificateInvalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Outlived::Expired { name } => {
+            CertificateInvalid::Expired { name } => {
                 write!(f, "the certificate of {name} has expired: quicraft cert renew {name}")
             }
-            Outlived::Revoked { name } => write!(f, "the certificate of {name} was revoked"),
-            Outlived::Untrusted { name } => {
+            CertificateInvalid::Revoked { name } => {
+                write!(f, "the certificate of {name} was revoked")
+            }
+            CertificateInvalid::Untrusted { name } => {
                 write!(f, "the CA that issued the certificate of {name} is no longer trusted")
             }
         }
@@ -63,42 +65,45 @@ impl fmt::Display for Outlived {
 
 /// Revalidates a peer's certificate chain against these credentials. Returns the reason if the
 /// connection must be closed.
-pub fn outlived(chain: &[CertificateDer<'_>], credentials: &Credentials) -> Option<Outlived> {
+pub fn revalidate(
+    chain: &[CertificateDer<'_>],
+    credentials: &Credentials,
+) -> Option<CertificateInvalid> {
     let (certificate, name) = owner(chain)?;
-    let is_trusted = match credentials.vouch_for(chain) {
+    let is_trusted = match credentials.verify_chain(chain) {
         Err(Error::InvalidCertificate(CertificateError::Revoked)) => {
-            return Some(Outlived::Revoked { name });
+            return Some(CertificateInvalid::Revoked { name });
         }
-        vouched => vouched.is_ok(),
+        verified => verified.is_ok(),
     };
     // Expiry also fails chain verification, but has a more specific message.
-    let outlived = outlived_trust(&certificate, credentials, name.clone());
-    outlived.or_else(|| (!is_trusted).then_some(Outlived::Untrusted { name }))
+    let reason = expired_or_revoked(&certificate, credentials, name.clone());
+    reason.or_else(|| (!is_trusted).then_some(CertificateInvalid::Untrusted { name }))
 }
 
 /// Like [`revalidate`], for a chain that was valid under `verified`. Skips the signature checks if
 /// the CAs are unchanged, because one revocation makes all connections revalidate at once.
-pub fn outlived_since(
+pub fn revalidate_since(
     chain: &[CertificateDer<'_>],
     credentials: &Credentials,
-    judged: &Credentials,
-) -> Option<Outlived> {
-    if !credentials.trust.has_authorities_of(&judged.trust) {
-        return outlived(chain, credentials);
+    verified: &Credentials,
+) -> Option<CertificateInvalid> {
+    if !credentials.trust.has_authorities_of(&verified.trust) {
+        return revalidate(chain, credentials);
     }
     let (certificate, name) = owner(chain)?;
-    outlived_trust(&certificate, credentials, name)
+    expired_or_revoked(&certificate, credentials, name)
 }
 
-fn outlived_trust(
+fn expired_or_revoked(
     certificate: &Certificate,
     credentials: &Credentials,
     name: String,
-) -> Option<Outlived> {
+) -> Option<CertificateInvalid> {
     if SystemTime::now() >= certificate.not_after + LAST_SECOND {
-        return Some(Outlived::Expired { name });
+        return Some(CertificateInvalid::Expired { name });
     }
-    credentials.trust.has_revoked(certificate).then_some(Outlived::Revoked { name })
+    credentials.trust.has_revoked(certificate).then_some(CertificateInvalid::Revoked { name })
 }
 
 fn owner(chain: &[CertificateDer<'_>]) -> Option<(Certificate, String)> {

@@ -31,10 +31,12 @@ use rustls::{
     NamedGroup, SignatureScheme, version::TLS13,
 };
 
-pub use keyring::{Keyring, LAST_SECOND, Outlived, outlived, outlived_since, time_left};
+pub use keyring::{
+    CertificateInvalid, Keyring, LAST_SECOND, revalidate, revalidate_since, time_left,
+};
 #[cfg(feature = "server")]
 pub use pinned::pinned_client;
-pub use refusals::Refusals;
+pub use refusals::RejectionLog;
 #[cfg(feature = "server")]
 pub use tcp::{ClientAuth, tcp_server};
 
@@ -100,10 +102,10 @@ pub fn server(
     protocol: &[u8],
     credentials: &Credentials,
 ) -> Result<rustls::ServerConfig, rustls::Error> {
-    let doorkeeper = Doorkeeper::new(kind, credentials);
+    let verifier = ClientVerifier::new(kind, credentials);
     let builder = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(doorkeeper));
+        .with_client_cert_verifier(Arc::new(verifier));
     Ok(finish(builder, &[protocol], credentials))
 }
 
@@ -130,12 +132,12 @@ fn finish(
 pub fn client(
     protocol: &[u8],
     credentials: &Credentials,
-    judge: Arc<Judge>,
+    verifier: Arc<ServerVerifier>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let mut tls = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(judge)
+        .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(credentials.key.clone())));
     tls.alpn_protocols = vec![protocol.to_vec()];
     tls.resumption = Resumption::disabled();
@@ -153,7 +155,7 @@ pub fn certificate(chain: &[CertificateDer<'_>]) -> Result<Certificate, Problem>
 
 /// Returns the identity in a certificate whose chain is already verified, after checking that it
 /// belongs to `cluster`, has the right key usage, and has not been revoked.
-fn judge(der: &[u8], trust: &Trust, cluster: &str) -> Result<Identity, Rejection> {
+fn verify_identity(der: &[u8], trust: &Trust, cluster: &str) -> Result<Identity, Rejection> {
     let certificate = Certificate::parse(der)?;
     let identity = certificate.identity()?;
     if identity.cluster != cluster {
@@ -165,7 +167,7 @@ fn judge(der: &[u8], trust: &Trust, cluster: &str) -> Result<Identity, Rejection
     Ok(identity.clone())
 }
 
-fn must_be_node(identity: &Identity) -> Result<(), Rejection> {
+fn require_node(identity: &Identity) -> Result<(), Rejection> {
     match identity.is_node() {
         true => Ok(()),
         false => Err(Rejection::NotANode { found: identity.name().to_owned() }),
@@ -204,23 +206,29 @@ static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
 
 /// Verifies the certificates of incoming connections on a port.
 #[derive(Debug)]
-struct Doorkeeper {
+struct ClientVerifier {
     trust: Trust,
     kind: PortKind,
     cluster: String,
     /// Whether clients may connect without a certificate.
     is_optional: bool,
-    refusals: Refusals,
+    rejections: RejectionLog,
 }
 
-impl Doorkeeper {
-    fn new(kind: PortKind, credentials: &Credentials) -> Doorkeeper {
+impl ClientVerifier {
+    fn new(kind: PortKind, credentials: &Credentials) -> ClientVerifier {
         let (trust, cluster) = (credentials.trust.clone(), credentials.identity().cluster.clone());
-        Doorkeeper { trust, kind, cluster, is_optional: false, refusals: Refusals::default() }
+        ClientVerifier {
+            trust,
+            kind,
+            cluster,
+            is_optional: false,
+            rejections: RejectionLog::default(),
+        }
     }
 }
 
-impl ClientCertVerifier for Doorkeeper {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         !self.is_optional
     }
@@ -235,13 +243,13 @@ impl ClientCertVerifier for Doorkeeper {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        self.trust.vouch_for(end_entity, intermediates, now)?;
-        let judged = judge(end_entity, &self.trust, &self.cluster);
-        let judgement = judged.and_then(|identity| match self.kind {
-            PortKind::Peer => must_be_node(&identity),
+        self.trust.verify_chain(end_entity, intermediates, now)?;
+        let verified = verify_identity(end_entity, &self.trust, &self.cluster);
+        let verdict = verified.and_then(|identity| match self.kind {
+            PortKind::Peer => require_node(&identity),
             PortKind::Client => Ok(()),
         });
-        match judgement {
+        match verdict {
             Ok(()) => Ok(ClientCertVerified::assertion()),
             Err(rejection) => {
                 // Only holders of a certificate from our CA get this far.
@@ -250,7 +258,7 @@ impl ClientCertVerifier for Doorkeeper {
                 let port = self.kind;
                 let text =
                     format!("rejected the certificate of {whose} on the {port}: {rejection}");
-                self.refusals.warn(&text.clone(), text);
+                self.rejections.warn(&text.clone(), text);
                 Err(match rejection {
                     Rejection::Revoked => CertificateError::Revoked.into(),
                     _ => CertificateError::ApplicationVerificationFailure.into(),
@@ -264,15 +272,15 @@ impl ClientCertVerifier for Doorkeeper {
 
 /// Verifies the server's certificate for one dial: a specific node, or any node of the cluster.
 #[derive(Debug)]
-pub struct Judge {
-    known: Known,
+pub struct ServerVerifier {
+    anchor: TrustAnchor,
     node_name: Option<String>,
     rejection: Mutex<Option<Rejection>>,
 }
 
 /// What a dialer uses to authenticate the cluster.
 #[derive(Debug)]
-enum Known {
+enum TrustAnchor {
     /// A trust store and the cluster's name.
     Cluster(Trust, String),
     /// A join token, which pins the intermediate CA.
@@ -280,15 +288,22 @@ enum Known {
     Token(crate::pki::JoinToken),
 }
 
-impl Judge {
+impl ServerVerifier {
     /// Creates a verifier that accepts the node `node_name`, or any node of the cluster.
-    pub fn new(credentials: &Credentials, node_name: Option<&str>) -> Judge {
+    pub fn new(credentials: &Credentials, node_name: Option<&str>) -> ServerVerifier {
         let cluster = credentials.identity().cluster.clone();
-        Judge::knowing(Known::Cluster(credentials.trust.clone(), cluster), node_name)
+        ServerVerifier::with_anchor(
+            TrustAnchor::Cluster(credentials.trust.clone(), cluster),
+            node_name,
+        )
     }
 
-    fn knowing(known: Known, node_name: Option<&str>) -> Judge {
-        Judge { known, node_name: node_name.map(str::to_owned), rejection: Mutex::new(None) }
+    fn with_anchor(anchor: TrustAnchor, node_name: Option<&str>) -> ServerVerifier {
+        ServerVerifier {
+            anchor,
+            node_name: node_name.map(str::to_owned),
+            rejection: Mutex::new(None),
+        }
     }
 
     /// Why the server's certificate was rejected, if it was.
@@ -303,14 +318,14 @@ impl Judge {
         server_name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Rejection> {
-        let (trust, cluster) = match &self.known {
-            Known::Cluster(trust, cluster) => (trust.clone(), cluster.clone()),
+        let (trust, cluster) = match &self.anchor {
+            TrustAnchor::Cluster(trust, cluster) => (trust.clone(), cluster.clone()),
             #[cfg(feature = "server")]
-            Known::Token(token) => pinned::signer(token, intermediates)?,
+            TrustAnchor::Token(token) => pinned::signer(token, intermediates)?,
         };
-        trust.vouch_for(end_entity, intermediates, now).map_err(chain_rejection)?;
-        let identity = judge(end_entity, &trust, &cluster)?;
-        must_be_node(&identity)?;
+        trust.verify_chain(end_entity, intermediates, now).map_err(chain_rejection)?;
+        let identity = verify_identity(end_entity, &trust, &cluster)?;
+        require_node(&identity)?;
         let Some(expected) = &self.node_name else { return Ok(()) };
         if identity.name() != expected {
             let (expected, found) = (expected.clone(), identity.name().to_owned());
@@ -321,7 +336,7 @@ impl Judge {
     }
 }
 
-impl ServerCertVerifier for Judge {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -7,13 +7,13 @@ use rustls::client::Resumption;
 use rustls::pki_types::CertificateDer;
 use rustls::version::TLS13;
 
-use super::{Judge, Known, Rejection, chain_rejection, provider};
+use super::{Rejection, ServerVerifier, TrustAnchor, chain_rejection, provider};
 use crate::pki::{Certificate, JoinToken, Subject, Trust};
 
-impl Judge {
+impl ServerVerifier {
     /// Creates a verifier that accepts any node of the cluster that issued the token.
-    pub fn of_token(token: JoinToken) -> Judge {
-        Judge::knowing(Known::Token(token), None)
+    pub fn from_token(token: JoinToken) -> ServerVerifier {
+        ServerVerifier::with_anchor(TrustAnchor::Token(token), None)
     }
 }
 
@@ -39,12 +39,12 @@ pub(super) fn signer(
 /// If the crypto provider lacks the required cipher suites.
 pub fn pinned_client(
     protocol: &[u8],
-    judge: Arc<Judge>,
+    verifier: Arc<ServerVerifier>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let mut tls = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(judge)
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     tls.alpn_protocols = vec![protocol.to_vec()];
     tls.resumption = Resumption::disabled();

@@ -12,25 +12,25 @@ const LOG_TARGET: &str = "quicraft::tls::refusals";
 
 /// The time each kind of rejection was last logged, and the number of repeats since.
 #[derive(Debug, Default)]
-pub struct Refusals {
-    lately: Mutex<BTreeMap<String, (Instant, u64)>>,
+pub struct RejectionLog {
+    recent: Mutex<BTreeMap<String, (Instant, u64)>>,
 }
 
-impl Refusals {
+impl RejectionLog {
     /// Logs a rejection, unless one with the same `key` was logged within the last minute. `key`
     /// identifies the peer and the reason, and must not contain text that the peer can vary with
     /// each attempt.
-    pub fn warn(&self, about: &str, text: String) {
-        if let Some(line) = self.line(about.to_owned(), text, Instant::now()) {
+    pub fn warn(&self, key: &str, text: String) {
+        if let Some(line) = self.line(key.to_owned(), text, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, "{line}");
         }
     }
 
     /// Returns the line to log, or `None` if it is suppressed.
-    fn line(&self, about: String, text: String, now: Instant) -> Option<String> {
-        let mut lately = self.lately.lock();
-        if let Some((since, count)) = lately.get_mut(&about) {
-            if now.duration_since(*since) < QUIET {
+    fn line(&self, key: String, text: String, now: Instant) -> Option<String> {
+        let mut recent = self.recent.lock();
+        if let Some((since, count)) = recent.get_mut(&key) {
+            if now.duration_since(*since) < LOG_INTERVAL {
                 *count += 1;
                 return None;
             }
@@ -41,12 +41,12 @@ impl Refusals {
                 times => format!("{text} (repeated {times} times since last logged)"),
             });
         }
-        if lately.len() >= TEXTS_MAX {
-            lately.retain(|_, (since, _)| now.duration_since(*since) < QUIET);
+        if recent.len() >= KEYS_MAX {
+            recent.retain(|_, (since, _)| now.duration_since(*since) < LOG_INTERVAL);
         }
         // When the table is full, new kinds of rejection are not logged.
-        if lately.len() < TEXTS_MAX {
-            lately.insert(about, (now, 0));
+        if recent.len() < KEYS_MAX {
+            recent.insert(key, (now, 0));
             return Some(text);
         }
         None
@@ -54,20 +54,20 @@ impl Refusals {
 }
 
 /// The minimum interval between log lines for the same rejection.
-const QUIET: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of tracked keys (certificate names × reasons).
-const TEXTS_MAX: usize = 256;
+const KEYS_MAX: usize = 256;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_a_minute_with_a_count() {
-        let (refusals, start) = (Refusals::default(), Instant::now());
+    fn repeats_are_logged_once_a_minute_with_a_count() {
+        let (rejections, start) = (RejectionLog::default(), Instant::now());
         let say = |text: &str, seconds| {
             let text = format!("{text} with id {seconds}");
-            refusals.line(text[..2].to_owned(), text, start + Duration::from_secs(seconds))
+            rejections.line(text[..2].to_owned(), text, start + Duration::from_secs(seconds))
         };
         assert_eq!(say("n9", 0).as_deref(), Some("n9 with id 0"));
         assert_eq!(say("n9", 1), None);
@@ -79,12 +79,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
-        let (refusals, now) = (Refusals::default(), Instant::now());
+    fn the_table_is_bounded() {
+        let (rejections, now) = (RejectionLog::default(), Instant::now());
         for number in 0..10_000 {
-            refusals.line(number.to_string(), String::new(), now);
+            rejections.line(number.to_string(), String::new(), now);
         }
-        assert!(refusals.lately.lock().len() <= TEXTS_MAX);
-        assert!(refusals.line("later".to_owned(), String::new(), now + QUIET).is_some());
+        assert!(rejections.recent.lock().len() <= KEYS_MAX);
+        assert!(rejections.line("later".to_owned(), String::new(), now + LOG_INTERVAL).is_some());
     }
 }

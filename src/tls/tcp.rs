@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rustls::crypto::aws_lc_rs;
 use rustls::version::{TLS12, TLS13};
 
-use super::{Doorkeeper, PortKind, finish};
+use super::{ClientVerifier, PortKind, finish};
 use crate::pki::Credentials;
 
 /// Whether a port requires client certificates.
@@ -35,9 +35,9 @@ pub fn tcp_server(
     let builder = match clients {
         ClientAuth::Off => builder.with_no_client_auth(),
         ClientAuth::Required | ClientAuth::Optional => {
-            let mut doorkeeper = Doorkeeper::new(PortKind::Client, credentials);
-            doorkeeper.is_optional = clients == ClientAuth::Optional;
-            builder.with_client_cert_verifier(Arc::new(doorkeeper))
+            let mut verifier = ClientVerifier::new(PortKind::Client, credentials);
+            verifier.is_optional = clients == ClientAuth::Optional;
+            builder.with_client_cert_verifier(Arc::new(verifier))
         }
     };
     Ok(finish(builder, protocols, credentials))

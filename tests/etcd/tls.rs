@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use quicraft::pki::{Authority, Credentials, Issue, Role};
-use quicraft::tls::{Judge, client};
+use quicraft::tls::{ServerVerifier, client};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -21,7 +21,7 @@ async fn dial(
     protocol: &str,
 ) -> TlsStream<TcpStream> {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
-    let judge = Arc::new(Judge::new(&credentials, None));
+    let judge = Arc::new(ServerVerifier::new(&credentials, None));
     let settings = client(protocol.as_bytes(), &credentials, judge).unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let name = address.ip().into();

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 
 use quicraft::pki::Credentials;
-use quicraft::tls::{Judge, client};
+use quicraft::tls::{ServerVerifier, client};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -88,7 +88,7 @@ async fn metrics_need_their_token_if_there_is_one() {
 async fn over_tls_the_certificate_of_a_client_is_enough() {
     let (cluster, address) = start("http_tls = true").await;
     let credentials = Credentials::load(&cluster.path("certs"), "client").unwrap();
-    let judge = Arc::new(Judge::new(&credentials, None));
+    let judge = Arc::new(ServerVerifier::new(&credentials, None));
     let settings = client(b"http/1.1", &credentials, judge).unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let connector = TlsConnector::from(Arc::new(settings));

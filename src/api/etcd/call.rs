@@ -313,13 +313,13 @@ impl Call {
     /// Waits until the client has read enough responses for a large one to fit in the connection's
     /// budget. Small responses do not have to wait.
     pub(super) async fn room(&self) -> Result<()> {
-        let room = timeout_at(self.until, self.held.replies.room()).await;
+        let room = timeout_at(self.until, self.held.replies.wait_for_capacity()).await;
         room.map_err(|_| errors::TOO_MANY_REQUESTS.into())
     }
 
     /// Waits while unread responses exhaust the node-wide memory limit for responses.
     async fn calm(&self) -> Result<()> {
-        if self.held.replies.is_crowded() { Box::pin(self.room()).await } else { Ok(()) }
+        if self.held.replies.is_overloaded() { Box::pin(self.room()).await } else { Ok(()) }
     }
 
     /// Waits until the local store has reached an acknowledged revision.

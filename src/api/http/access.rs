@@ -79,7 +79,7 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 fn by_certificate(service: &Service, chain: &[CertificateDer<'_>]) -> Option<(Caller, Instant)> {
     let certificate = tls::certificate(chain).ok()?;
     let identity = certificate.identity().ok()?.clone();
-    let is_over = tls::outlived(chain, &service.credentials()).is_some();
+    let is_over = tls::revalidate(chain, &service.credentials()).is_some();
     if is_over || service.membership.is_fenced(&identity.who) {
         return None;
     }

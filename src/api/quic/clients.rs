@@ -11,7 +11,7 @@ use crate::pki::Identity;
 use crate::proto::closing::Closing;
 use crate::proto::greeting::VERSIONS;
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
-use crate::quic::{self, FrameReader, FrameWriter, HalfFrames, Keyring};
+use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
 use crate::server::{Caller, Connected, Window};
 use crate::task;
 
@@ -36,7 +36,7 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     let caller = Arc::new(caller);
     let _connected = Connected::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());
-    let half_frames = HalfFrames::new(Arc::clone(&caller.account.halves));
+    let half_frames = PartialFrames::new(Arc::clone(&caller.account.halves));
     // Wake readers that wait for memory, or they would miss the close and keep their buffers.
     let _end = scopeguard::guard(Arc::clone(&half_frames), |half_frames| half_frames.end());
     let frame_bytes_max = service.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;

@@ -6,7 +6,7 @@ use crate::proto;
 use crate::proto::client::{Get, Refusal, Reply};
 use crate::proto::frame::{FrameKind, encode_frame};
 use crate::proto::limits::LARGE_BYTES;
-use crate::quic::Weight;
+use crate::quic::MeterGuard;
 use crate::server::Account;
 
 /// A batch of gets that share a read view.
@@ -19,7 +19,7 @@ pub(super) struct Gets {
     /// The number of gets that have been replied to.
     answered: usize,
     /// The batch's memory charge against the principal, released on drop.
-    weight: Option<Weight>,
+    weight: Option<MeterGuard>,
 }
 
 struct Asked {
@@ -38,7 +38,7 @@ impl Gets {
     /// Charges the batch's memory to the account until the batch is dropped.
     pub(super) fn count_for(&mut self, account: &Account) {
         let bytes = self.keys.len() + self.asked.len() * size_of::<Asked>();
-        self.weight = Some(account.held.weigh(bytes));
+        self.weight = Some(account.held.track(bytes));
     }
 
     /// The ID of the batch: the request ID of its first get.

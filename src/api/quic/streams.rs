@@ -220,11 +220,11 @@ impl Stream {
             if self.writer.is_closed() {
                 return Err(PushError::Closed);
             }
-            self.writer.room(bytes).await;
+            self.writer.wait_for_capacity(bytes).await;
             tokio::select! {
-                () = self.caller.account.replies.room() => {}
+                () = self.caller.account.replies.wait_for_capacity() => {}
                 // Completes only when the stream is closed.
-                () = self.writer.room(0) => {}
+                () = self.writer.wait_for_capacity(0) => {}
             }
         }
         Ok(())
@@ -232,7 +232,7 @@ impl Stream {
 
     /// Whether fewer than `bytes` are queued and the principal is below its reply limit.
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.writer.room_bytes(bytes) > 0 && !self.caller.account.replies.is_full()
+        self.writer.available_bytes(bytes) > 0 && !self.caller.account.replies.is_full()
     }
 
     /// Removes and returns the batch with this ID from those that are waiting for a read view.
@@ -247,8 +247,8 @@ impl Stream {
     pub(super) fn read(&self, mut gets: Gets, ticket: &Ticket) {
         gets.warm_up(ticket);
         while gets.left() > 0 {
-            let room = self.writer.room_bytes(STREAM_REPLY_BYTES);
-            let room = room.min(self.caller.account.replies.room_bytes());
+            let room = self.writer.available_bytes(STREAM_REPLY_BYTES);
+            let room = room.min(self.caller.account.replies.available_bytes());
             if room == 0 && !self.writer.is_closed() {
                 let held = &self.service.accounts.counts.held_reads;
                 held.fetch_add(gets.left() as u64, Ordering::Relaxed);
@@ -359,11 +359,11 @@ impl Stream {
             return None;
         }
         let waits = self.writer.queued_bytes() > 0 || !state.held.is_empty();
-        let taken = self.writer.taken_bytes();
+        let taken = self.writer.accepted_bytes();
         if !waits || state.taken.is_none_or(|(before, _)| before != taken) {
             state.taken = Some((taken, now));
         }
-        let half_frame = state.progress.half_frame();
+        let half_frame = state.progress.partial_frame();
         // A partial request does not time out while backpressure keeps the stream from being read.
         let is_read = self.has_room(STREAM_REPLY_BYTES) && half_frame.is_some();
         if !is_read || state.half_frame.is_none_or(|(before, _)| before != half_frame) {

@@ -32,7 +32,7 @@ pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
         Err(Reply::Refused(Refusal::BUSY))
     } else {
         // Charge the request to the principal until it has been replied to.
-        let _weight = held.weigh(asked.body.len());
+        let _weight = held.track(asked.body.len());
         answer(asked, &stream).await
     };
     stream.finish(request_id, metrics::Op::Transaction, answered.err());

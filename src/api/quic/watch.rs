@@ -70,7 +70,7 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
             // Read again after a change, or when a progress notification is due.
             _ = timeout_at(last + PROGRESS_EVERY, subscription.changed()) => {}
             // Completes only when the stream is closed.
-            () = stream.writer.room(0) => break,
+            () = stream.writer.wait_for_capacity(0) => break,
         }
     }
     Ok(())

@@ -53,7 +53,7 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {
                 // An earlier `ca use` was interrupted before its final step, so complete it.
-                pki::take_over(certs)?;
+                pki::promote_next(certs)?;
             }
         }
         let way = Way { client, members, certs, name };
@@ -160,7 +160,7 @@ impl Way<'_> {
             take(client, &step, |state| state.own == id).await?;
         }
         self.renew().await?;
-        pki::take_over(certs)?;
+        pki::promote_next(certs)?;
         say("Each node now holds an intermediate CA key that can issue certificates: \
              certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \
              issued by the old CA.");

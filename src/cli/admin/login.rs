@@ -7,7 +7,7 @@ use clap::Args;
 use super::cert::Dir;
 use crate::cli::tools::{Failure, Result, client_file, print_line, runtime, say};
 use crate::enrollment::{Request, Welcome, enroll};
-use crate::pki::{JoinToken, Joins, NewKey};
+use crate::pki::{JoinKind, JoinToken, NewKey};
 
 /// Arguments of `quicraft login`.
 #[derive(Clone, Debug, Args)]
@@ -24,14 +24,14 @@ pub(crate) struct LoginArgs {
 
 /// Enrolls with the token, and saves the certificate and the cluster's endpoints.
 pub(crate) fn run(args: &LoginArgs) -> Result {
-    let (token, dir) = (token(&args.token, Joins::Client)?, &args.dir.dir);
-    let key = NewKey::load_or_make(dir)?;
+    let (token, dir) = (token(&args.token, JoinKind::Client)?, &args.dir.dir);
+    let key = NewKey::load_or_generate(dir)?;
     let request = Request::new(&token, key.public.clone());
     let Welcome { files, endpoints } =
         runtime()?.block_on(ask(&args.address, &token, (&request, &key)))?;
     files.write(dir, &key)?;
     client_file::write(dir, &endpoints)?;
-    key.forget();
+    key.remove();
     let name = &files.name;
     let path = dir.join(format!("{name}.crt"));
     print_line(path.display().to_string()).map_err(Failure::after_change)?;
@@ -45,13 +45,13 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
 
 /// Parses a join token. If it is of the wrong kind (node or client), the error suggests the right
 /// command.
-pub(crate) fn token(text: &str, joins: Joins) -> Result<JoinToken> {
+pub(crate) fn token(text: &str, joins: JoinKind) -> Result<JoinToken> {
     let token: JoinToken = text.parse().map_err(Failure::usage)?;
-    match (token.joins, joins) {
-        (Joins::Node, Joins::Client) => Err(Failure::usage(
+    match (token.kind, joins) {
+        (JoinKind::Node, JoinKind::Client) => Err(Failure::usage(
             "this is a node token: use it with `quicraft node --join HOST:PORT --token TOKEN`",
         )),
-        (Joins::Client, Joins::Node) => Err(Failure::usage(
+        (JoinKind::Client, JoinKind::Node) => Err(Failure::usage(
             "this is a client token: use it with `quicraft login HOST:PORT --token TOKEN`",
         )),
         _ => Ok(token),

@@ -16,7 +16,9 @@ use crate::config::Config;
 use crate::disk::OsDisk;
 use crate::enrollment::Request;
 use crate::node;
-use crate::pki::{Authority, Error, Identity, Joins, NewKey, Role, Terms, check_name, has_signer};
+use crate::pki::{
+    Authority, Error, Identity, JoinKind, NewKey, Role, Terms, check_name, has_signer,
+};
 use crate::proto::address::check_address;
 use crate::proto::client::Refusal;
 use crate::server::{self, Member, Overview, Phase, Settings};
@@ -143,11 +145,11 @@ pub(crate) async fn enroll(
     if is_there && certs.join(format!("{name}.crt")).exists() {
         return check_host(keys, host).map(|()| false);
     }
-    let token = token(text, Joins::Node)?;
+    let token = token(text, JoinKind::Node)?;
     let host = host.map_or_else(|| own_address(via), |host| Ok(host.to_owned()))?;
     // Validate the addresses first, because the token is single-use.
     first_config(&given, name, &host, JOINER)?;
-    let key = NewKey::load_or_make(certs)?;
+    let key = NewKey::load_or_generate(certs)?;
     let request = Request {
         name: (is_there || given.is_given("name")).then(|| name.clone()),
         host_name: host_name(),
@@ -159,7 +161,7 @@ pub(crate) async fn enroll(
     if !is_there {
         write_text(&file, &first_config(&given, &files.name, &host, JOINER)?)?;
     }
-    key.forget();
+    key.remove();
     Ok(true)
 }
 

@@ -31,7 +31,7 @@ pub(in crate::client) async fn run(files: Option<Arc<Files>>, keyring: Keyring, 
         } else if let Err(why) = renew(&files, &keyring, &old, &link, public_key).await {
             let name = &files.name;
             tracing::warn!("cannot renew the certificate of {name}: {why}");
-            sleep(certificate.renewal_pause()).await;
+            sleep(certificate.renewal_retry_delay()).await;
         }
     }
 }

@@ -137,7 +137,7 @@ impl Transport {
             tokio::select! {
                 () = own.read(reader) => {}
                 () = renewing => {}
-                outlived = quic::outlives(&connection, &keyring) => {
+                outlived = quic::invalidated(&connection, &keyring) => {
                     own.close(&outlived.to_string());
                 }
             }

@@ -20,10 +20,10 @@ async fn send_all(connections: usize, meter: Arc<Meter>) {
     let mut tasks = JoinSet::new();
     for _ in 0..connections {
         let pair = Arc::new(connect_to(PortKind::Client, "alice").await);
-        let half_frames = HalfFrames::new(Arc::clone(&meter));
+        let partial_frames = PartialFrames::new(Arc::clone(&meter));
         for _ in 0..STREAMS {
             tasks.spawn(send(Arc::clone(&pair)));
-            tasks.spawn(read(Arc::clone(&pair), Arc::clone(&half_frames), Arc::clone(&meter)));
+            tasks.spawn(read(Arc::clone(&pair), Arc::clone(&partial_frames), Arc::clone(&meter)));
         }
     }
     while let Some(ended) = tasks.join_next().await {
@@ -43,9 +43,9 @@ async fn send(pair: Arc<Pair>) {
     send.stopped().await.unwrap();
 }
 
-async fn read(pair: Arc<Pair>, half_frames: Arc<HalfFrames>, meter: Arc<Meter>) {
+async fn read(pair: Arc<Pair>, partial_frames: Arc<PartialFrames>, meter: Arc<Meter>) {
     let (_send, receive) = pair.acceptor.accept_bi().await.unwrap();
-    let mut reader = FrameReader::limited(receive, 2 * BODY_BYTES, half_frames);
+    let mut reader = FrameReader::limited(receive, 2 * BODY_BYTES, partial_frames);
     let mut frames = Vec::new();
     while reader.read_batch(&mut frames).await.unwrap() {
         // The bound covers the limit, one overdraft, and each connection's small allowance.
@@ -55,7 +55,7 @@ async fn read(pair: Arc<Pair>, half_frames: Arc<HalfFrames>, meter: Arc<Meter>) 
 }
 
 #[tokio::test]
-async fn long_frames_get_complete_while_others_hold_the_limit() {
+async fn large_frames_complete_while_the_meter_is_full() {
     let meter = Meter::new(LIMIT_BYTES);
     meter.add(LIMIT_BYTES);
     let sent = timeout(Duration::from_secs(60), send_all(1, Arc::clone(&meter)));
@@ -64,7 +64,7 @@ async fn long_frames_get_complete_while_others_hold_the_limit() {
 }
 
 #[tokio::test]
-async fn long_frames_on_many_connections_of_one_client_get_complete() {
+async fn large_frames_complete_on_many_connections_of_one_client() {
     let meter = Meter::new(LIMIT_BYTES);
     let sent = timeout(Duration::from_secs(60), send_all(9, Arc::clone(&meter)));
     sent.await.expect("deadlock: no connection completes a frame");

@@ -22,7 +22,7 @@ fn rejection(dialled: Result<Connection, Error>) -> Rejection {
 }
 
 #[tokio::test]
-async fn a_node_and_a_client_are_known_by_name() {
+async fn nodes_and_clients_are_identified_by_name() {
     let cluster = Cluster::new();
     for (kind, name) in
         [(PortKind::Peer, "n2"), (PortKind::Client, "n2"), (PortKind::Client, "alice")]
@@ -48,12 +48,13 @@ async fn an_address_is_enough_to_dial_some_node() {
 }
 
 #[tokio::test]
-async fn nobody_comes_in_without_a_certificate() {
+async fn a_client_without_a_certificate_is_rejected() {
     let cluster = Cluster::new();
     let port = open(PortKind::Client, &cluster.credentials("n1"));
-    let judge = std::sync::Arc::new(tls::Judge::new(&cluster.credentials("alice"), None));
+    let verifier =
+        std::sync::Arc::new(tls::ServerVerifier::new(&cluster.credentials("alice"), None));
     let mut tls =
-        tls::client(PortKind::Client.alpn(), &cluster.credentials("alice"), judge).unwrap();
+        tls::client(PortKind::Client.alpn(), &cluster.credentials("alice"), verifier).unwrap();
     tls.client_auth_cert_resolver = std::sync::Arc::new(Nobody);
     let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
     let config = quinn::ClientConfig::new(std::sync::Arc::new(crypto));
@@ -85,7 +86,7 @@ impl rustls::client::ResolvesClientCert for Nobody {
 }
 
 #[tokio::test]
-async fn clusters_of_one_name_and_two_authorities_do_not_mix() {
+async fn clusters_with_the_same_name_but_different_cas_reject_each_other() {
     let (ours, theirs) = (Cluster::new(), Cluster::new());
     let port = open(PortKind::Peer, &theirs.credentials("n1"));
     let dialled = dial_port(&port, &ours.credentials("n2"), PortKind::Peer).await;
@@ -106,7 +107,7 @@ async fn clusters_of_one_name_and_two_authorities_do_not_mix() {
 }
 
 #[tokio::test]
-async fn another_cluster_of_the_same_authority_is_refused() {
+async fn another_cluster_with_the_same_ca_is_rejected() {
     let cluster = Cluster::new();
     let uri = "quicraft://demo-00000000/node/n2";
     let other = cluster.odd_credentials(uri, &[ServerAuth, ClientAuth]);
@@ -139,7 +140,7 @@ async fn a_client_is_refused_between_nodes_and_as_a_node() {
 }
 
 #[tokio::test]
-async fn another_node_than_the_one_that_was_dialled_is_refused() {
+async fn a_node_with_the_wrong_name_is_rejected() {
     let cluster = Cluster::new();
     let port = open(PortKind::Peer, &cluster.credentials("n1"));
     let endpoint = client_endpoint().unwrap();
@@ -151,7 +152,7 @@ async fn another_node_than_the_one_that_was_dialled_is_refused() {
 }
 
 #[tokio::test]
-async fn the_other_port_of_a_node_is_told_apart() {
+async fn dialing_the_wrong_port_is_reported() {
     let cluster = Cluster::new();
     let port = open(PortKind::Peer, &cluster.credentials("n1"));
     let dialled = dial_port(&port, &cluster.credentials("n2"), PortKind::Client).await;
@@ -176,7 +177,7 @@ async fn certificates_without_their_key_usage_are_refused() {
 }
 
 #[tokio::test]
-async fn a_closed_port_and_a_taken_one_are_named() {
+async fn closed_ports_and_ports_in_use_are_reported() {
     let cluster = Cluster::new();
     let credentials = cluster.credentials("n1");
     let closed = std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap();
@@ -209,7 +210,7 @@ async fn new_credentials_serve_new_connections() {
 }
 
 #[tokio::test]
-async fn a_restart_is_noticed_at_once_with_a_lasting_secret() {
+async fn a_stable_secret_makes_a_restart_detectable_immediately() {
     let cluster = Cluster::new();
     let n1 = cluster.credentials("n1");
     let secret = Some([7; 32]);

@@ -10,7 +10,7 @@ use super::*;
 /// A mock resolver. `two.test` has one address of each family. `dead.test` has three addresses
 /// where tests bind unresponsive sockets, followed by localhost. A lookup of `hangs.test` takes
 /// longer than any test.
-pub(crate) fn look_up(address: &str) -> Option<Vec<SocketAddr>> {
+pub(crate) fn lookup(address: &str) -> Option<Vec<SocketAddr>> {
     let (name, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
     let of = |hosts: &[[u8; 4]]| hosts.iter().map(|&host| (host, port).into()).collect();
@@ -55,7 +55,7 @@ fn port() -> Port {
 }
 
 #[tokio::test]
-async fn the_family_that_answers_wins_whatever_the_socket_is_of() {
+async fn the_responding_address_family_wins_on_any_socket() {
     // A dial-only endpoint is dual-stack, whereas a node's endpoint on 127.0.0.1 is IPv4 only.
     let credentials = CLUSTER.with(|cluster| cluster.credentials("n2"));
     let of_node =
@@ -74,7 +74,7 @@ async fn the_family_that_answers_wins_whatever_the_socket_is_of() {
 }
 
 #[tokio::test]
-async fn dead_addresses_and_names_that_hang_cost_a_moment_each() {
+async fn dead_addresses_and_hung_lookups_cost_one_stagger_each() {
     let port = port();
     let number = port.addr.port();
     let _silent = silent(number);
@@ -84,7 +84,7 @@ async fn dead_addresses_and_names_that_hang_cost_a_moment_each() {
 }
 
 #[tokio::test]
-async fn all_that_went_wrong_is_told() {
+async fn the_errors_of_all_addresses_are_reported() {
     let closed = std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap().port();
     let endpoint = client_endpoint().unwrap();
     let error = dial_names(&endpoint, &["two.test", "gone.test"], closed).await;
@@ -94,10 +94,10 @@ async fn all_that_went_wrong_is_told() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_race_begins_the_next_when_one_fails_and_keeps_the_order_of_errors() {
-    let attempt = |&place: &u64| async move {
-        tokio::time::sleep(Duration::from_millis(place)).await;
-        if place == 40 { Ok(place) } else { Err(place) }
+async fn a_race_starts_the_next_attempt_on_failure_and_keeps_errors_in_order() {
+    let attempt = |&delay_ms: &u64| async move {
+        tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+        if delay_ms == 40 { Ok(delay_ms) } else { Err(delay_ms) }
     };
     let start = Instant::now();
     assert_eq!(race(&[30, 1, 2, 40], attempt).await, Ok(40));

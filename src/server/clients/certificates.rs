@@ -25,15 +25,15 @@ impl Service {
         caller: &Caller,
         public_key: Vec<u8>,
     ) -> Result<[String; 2], Refusal> {
-        let shown = caller.certificate.as_ref().filter(|it| it.renews_itself());
+        let shown = caller.certificate.as_ref().filter(|it| it.is_auto_renewed());
         let shown = shown.filter(|_| !caller.identity.is_node()).ok_or_else(|| {
             invalid("the certificate was issued manually: renew it with `quicraft cert renew`")
         })?;
         // Take the issue time first, so that revocations not yet applied here cover the new one.
-        let made = SystemTime::now().max(shown.made_at());
+        let made = SystemTime::now().max(shown.issued_at());
         self.catch_up(&self.registrar(), Instant::now() + PATIENCE).await?;
         let revoked = self.revoked_before(&caller.identity.who);
-        if revoked.is_some_and(|before| shown.is_from_before(before)) {
+        if revoked.is_some_and(|before| shown.is_issued_before(before)) {
             return Err(invalid("the certificate has been revoked"));
         }
         let (service, who) = (Arc::clone(self), caller.identity.who.clone());
@@ -106,7 +106,7 @@ impl Service {
     /// # Errors
     /// [`Refusal::Invalid`] if the step cannot be performed.
     pub fn change_authority(&self, step: &AuthorityStep) -> Result<Authorities, Refusal> {
-        let state = self.desk.take_step(&self.credentials(), step).map_err(invalid)?;
+        let state = self.desk.rotate_ca(&self.credentials(), step).map_err(invalid)?;
         let users = self.users();
         let revoked = users.iter().flat_map(|users| users.enrollment.revocations.iter());
         let revoked =

@@ -11,7 +11,7 @@ use super::caller::{Caller, invalid};
 use super::certificates::revoked_before;
 use super::service::Service;
 use crate::enrollment::{Request, Welcome, check_clock, name_for};
-use crate::pki::{CLOCKS_DIFFER, Identity, Joins, Role, Who, check_leaf_name, token_digest};
+use crate::pki::{CLOCK_SKEW_MAX, Identity, JoinKind, Role, Who, check_leaf_name, token_digest};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
@@ -29,7 +29,7 @@ impl Service {
         let id = self.node_id();
         let own = self.members().0.into_iter().find(|member| member.id == id);
         let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
-        let joins = if role.is_some() { Joins::Client } else { Joins::Node };
+        let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
         let role = role.map(str::parse::<Role>).transpose();
         let role = role.map_err(|problem| invalid(problem.to_string()))?;
         let name = name.or_else(|| role.map(|_| "client".to_owned()));
@@ -37,7 +37,7 @@ impl Service {
             check_leaf_name(name).map_err(|error| invalid(error.to_string()))?;
         }
         let credentials = self.credentials();
-        let token = self.desk.draw(joins, credentials.signer()).map_err(invalid)?;
+        let token = self.desk.generate_token(joins, credentials.signer()).map_err(invalid)?;
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
         let (role, until_ms) = (role.map(|role| role.to_string()), wall_clock_ms() + INVITATION_MS);
         let invitation = Invitation { name, role, signer, until_ms, joiner: None };
@@ -69,8 +69,8 @@ impl Service {
         let begun = SystemTime::now();
         let (who, revoked) = self.admit(request, Instant::now() + PATIENCE).await?;
         // Date the certificate after any earlier revocation, regardless of clock skew.
-        let made = revoked.map_or(begun, |before| begun.max(before + CLOCKS_DIFFER));
-        let files = self.desk.welcome(request, who, made)?;
+        let made = revoked.map_or(begun, |before| begun.max(before + CLOCK_SKEW_MAX));
+        let files = self.desk.issue_files(request, who, made)?;
         let members = self.members().0;
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
         Ok(Welcome { files, endpoints })

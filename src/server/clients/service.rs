@@ -22,7 +22,7 @@ use super::session_pool::SessionPool;
 use super::snapshot_source::Source;
 use super::watches::Watches;
 use crate::auth::{Access, Verb};
-use crate::enrollment::Desk;
+use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
 use crate::node::{Answer, Asker, Request, RequestBody, Ticket};
@@ -98,7 +98,7 @@ pub struct Service {
     /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
     /// Issues join tokens and certificates.
-    pub desk: Desk,
+    pub desk: Issuer,
 }
 
 /// Flushes the gathered requests on drop, so that they are sent even if the call is cancelled. If

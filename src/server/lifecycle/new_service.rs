@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quinn::Endpoint;
 
-use crate::enrollment::Desk;
+use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::node::Admission;
 use crate::quic::Keyring;
@@ -58,6 +58,6 @@ pub(crate) fn service(
         trends: Trends::default(),
         findings: Findings::default(),
         start: overview.start.clone(),
-        desk: Desk::new(settings.certs.clone(), settings.certificate_life),
+        desk: Issuer::new(settings.certs.clone(), settings.certificate_life),
     }
 }

@@ -96,9 +96,9 @@ impl Accounts {
         }
         all.retain(|_, account| account.strong_count() > 0);
         let account = Arc::new(Account {
-            replies: Meter::part_of(&self.replies, REPLY_BYTES_MAX),
-            halves: Meter::part_of(&self.halves, HALF_BYTES_MAX),
-            held: Meter::part_of(&self.held, HELD_BYTES_MAX),
+            replies: Meter::child_of(&self.replies, REPLY_BYTES_MAX),
+            halves: Meter::child_of(&self.halves, HALF_BYTES_MAX),
+            held: Meter::child_of(&self.held, HELD_BYTES_MAX),
             connections: AtomicUsize::new(0),
             taken: Taken::default(),
             taken_by_all: Arc::clone(&self.taken),
@@ -136,11 +136,11 @@ impl Accounts {
         let all = self.by_principal.lock();
         for account in all.values().filter_map(Weak::upgrade) {
             for meter in [&account.replies, &account.halves, &account.held] {
-                meter.ring();
+                meter.notify();
             }
         }
         for meter in [&self.replies, &self.halves, &self.held] {
-            meter.ring();
+            meter.notify();
         }
     }
 }

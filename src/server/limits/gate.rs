@@ -19,13 +19,13 @@ use crate::lock::Mutex;
 use crate::pki::Identity;
 use crate::proto::client::Door;
 use crate::proto::closing::Closing;
-use crate::quic::{self, Disconnect, PortKind, Refusals};
+use crate::quic::{self, Disconnect, PortKind, RejectionLog};
 
 /// Limits the handshakes and connections on one QUIC port.
 pub struct Gate {
     port: PortKind,
     /// Rate-limited logging of refused connections.
-    pub refusals: Refusals,
+    pub refusals: RejectionLog,
     /// Failed handshakes, counted by reason.
     pub handshakes: Handshakes,
     connections_max: usize,
@@ -89,7 +89,7 @@ impl Gate {
     pub(crate) fn new(port: PortKind, connections_max: usize, per_principal_max: usize) -> Gate {
         Gate {
             port,
-            refusals: Refusals::default(),
+            refusals: RejectionLog::default(),
             handshakes: Handshakes::default(),
             connections_max,
             per_principal_max,

@@ -171,7 +171,7 @@ impl Dialler {
             let (why, pause) = tokio::select! {
                 () = silence.begins(connection) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", LASTING),
-                _ = quic::outlives(connection, keyring) => ("certificate is invalid", LASTING),
+                _ = quic::invalidated(connection, keyring) => ("certificate is invalid", LASTING),
             };
             if why == SILENT {
                 self.hear(Some(Silence::late(connection.remote_address())));
@@ -188,7 +188,7 @@ impl Dialler {
                     }
                 }
             }
-            if let Some(outlived) = quic::outlived(connection, &keyring.current()) {
+            if let Some(outlived) = quic::revalidate(connection, &keyring.current()) {
                 outlived.close(connection);
             }
         }

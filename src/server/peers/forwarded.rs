@@ -53,10 +53,10 @@ pub(crate) async fn receive(
     let (mut is_read, mut is_written) = (true, true);
     // Writes stay charged to the account until they complete, even if their stream has closed.
     while is_read || taken.open > 0 {
-        let has_room = writer.room_bytes(ANSWER_BYTES_MAX) > 0 && !account.replies.is_full();
+        let has_room = writer.available_bytes(ANSWER_BYTES_MAX) > 0 && !account.replies.is_full();
         let room = async {
-            writer.room(ANSWER_BYTES_MAX).await;
-            account.replies.room().await;
+            writer.wait_for_capacity(ANSWER_BYTES_MAX).await;
+            account.replies.wait_for_capacity().await;
         };
         tokio::select! {
             biased;

@@ -64,7 +64,7 @@ pub(crate) async fn serve(
     let who = caller.identity.who.clone();
     tokio::select! {
         talked = talk(stream, &place, caller, &shared) => talked,
-        outlived = quic::chain_outlives(&chain, &shared.keyring) => {
+        outlived = quic::chain_invalidated(&chain, &shared.keyring) => {
             tracing::info!("closing an etcd client connection: {outlived}");
             Ok(())
         }

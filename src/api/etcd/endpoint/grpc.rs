@@ -161,7 +161,7 @@ async fn within_limits(
     check(call, request.headers())?;
     // Limits how many request bodies are being received at the same time.
     if call.held.halves.is_full() {
-        let room = Box::pin(timeout_at(call.until, call.held.halves.room())).await;
+        let room = Box::pin(timeout_at(call.until, call.held.halves.wait_for_capacity())).await;
         room.map_err(|_| errors::TOO_MANY_REQUESTS)?;
     }
     // Pinned, so that the two match arms below share one copy of the future.

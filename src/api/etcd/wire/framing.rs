@@ -19,7 +19,7 @@ use tonic::body::Body;
 
 use super::open_requests::Held;
 use crate::api::etcd::errors::Result;
-use crate::quic::Weight;
+use crate::quic::MeterGuard;
 
 /// Splits a request body into raw gRPC messages.
 pub(crate) struct Messages<B = Body> {
@@ -31,7 +31,7 @@ pub(crate) struct Messages<B = Body> {
     unread: BytesMut,
     /// The budget that `unread` is charged to. Only for streams: `PartialBody` covers unary calls.
     held: Option<Arc<Held>>,
-    weight: Option<Weight>,
+    weight: Option<MeterGuard>,
     bytes_max: usize,
 }
 

@@ -19,7 +19,7 @@ use tonic::body::Body;
 use super::responses;
 use crate::api::etcd::errors::{self, Result};
 use crate::pki::Identity;
-use crate::quic::{Meter, Weight};
+use crate::quic::{Meter, MeterGuard};
 use crate::server::{Account, Awaited, Caller, Service};
 
 /// The memory budget of a connection, also charged to its principal. A connection that uses little
@@ -42,9 +42,9 @@ impl Held {
     pub(crate) fn new(service: &Arc<Service>, caller: &Caller) -> Arc<Held> {
         let (service, client) = (Arc::clone(service), caller.identity.clone());
         let account = Arc::clone(&caller.account);
-        let replies = Meter::part_of(&account.replies, CONNECTION_BYTES_MAX);
-        let events = Meter::part_of(&account.replies, CONNECTION_BYTES_MAX);
-        let halves = Meter::part_of(&account.halves, CONNECTION_BYTES_MAX);
+        let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
+        let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
+        let halves = Meter::child_of(&account.halves, CONNECTION_BYTES_MAX);
         let taken = AtomicUsize::new(0);
         Arc::new(Held { service, client, account, replies, events, halves, taken })
     }
@@ -53,12 +53,12 @@ impl Held {
     /// the node-wide limit, and this client is not reading.
     pub(crate) async fn stalled(&self) {
         loop {
-            self.replies.crowded().await;
+            self.replies.overloaded().await;
             let taken = self.taken.load(Ordering::Relaxed);
             sleep(CROWD_PATIENCE).await;
             let is_stalled = self.taken.load(Ordering::Relaxed) == taken;
             let bytes = self.replies.bytes() + self.events.bytes();
-            if is_stalled && bytes >= PART_BYTES && self.replies.is_crowded() {
+            if is_stalled && bytes >= PART_BYTES && self.replies.is_overloaded() {
                 return;
             }
         }
@@ -68,8 +68,8 @@ impl Held {
     ///
     /// # Errors
     /// If the client's partial requests exceed its limit.
-    pub(crate) fn weigh(&self, bytes: usize) -> Result<Weight> {
-        let weight = self.halves.weigh(bytes);
+    pub(crate) fn weigh(&self, bytes: usize) -> Result<MeterGuard> {
+        let weight = self.halves.track(bytes);
         if self.has_too_much() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(weight) }
     }
 
@@ -91,7 +91,7 @@ pub(crate) struct Load {
     held: Arc<Held>,
     is_stream: bool,
     /// The memory charge for the response, if its size was known in advance.
-    weight: Option<Weight>,
+    weight: Option<MeterGuard>,
 }
 
 /// A response extension that marks a streaming response.
@@ -149,7 +149,7 @@ impl Answer {
         let part_bytes_max = if has_lines { usize::MAX } else { PART_BYTES };
         // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
-        load.weight = (bytes > 0).then(|| load.meter().weigh(bytes));
+        load.weight = (bytes > 0).then(|| load.meter().track(bytes));
         response.map(|body| Answer { part_bytes_max, ..Answer::new(body, Some(Arc::new(load))) })
     }
 

@@ -12,12 +12,12 @@ use prost::Message;
 use tokio::task::coop::consume_budget;
 
 use crate::lock::Mutex;
-use crate::quic::{Meter, Weight};
+use crate::quic::{Meter, MeterGuard};
 
 /// An encoded response message together with its memory charge.
 struct Encoded {
     answer: Bytes,
-    _weight: Weight,
+    _weight: MeterGuard,
 }
 
 /// Charges the bytes to `unread` until they have been sent. Releasing the charge only with the next
@@ -26,7 +26,7 @@ pub(crate) fn counted(answer: Bytes, unread: &Arc<Meter>) -> Bytes {
     if answer.len() <= SHORT_BYTES {
         return answer;
     }
-    let weight = unread.weigh(answer.len());
+    let weight = unread.track(answer.len());
     Bytes::from_owner(Encoded { answer, _weight: weight })
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct Answers<A> {
 }
 
 /// The connection's half of a streaming response: the next message and, if large, its charge.
-pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<Weight>)>>>;
+pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<MeterGuard>)>>>;
 
 /// Creates both halves of a streaming response whose messages are charged to `unread`.
 pub(crate) fn way<A>(unread: Arc<Meter>) -> (Answers<A>, Outlet<A>) {
@@ -60,7 +60,7 @@ impl<A: Message> Answers<A> {
         // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
         let bytes = answer.encoded_len();
-        let weight = (bytes > SHORT_BYTES).then(|| self.unread.weigh(bytes));
+        let weight = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
         self.taken().await;
         *self.next.lock() = Some((answer, weight));
     }
@@ -69,7 +69,7 @@ impl<A: Message> Answers<A> {
     /// fit in the budget.
     pub(crate) async fn room(&self) {
         self.taken().await;
-        self.unread.room().await;
+        self.unread.wait_for_capacity().await;
     }
 
     /// Waits until the connection has picked up the previous message.
