@@ -17,14 +17,14 @@ pub struct Admission {
     data: DataId,
     latest: Membership,
     committed: MembershipAt,
-    vouched: Option<Membership>,
+    reported: Option<Membership>,
     /// The feature level that members must support.
     level: Level,
 }
 
 /// Why a peer connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Stranger {
+pub enum PeerRejection {
     /// No known membership assigns this ID to a node with this name.
     #[error("it is not a known member of this cluster")]
     Unknown,
@@ -46,7 +46,7 @@ pub enum Stranger {
     OtherData,
     /// The nodes belong to different clusters.
     #[error("it was bootstrapped with {theirs}; this node was bootstrapped with {own}")]
-    FoundedDifferently {
+    BootstrapMismatch {
         /// The peer's bootstrap configuration.
         theirs: String,
         /// This node's bootstrap configuration.
@@ -73,7 +73,7 @@ impl Admission {
             data,
             latest: Membership::default(),
             committed: MembershipAt::default(),
-            vouched: None,
+            reported: None,
             level: Level::FIRST,
         }
     }
@@ -97,7 +97,7 @@ impl Admission {
             data: core.data(),
             latest: roster.latest.clone(),
             committed: core.membership_at(core.hard_state().commit_index).clone(),
-            vouched: roster.reported.cloned(),
+            reported: roster.reported.cloned(),
             level: node.level(),
         }
     }
@@ -117,24 +117,24 @@ impl Admission {
     }
 
     /// The cluster's bootstrap configuration, if this node's log has it.
-    pub fn founding(&self) -> Option<&Bootstrap> {
-        Some(&self.latest.bootstrap).filter(|founding| !founding.members.is_empty())
+    pub fn bootstrap(&self) -> Option<&Bootstrap> {
+        Some(&self.latest.bootstrap).filter(|bootstrap| !bootstrap.members.is_empty())
     }
 
     /// Whether this node is waiting for the other initial members of a new cluster.
-    pub fn is_founding(&self) -> bool {
+    pub fn is_bootstrapping(&self) -> bool {
         self.latest.is_bootstrapping()
     }
 
     /// Whether the name belongs to a removed member. All known memberships must agree, because a
     /// starting node's commit index may precede the entry that added the name again.
     pub fn is_fenced(&self, name: &str) -> bool {
-        let all = [Some(&self.committed.membership), Some(&self.latest), self.vouched.as_ref()];
+        let all = [Some(&self.committed.membership), Some(&self.latest), self.reported.as_ref()];
         all.into_iter().flatten().all(|known| known.fenced.contains(name))
     }
 
     /// Whether the committed membership binds this node's member ID to its data directory.
-    pub fn is_seated(&self) -> bool {
+    pub fn is_bound(&self) -> bool {
         self.committed.membership.data.get(&self.own) == Some(&self.data)
     }
 
@@ -143,29 +143,29 @@ impl Admission {
     ///
     /// # Errors
     /// Why the peer is rejected.
-    pub fn judge(&self, hello: &PeerHello, name: &str) -> Result<PeerState, Stranger> {
-        let standing = self.roster().peer_state(hello.from, hello.data);
+    pub fn authorize(&self, hello: &PeerHello, name: &str) -> Result<PeerState, PeerRejection> {
+        let state = self.roster().peer_state(hello.from, hello.data);
         if self.is_fenced(name) {
-            let is_gone = standing == PeerState::Removed;
-            return Err(if is_gone { Stranger::Removed } else { Stranger::Fenced });
+            let is_gone = state == PeerState::Removed;
+            return Err(if is_gone { PeerRejection::Removed } else { PeerRejection::Fenced });
         }
-        if let (Some(own), Some(theirs)) = (self.founding(), &hello.bootstrap)
+        if let (Some(own), Some(theirs)) = (self.bootstrap(), &hello.bootstrap)
             && own != theirs
         {
             let (theirs, own) = (theirs.to_string(), own.to_string());
-            return Err(Stranger::FoundedDifferently { theirs, own });
+            return Err(PeerRejection::BootstrapMismatch { theirs, own });
         }
         if hello.to == NodeId(0) {
             return Ok(PeerState::Unknown);
         }
-        let is_other_life = hello.to_data.is_some_and(|data| data != self.data);
-        if hello.to != self.own || hello.from == self.own || is_other_life {
-            return Err(Stranger::Misdirected);
+        let is_other_directory = hello.to_data.is_some_and(|data| data != self.data);
+        if hello.to != self.own || hello.from == self.own || is_other_directory {
+            return Err(PeerRejection::Misdirected);
         }
-        match standing {
-            PeerState::Removed => Err(Stranger::Removed),
-            PeerState::Unknown => Err(Stranger::Unknown),
-            PeerState::OtherData => Err(Stranger::OtherData),
+        match state {
+            PeerState::Removed => Err(PeerRejection::Removed),
+            PeerState::Unknown => Err(PeerRejection::Unknown),
+            PeerState::OtherData => Err(PeerRejection::OtherData),
             PeerState::Voter
             | PeerState::Learner
             | PeerState::Leaving
@@ -175,24 +175,24 @@ impl Admission {
                 let is_named = known.is_none_or(|known| known == name);
                 let (supported, level) = (hello.level, self.level);
                 match is_named {
-                    true if supported < level => Err(Stranger::TooOld { supported, level }),
-                    true => Ok(standing),
-                    false => Err(Stranger::Unknown),
+                    true if supported < level => Err(PeerRejection::TooOld { supported, level }),
+                    true => Ok(state),
+                    false => Err(PeerRejection::Unknown),
                 }
             }
         }
     }
 
     /// Checks a message that bypasses the Raft core. `is_leader`: the sender is the current leader.
-    pub fn is_allowed(&self, kind: PeerMessage, hello: &PeerHello, leads: bool) -> bool {
-        kind.is_allowed(self.roster().peer_state(hello.from, hello.data), leads)
+    pub fn is_allowed(&self, kind: PeerMessage, hello: &PeerHello, is_leader: bool) -> bool {
+        kind.is_allowed(self.roster().peer_state(hello.from, hello.data), is_leader)
     }
 
     fn roster(&self) -> Roster<'_> {
         Roster {
             latest: &self.latest,
             committed: &self.committed.membership,
-            reported: self.vouched.as_ref(),
+            reported: self.reported.as_ref(),
         }
     }
 }
@@ -217,7 +217,7 @@ mod tests {
         }
     }
 
-    fn founding(names: &[&str]) -> Bootstrap {
+    fn bootstrap(names: &[&str]) -> Bootstrap {
         let ids = (1..).map(NodeId);
         let members = ids.zip(names.iter().map(|name| (*name).to_owned())).collect();
         Bootstrap { members, origin: [0; 16] }
@@ -225,7 +225,7 @@ mod tests {
 
     fn admission() -> Admission {
         let mut membership = Membership {
-            bootstrap: founding(&["n1", "n2", "n3"]),
+            bootstrap: bootstrap(&["n1", "n2", "n3"]),
             last_id: 3,
             ..Membership::of([NodeId(1), NodeId(2)])
         };
@@ -238,86 +238,126 @@ mod tests {
     }
 
     #[test]
-    fn a_node_speaks_as_itself_to_whom_it_means_and_not_after_its_removal() {
+    fn a_peer_needs_its_own_name_the_right_receiver_and_membership() {
         let admission = admission();
-        assert_eq!(admission.judge(&hello(2, 1), "n2"), Ok(PeerState::Voter));
-        assert_eq!(admission.judge(&hello(2, 1), "n4"), Err(Stranger::Unknown), "another's name");
-        assert_eq!(admission.judge(&hello(2, 3), "n2"), Err(Stranger::Misdirected));
-        assert_eq!(admission.judge(&hello(1, 1), "n1"), Err(Stranger::Misdirected));
-        assert_eq!(admission.judge(&hello(3, 1), "n5"), Err(Stranger::Removed), "its id is gone");
-        assert_eq!(admission.judge(&hello(0, 1), "n0"), Err(Stranger::Removed), "zero is no node");
+        assert_eq!(admission.authorize(&hello(2, 1), "n2"), Ok(PeerState::Voter));
+        assert_eq!(
+            admission.authorize(&hello(2, 1), "n4"),
+            Err(PeerRejection::Unknown),
+            "another's name"
+        );
+        assert_eq!(admission.authorize(&hello(2, 3), "n2"), Err(PeerRejection::Misdirected));
+        assert_eq!(admission.authorize(&hello(1, 1), "n1"), Err(PeerRejection::Misdirected));
+        assert_eq!(
+            admission.authorize(&hello(3, 1), "n5"),
+            Err(PeerRejection::Removed),
+            "its id is gone"
+        );
+        assert_eq!(
+            admission.authorize(&hello(0, 1), "n0"),
+            Err(PeerRejection::Removed),
+            "zero is no node"
+        );
     }
 
     #[test]
-    fn a_made_up_id_is_nobody_s_and_a_fenced_name_is_fenced_under_every_id() {
+    fn unknown_ids_and_fenced_names_are_rejected() {
         let admission = admission();
         for id in [4, 99, u64::MAX] {
-            assert_eq!(admission.judge(&hello(id, 1), "n2"), Err(Stranger::Unknown), "{id}");
-            assert_eq!(admission.judge(&hello(id, 1), "n3"), Err(Stranger::Fenced), "{id}");
+            assert_eq!(
+                admission.authorize(&hello(id, 1), "n2"),
+                Err(PeerRejection::Unknown),
+                "{id}"
+            );
+            assert_eq!(
+                admission.authorize(&hello(id, 1), "n3"),
+                Err(PeerRejection::Fenced),
+                "{id}"
+            );
         }
-        assert_eq!(admission.judge(&hello(2, 1), "n3"), Err(Stranger::Fenced), "with another's id");
-        assert_eq!(admission.judge(&hello(3, 1), "n3"), Err(Stranger::Removed), "with its own");
         assert_eq!(
-            admission.judge(&hello(99, 0), "n9"),
+            admission.authorize(&hello(2, 1), "n3"),
+            Err(PeerRejection::Fenced),
+            "with another's id"
+        );
+        assert_eq!(
+            admission.authorize(&hello(3, 1), "n3"),
+            Err(PeerRejection::Removed),
+            "with its own"
+        );
+        assert_eq!(
+            admission.authorize(&hello(99, 0), "n9"),
             Ok(PeerState::Unknown),
             "a membership query"
         );
-        assert_eq!(admission.judge(&hello(99, 0), "n3"), Err(Stranger::Fenced));
+        assert_eq!(admission.authorize(&hello(99, 0), "n3"), Err(PeerRejection::Fenced));
     }
 
     #[test]
-    fn a_name_that_was_added_again_is_not_told_to_stop_by_a_node_that_is_behind() {
+    fn a_lagging_node_does_not_shut_down_a_peer_that_was_added_again() {
         let mut admission = admission();
-        assert_eq!(admission.judge(&hello(4, 1), "n3"), Err(Stranger::Fenced), "not heard of");
+        assert_eq!(
+            admission.authorize(&hello(4, 1), "n3"),
+            Err(PeerRejection::Fenced),
+            "not heard of"
+        );
         let mut added = Membership::of([1, 2, 4].map(NodeId));
         added.bootstrap = admission.latest.bootstrap.clone();
-        admission.vouched = Some(added.clone());
-        assert_eq!(admission.judge(&hello(4, 1), "n3"), Ok(PeerState::Voter), "heard of");
-        (admission.vouched, admission.latest) = (None, added);
+        admission.reported = Some(added.clone());
+        assert_eq!(admission.authorize(&hello(4, 1), "n3"), Ok(PeerState::Voter), "heard of");
+        (admission.reported, admission.latest) = (None, added);
         assert_eq!(
-            admission.judge(&hello(4, 1), "n3"),
+            admission.authorize(&hello(4, 1), "n3"),
             Ok(PeerState::Voter),
             "not yet committed here"
         );
-        assert_eq!(admission.judge(&hello(3, 1), "n3"), Err(Stranger::Removed), "its former ID");
+        assert_eq!(
+            admission.authorize(&hello(3, 1), "n3"),
+            Err(PeerRejection::Removed),
+            "its former ID"
+        );
     }
 
     #[test]
     fn another_data_directory_is_another_node() {
         let admission = admission();
         let other = PeerHello { data: DataId(7), ..hello(2, 1) };
-        assert_eq!(admission.judge(&other, "n2"), Err(Stranger::OtherData));
+        assert_eq!(admission.authorize(&other, "n2"), Err(PeerRejection::OtherData));
         let earlier = PeerHello { to_data: Some(DataId(7)), ..hello(2, 1) };
-        assert_eq!(admission.judge(&earlier, "n2"), Err(Stranger::Misdirected));
+        assert_eq!(admission.authorize(&earlier, "n2"), Err(PeerRejection::Misdirected));
         let now = PeerHello { to_data: Some(DataId(1)), ..hello(2, 1) };
-        assert_eq!(admission.judge(&now, "n2"), Ok(PeerState::Voter));
+        assert_eq!(admission.authorize(&now, "n2"), Ok(PeerState::Voter));
     }
 
     #[test]
-    fn a_member_of_an_older_version_than_the_cluster_is_told_which_one_it_needs() {
+    fn a_member_that_is_too_old_learns_the_required_level() {
         let admission = Admission { level: Level(3), ..admission() };
         let said = |level| PeerHello { level: Level(level), ..hello(2, 1) };
-        assert_eq!(admission.judge(&said(3), "n2"), Ok(PeerState::Voter));
-        assert_eq!(admission.judge(&said(4), "n2"), Ok(PeerState::Voter));
-        let error = admission.judge(&said(2), "n2").unwrap_err().to_string();
+        assert_eq!(admission.authorize(&said(3), "n2"), Ok(PeerState::Voter));
+        assert_eq!(admission.authorize(&said(4), "n2"), Ok(PeerState::Voter));
+        let error = admission.authorize(&said(2), "n2").unwrap_err().to_string();
         assert!(error.contains("up to 2") && error.contains("level 3"), "{error}");
-        let asks = PeerHello { to: NodeId(0), ..said(2) };
-        assert_eq!(admission.judge(&asks, "n2"), Ok(PeerState::Unknown), "it may query members");
+        let query = PeerHello { to: NodeId(0), ..said(2) };
+        assert_eq!(
+            admission.authorize(&query, "n2"),
+            Ok(PeerState::Unknown),
+            "it may query members"
+        );
     }
 
     #[test]
-    fn nodes_that_were_founded_differently_do_not_talk() {
+    fn nodes_with_different_bootstrap_configurations_reject_each_other() {
         let admission = admission();
-        let said = |names: &[&str]| PeerHello { bootstrap: Some(founding(names)), ..hello(2, 1) };
-        assert_eq!(admission.judge(&said(&["n1", "n2", "n3"]), "n2"), Ok(PeerState::Voter));
-        let error = admission.judge(&said(&["n2"]), "n2").unwrap_err().to_string();
+        let said = |names: &[&str]| PeerHello { bootstrap: Some(bootstrap(names)), ..hello(2, 1) };
+        assert_eq!(admission.authorize(&said(&["n1", "n2", "n3"]), "n2"), Ok(PeerState::Voter));
+        let error = admission.authorize(&said(&["n2"]), "n2").unwrap_err().to_string();
         assert!(error.contains("bootstrapped with n2 (id 1)") || error.contains("n2"), "{error}");
         assert!(
             error.contains("this node was bootstrapped with n1 (id 1), n2 (id 2), n3 (id 3)"),
             "{error}"
         );
         assert_eq!(
-            admission.judge(&hello(2, 1), "n2"),
+            admission.authorize(&hello(2, 1), "n2"),
             Ok(PeerState::Voter),
             "its log is still empty"
         );

@@ -20,11 +20,11 @@ use crate::wal::Batch;
 
 /// The node's response to a request.
 #[derive(Debug)]
-pub enum Answer {
+pub enum Response {
     /// The replicated outcome of a write.
     Applied(Outcome),
     /// A read may proceed with this view.
-    Ticket(Ticket),
+    ReadView(ReadView),
     /// The snapshot at this index contains every write that was acknowledged before it was
     /// requested.
     Snapshot(Index),
@@ -40,7 +40,7 @@ pub enum Answer {
 
 /// A view of the store at one revision, for any number of reads outside the node's event loop.
 #[derive(Clone)]
-pub struct Ticket {
+pub struct ReadView {
     /// Reads the store.
     pub reader: Reader,
     /// The revision of the view, which is the newest that its reads may return.
@@ -49,7 +49,7 @@ pub struct Ticket {
     pub users: Arc<Users>,
 }
 
-impl Ticket {
+impl ReadView {
     /// Resolves the revision that a read requested; `None` means the view's own revision.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ impl Ticket {
     }
 }
 
-impl std::fmt::Debug for Ticket {
+impl std::fmt::Debug for ReadView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ReadView at {}", self.at)
     }
@@ -73,31 +73,31 @@ impl std::fmt::Debug for Ticket {
 
 /// Delivers the response to one request.
 #[derive(Debug)]
-pub enum Asker {
+pub enum Responder {
     /// One of many requests that share a mailbox.
     Shared(Slot),
     /// A request with its own one-shot channel.
-    Alone(oneshot::Sender<Answer>),
+    Oneshot(oneshot::Sender<Response>),
 }
 
-impl Asker {
+impl Responder {
     /// Creates a responder with its own channel, and returns the receiver.
-    pub fn alone() -> (Asker, oneshot::Receiver<Answer>) {
+    pub fn oneshot() -> (Responder, oneshot::Receiver<Response>) {
         let (sender, receiver) = oneshot::channel();
-        (Asker::Alone(sender), receiver)
+        (Responder::Oneshot(sender), receiver)
     }
 
-    pub fn answer(self, answer: Answer) {
+    pub fn respond(self, response: Response) {
         match self {
-            Asker::Shared(slot) => slot.answer(answer),
+            Responder::Shared(slot) => slot.respond(response),
             // Ignore the error: the requester may have gone away.
-            Asker::Alone(sender) => drop(sender.send(answer)),
+            Responder::Oneshot(sender) => drop(sender.send(response)),
         }
     }
 
     /// Rejects the request.
     pub fn refuse(self, refusal: Refusal) {
-        self.answer(Answer::Refused(refusal));
+        self.respond(Response::Refused(refusal));
     }
 }
 
@@ -110,9 +110,9 @@ pub struct Slot {
 }
 
 impl Slot {
-    fn answer(mut self, answer: Answer) {
+    fn respond(mut self, response: Response) {
         if let Some(mailbox) = self.mailbox.take() {
-            mailbox.put(self.number, answer);
+            mailbox.put(self.number, response);
         }
     }
 }
@@ -120,7 +120,7 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         if let Some(mailbox) = self.mailbox.take() {
-            mailbox.put(self.number, Answer::Refused(Refusal::Unknown));
+            mailbox.put(self.number, Response::Refused(Refusal::Unknown));
         }
     }
 }
@@ -129,33 +129,33 @@ impl Drop for Slot {
 /// bounded by the owner's outstanding requests.
 #[derive(Debug, Default)]
 pub struct Mailbox {
-    mail: Mutex<Vec<(u64, Answer)>>,
-    bell: Notify,
+    mail: Mutex<Vec<(u64, Response)>>,
+    notifier: Notify,
 }
 
 impl Mailbox {
     /// Creates a responder that delivers to this mailbox under `number`.
-    pub fn asker(self: &Arc<Mailbox>, number: u64) -> Asker {
-        Asker::Shared(Slot { mailbox: Some(Arc::clone(self)), number })
+    pub fn responder(self: &Arc<Mailbox>, number: u64) -> Responder {
+        Responder::Shared(Slot { mailbox: Some(Arc::clone(self)), number })
     }
 
     /// Notified when the first response arrives after the last [`Mailbox::take`].
-    pub fn bell(&self) -> &Notify {
-        &self.bell
+    pub fn notifier(&self) -> &Notify {
+        &self.notifier
     }
 
     /// Moves the collected responses into `mail`, which must be empty.
-    pub fn take(&self, mail: &mut Vec<(u64, Answer)>) {
+    pub fn take(&self, mail: &mut Vec<(u64, Response)>) {
         std::mem::swap(&mut *self.mail.lock(), mail);
     }
 
-    fn put(&self, number: u64, answer: Answer) {
+    fn put(&self, number: u64, response: Response) {
         let mut mail = self.mail.lock();
         let is_first = mail.is_empty();
-        mail.push((number, answer));
+        mail.push((number, response));
         drop(mail);
         if is_first {
-            self.bell.notify_one();
+            self.notifier.notify_one();
         }
     }
 }
@@ -165,18 +165,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_is_dropped_is_answered_and_leaves_nothing_behind() {
+    fn a_dropped_request_gets_a_response_and_leaks_nothing() {
         let mailbox = Arc::new(Mailbox::default());
-        mailbox.asker(7).answer(Answer::Managed(NodeId(1)));
-        drop(mailbox.asker(8));
+        mailbox.responder(7).respond(Response::Managed(NodeId(1)));
+        drop(mailbox.responder(8));
         let mut mail = Vec::new();
         mailbox.take(&mut mail);
-        let [(7, Answer::Managed(_)), (8, Answer::Refused(Refusal::Unknown))] = mail[..] else {
+        let [(7, Response::Managed(_)), (8, Response::Refused(Refusal::Unknown))] = mail[..] else {
             panic!("{mail:?}")
         };
         assert_eq!(Arc::strong_count(&mailbox), 1);
-        let (asker, mut answer) = Asker::alone();
-        drop(asker);
-        assert!(answer.try_recv().is_err());
+        let (responder, mut response) = Responder::oneshot();
+        drop(responder);
+        assert!(response.try_recv().is_err());
     }
 }

@@ -1,6 +1,6 @@
 //! Applies committed entries to the store at the end of a turn.
 
-use super::{Answer, Node, Output};
+use super::{Node, Output, Response};
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_entry};
 use crate::proto::level::Levels;
 use crate::proto::peer::StateHash;
@@ -25,39 +25,41 @@ impl Node {
         };
         let entries = batches.iter().flat_map(Batch::borrowed);
         let mut entries = entries.take_while(|(entry, _)| entry.index <= last).peekable();
-        let mut lot = Vec::with_capacity(LOT_ENTRIES);
+        let mut batch = Vec::with_capacity(PREFETCH_ENTRIES);
         let levels = self.settings.levels;
         while entries.peek().is_some() {
-            let next = entries.by_ref().take(LOT_ENTRIES);
-            lot.extend(next.map(|(meta, body)| meaning(meta, body, &levels)));
-            self.store.warm_up(lot.iter().filter_map(|(_, meaning)| meaning.command()));
-            for (index, meaning) in lot.drain(..) {
-                let outcome = match meaning {
-                    Meaning::Unknown => {
+            let next = entries.by_ref().take(PREFETCH_ENTRIES);
+            batch.extend(next.map(|(meta, body)| decode_for_store(meta, body, &levels)));
+            self.store.warm_up(batch.iter().filter_map(|(_, decoded)| decoded.command()));
+            for (index, decoded) in batch.drain(..) {
+                let outcome = match decoded {
+                    DecodedEntry::Unknown => {
                         output.unknown = Some(index);
                         return;
                     }
-                    Meaning::Raised(to) => {
+                    DecodedEntry::Raised(to) => {
                         output.level = Some(to);
                         return;
                     }
-                    Meaning::Command(owner, command @ Command::Clock { .. }) => {
+                    DecodedEntry::Command(owner, command @ Command::Clock { .. }) => {
                         let outcome = self.store.apply(index, owner, &command);
                         self.on_clock(index);
                         let own = StateHash { index, hash: self.store.state_hash() };
                         let members = self.raft.membership();
-                        let found = self.comparison.applied(own, self.raft.id(), members);
+                        let found = self.comparison.on_applied(own, self.raft.id(), members);
                         output.divergences.extend(found);
                         output.state_hash = Some(own);
                         outcome
                     }
-                    Meaning::Command(owner, command) => self.store.apply(index, owner, &command),
-                    Meaning::Nothing => {
+                    DecodedEntry::Command(owner, command) => {
+                        self.store.apply(index, owner, &command)
+                    }
+                    DecodedEntry::Nothing => {
                         self.store.advance(index);
                         Outcome::Done
                     }
                 };
-                self.answer_proposal(index, outcome);
+                self.complete_proposal(index, outcome);
             }
         }
         output.again = self.store.applied_index() < commit_index;
@@ -68,21 +70,21 @@ impl Node {
     fn on_clock(&mut self, index: Index) {
         let is_own_term = self.raft.term_at(index) == Some(self.raft.hard_state().term);
         if self.raft.role() != RoleKind::Leader || !is_own_term {
-            self.log_time.know(self.store.time_ms());
+            self.log_time.set(self.store.time_ms());
         }
     }
 
-    fn answer_proposal(&mut self, index: Index, outcome: Outcome) {
+    fn complete_proposal(&mut self, index: Index, outcome: Outcome) {
         if let Some(proposal) = self.proposals.pop_front_if(|proposal| proposal.index == index) {
             self.growth.remove(proposal.growth);
             self.outcomes.applied += 1;
-            proposal.asker.answer(Answer::Applied(outcome));
+            proposal.responder.respond(Response::Applied(outcome));
         }
     }
 }
 
 /// A log entry, decoded for the store.
-pub(super) enum Meaning<'a> {
+pub(super) enum DecodedEntry<'a> {
     /// A command, with its owner.
     Command(Principal, Command<'a>),
     /// A no-op or membership entry, which does not affect the store.
@@ -93,33 +95,35 @@ pub(super) enum Meaning<'a> {
     Unknown,
 }
 
-impl<'a> Meaning<'a> {
+impl<'a> DecodedEntry<'a> {
     fn command(&self) -> Option<&Command<'a>> {
         match self {
-            Meaning::Command(_, command) => Some(command),
-            Meaning::Nothing | Meaning::Raised(_) | Meaning::Unknown => None,
+            DecodedEntry::Command(_, command) => Some(command),
+            DecodedEntry::Nothing | DecodedEntry::Raised(_) | DecodedEntry::Unknown => None,
         }
     }
 }
 
-pub(super) fn meaning<'a>(
+pub(super) fn decode_for_store<'a>(
     entry: EntryMeta,
     body: &'a [u8],
     levels: &Levels,
-) -> (Index, Meaning<'a>) {
-    let meaning = match entry.kind {
+) -> (Index, DecodedEntry<'a>) {
+    let decoded = match entry.kind {
         EntryKind::Command => match decode_entry(body) {
-            Ok((owner, command)) if levels.supports(&command) => Meaning::Command(owner, command),
-            Ok((_, Command::RaiseLevel { to })) => Meaning::Raised(to),
-            Ok(_) | Err(_) => Meaning::Unknown,
+            Ok((owner, command)) if levels.supports(&command) => {
+                DecodedEntry::Command(owner, command)
+            }
+            Ok((_, Command::RaiseLevel { to })) => DecodedEntry::Raised(to),
+            Ok(_) | Err(_) => DecodedEntry::Unknown,
         },
-        EntryKind::Noop | EntryKind::Membership => Meaning::Nothing,
+        EntryKind::Noop | EntryKind::Membership => DecodedEntry::Nothing,
     };
-    (entry.index, meaning)
+    (entry.index, decoded)
 }
 
 /// The number of entries whose keys are prefetched into the CPU cache together.
-const LOT_ENTRIES: usize = 64;
+const PREFETCH_ENTRIES: usize = 64;
 /// Maximum number of entries applied per turn.
 const APPLY_ENTRIES_MAX: u64 = 8192;
 /// Approximate maximum number of bytes applied per turn.

@@ -4,7 +4,7 @@
 //! snapshot if one is needed.
 
 use super::{
-    Answer, Asker, CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, SnapshotAt,
+    CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, Responder, Response, SnapshotAt,
 };
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
@@ -27,7 +27,7 @@ pub(super) struct Snapshots {
     /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
     pub(super) is_suspect: bool,
     /// Whether the checkpoint in progress was started after that corruption was found.
-    pub(super) is_mending: bool,
+    pub(super) is_rewriting: bool,
     /// Bytes appended to the log since the last checkpoint started.
     pub(super) log_bytes: u64,
     /// Ticks since the last appended entry or client read.
@@ -39,11 +39,11 @@ pub(super) struct Snapshots {
     /// The store size at the start of the last round, minus what that round has freed.
     pub(super) store_bytes: u64,
     /// The accumulator that decides which writes are throttled; see `should_throttle`.
-    pub(super) beyond: u64,
+    pub(super) throttle: u64,
     /// The oldest readable revision at the start of the last round.
     pub(super) oldest: Revision,
     /// Requests waiting for a snapshot, each with the minimum index that it must cover.
-    pub(super) wanted: Vec<(Asker, Index)>,
+    pub(super) wanted: Vec<(Responder, Index)>,
     /// Whether the last checkpoint failed, so that the waiting requests must be rejected.
     pub(super) failed: bool,
     /// The index of the last snapshot delivered to a follower, and the ticks since then.
@@ -74,7 +74,7 @@ impl Snapshots {
     }
 
     /// Advances the timers by `ticks`. `was_read` means that a client has read since the last turn.
-    pub(super) fn count(&mut self, ticks: u32, was_read: bool) {
+    pub(super) fn advance(&mut self, ticks: u32, was_read: bool) {
         self.quiet_ticks = if was_read { 0 } else { self.quiet_ticks.saturating_add(ticks) };
         self.age_ticks = self.age_ticks.saturating_add(ticks);
         self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
@@ -94,7 +94,7 @@ impl Node {
             if self.snapshots.round.is_some() {
                 self.snapshots.is_due_again = false;
                 self.snapshots.age_ticks = 0;
-                self.snapshots.beyond = 0;
+                self.snapshots.throttle = 0;
                 self.snapshots.store_bytes = self.store.bytes();
                 self.snapshots.oldest = self.store.oldest();
             }
@@ -107,7 +107,7 @@ impl Node {
         if output.compaction.is_none()
             && let Some(round) = self.snapshots.round.take().filter(|round| round.needs_file)
         {
-            output.checkpoint = self.begin_checkpoint(round.is_for_growth);
+            output.checkpoint = self.start_checkpoint(round.is_for_growth);
         }
     }
 
@@ -116,11 +116,12 @@ impl Node {
         let is_long = self.snapshots.log_bytes >= self.snapshot_interval();
         let is_wanted = !self.snapshots.wanted.is_empty();
         let is_quiet = self.snapshots.quiet_ticks >= QUIET_TICKS && self.would_start_faster();
-        let is_due_again = self.snapshots.is_due_again && self.snapshots.age_ticks >= AGAIN_TICKS;
+        let is_due_again =
+            self.snapshots.is_due_again && self.snapshots.age_ticks >= COMPACTION_RETRY_TICKS;
         let is_needed = is_due_again || self.is_wanted_again();
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.lacks_file();
-        let has_unfit_parts = !self.snapshots.is_due_again && self.store.needs_resharding();
-        let should_compact = has_unfit_parts || self.should_compact() && self.may_compact();
+        let needs_resharding = !self.snapshots.is_due_again && self.store.needs_resharding();
+        let should_compact = needs_resharding || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
         let (left, compactions) = (self.store.shards(), self.store.compactions());
         let round = Round { is_for_growth, needs_file, left, compactions };
@@ -146,8 +147,8 @@ impl Node {
     /// Whether a checkpoint is needed because it would free space on a full disk, or because the
     /// last one is corrupt or failed. Retries back off exponentially.
     fn is_wanted_again(&self) -> bool {
-        let is_full =
-            self.room != DiskSpace::Available && self.log.is_freed_by(self.store.applied_index());
+        let is_full = self.disk_space != DiskSpace::Available
+            && self.log.is_freed_by(self.store.applied_index());
         let is_wanted = self.snapshots.is_suspect || is_full || self.snapshots.failures > 0;
         self.snapshots.pause_ticks == 0 && is_wanted
     }
@@ -160,7 +161,7 @@ impl Node {
     /// The final checkpoint at shutdown, if it would speed up the next start.
     pub fn last_checkpoint(&mut self) -> Option<CheckpointJob> {
         let needs_file = !self.snapshots.writing && self.would_start_faster() && self.lacks_file();
-        needs_file.then(|| self.begin_checkpoint(false)).flatten()
+        needs_file.then(|| self.start_checkpoint(false)).flatten()
     }
 
     /// Whether a new snapshot would cover more than the newest one, or replace a corrupt one.
@@ -174,14 +175,14 @@ impl Node {
         self.snapshots.log_bytes >= QUIET_LOG_BYTES.max(self.store.bytes() / 4)
     }
 
-    fn begin_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
+    fn start_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
         let applied = self.store.applied_index();
         let term = self.raft.term_at(applied)?;
         self.snapshots.writing = true;
         self.snapshots.log_bytes = 0;
         let mut checkpoint = self.store.checkpoint();
         checkpoint.verify_all = self.snapshots.is_suspect;
-        self.snapshots.is_mending = self.snapshots.is_suspect;
+        self.snapshots.is_rewriting = self.snapshots.is_suspect;
         Some(CheckpointJob {
             checkpoint,
             at: SnapshotAt { index: applied, term },
@@ -196,19 +197,19 @@ impl Node {
     /// reaching 100% at twice the allowance. Writes thus slow down to the speed of the round
     /// instead of stopping. This check precedes the full-store limit, since the round will free
     /// memory.
-    pub(super) fn outruns_checkpoint(&mut self, own_bytes: u64) -> bool {
-        let begun_with = self.snapshots.store_bytes;
-        let room = self.arena_bytes_max().saturating_sub(begun_with);
-        let ample = (begun_with / 2 + COMPACT_BYTES_MIN).min(room / 2);
+    pub(super) fn should_throttle(&mut self, own_bytes: u64) -> bool {
+        let start_bytes = self.snapshots.store_bytes;
+        let free = self.arena_bytes_max().saturating_sub(start_bytes);
+        let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
         let bytes = self.store.bytes() + self.growth.store_bytes + own_bytes;
-        let beyond = bytes.saturating_sub(begun_with + ample).min(ample);
-        if !self.snapshots.is_running() || beyond == 0 {
+        let excess = bytes.saturating_sub(start_bytes + allowance).min(allowance);
+        if !self.snapshots.is_running() || excess == 0 {
             return false;
         }
-        self.snapshots.beyond += beyond;
-        let must_wait = self.snapshots.beyond >= ample;
+        self.snapshots.throttle += excess;
+        let must_wait = self.snapshots.throttle >= allowance;
         if must_wait {
-            self.snapshots.beyond -= ample;
+            self.snapshots.throttle -= allowance;
         }
         must_wait
     }
@@ -216,21 +217,21 @@ impl Node {
     /// The amount of log that triggers a snapshot. A snapshot's cost grows with the store, so this
     /// is 2 × the store size, capped at what a restart can replay quickly.
     fn snapshot_interval(&self) -> u64 {
-        let (least, held) = (self.settings.snapshot_log_bytes, self.snapshots.store_bytes);
-        held.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
+        let (least, store_bytes) = (self.settings.snapshot_log_bytes, self.snapshots.store_bytes);
+        store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
     }
 
     /// Responds to the snapshot requests that are satisfied or have failed.
-    pub(super) fn answer_snapshots(&mut self) {
+    pub(super) fn respond_to_snapshots(&mut self) {
         let newest = self.snapshots.newest.as_ref().map_or(Index(0), |at| at.index);
         let failed = std::mem::take(&mut self.snapshots.failed);
-        for (asker, at_least) in std::mem::take(&mut self.snapshots.wanted) {
+        for (responder, at_least) in std::mem::take(&mut self.snapshots.wanted) {
             if newest >= at_least && !self.snapshots.is_suspect {
-                asker.answer(Answer::Snapshot(newest));
+                responder.respond(Response::Snapshot(newest));
             } else if failed {
-                asker.refuse(Refusal::NoSpace);
+                responder.refuse(Refusal::NoSpace);
             } else {
-                self.snapshots.wanted.push((asker, at_least));
+                self.snapshots.wanted.push((responder, at_least));
             }
         }
     }
@@ -281,24 +282,24 @@ impl Node {
         self.snapshots.failures = 0;
         let newest = self.snapshots.newest.as_ref().map_or(Index(0), |newest| newest.index);
         // A checkpoint at the same index overwrites the corrupt file.
-        self.snapshots.is_suspect &= at.index < newest || !self.snapshots.is_mending;
+        self.snapshots.is_suspect &= at.index < newest || !self.snapshots.is_rewriting;
         if at.index <= newest {
             return;
         }
         self.log.snapshot_saved(at.index, at.term);
         let older = self.snapshots.newest.replace(at).map_or(Index(0), |older| older.index);
-        self.cut_log(older.min(self.needed_after()), output);
+        self.purge_log(older.min(self.needed_after()), output);
     }
 
     /// On a full disk, purges the log up to the newest snapshot instead of the previous one.
-    pub(super) fn spare_disk(&mut self, output: &mut Output) {
+    pub(super) fn purge_if_disk_full(&mut self, output: &mut Output) {
         let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_suspect);
-        if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.room, newest) {
-            self.cut_log(newest.index, output);
+        if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.disk_space, newest) {
+            self.purge_log(newest.index, output);
         }
     }
 
-    fn cut_log(&mut self, cut: Index, output: &mut Output) {
+    fn purge_log(&mut self, cut: Index, output: &mut Output) {
         if cut > self.log.base().0 {
             self.step(Event::Compact(cut), None, output);
             self.log.purge(cut.next());
@@ -309,7 +310,7 @@ impl Node {
     /// entries are cheaper than a snapshot. A follower that is loading a snapshot may be silent.
     fn needed_after(&self) -> Index {
         let is_long =
-            self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGARDS_LOG_MAX);
+            self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
         let followers = self.raft.followers().into_iter();
         let followers = followers.filter(|&(_, _, alive)| alive).map(|(_, index, _)| index);
         let starting = self.snapshots.sent.map(|(index, _)| index);
@@ -335,7 +336,7 @@ impl Node {
         let effects = self.step(event, None, output);
         if effects.install_snapshot {
             self.store.replace(store);
-            self.log_time.know(self.store.time_ms());
+            self.log_time.set(self.store.time_ms());
             self.comparison.forget();
             self.abandon_proposals();
             self.log.purge(at.index.next());
@@ -365,7 +366,7 @@ const QUIET_TICKS: u32 = 300;
 /// replaced. Starting earlier would hold the memory of two extra shards.
 const FREEING_TICKS: u32 = 10;
 /// Ticks until a failed compaction is retried: 30 seconds.
-const AGAIN_TICKS: u32 = 3000;
+const COMPACTION_RETRY_TICKS: u32 = 3000;
 /// How long the log is retained for a follower that is loading a snapshot: 5 minutes.
 const STARTING_TICKS: u32 = 30_000;
 /// The backoff after a failed checkpoint, which doubles from one second to about a minute.
@@ -378,4 +379,4 @@ const LAST_BYTES_MAX: u64 = 512 << 20;
 /// The maximum snapshot interval, as a multiple of the configured `snapshot_log_bytes`.
 const SNAPSHOT_LOG_MAX: u64 = 4;
 /// The maximum log retained for lagging followers, as a multiple of the snapshot interval.
-const LAGGARDS_LOG_MAX: u64 = 4;
+const LAGGING_LOG_MAX: u64 = 4;

@@ -10,7 +10,7 @@ use crate::wal::{Ordinal, Record};
 
 /// The commit indexes that were last persisted and broadcast.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct CommitMarks {
     /// The commit index last written to the WAL.
     log: Index,
     /// The commit index last broadcast to idle followers.
@@ -19,27 +19,27 @@ pub(super) struct Told {
     is_due: bool,
 }
 
-impl Told {
+impl CommitMarks {
     /// Starts from the commit index recovered from the WAL.
-    pub(super) fn recovered(commit_index: Index) -> Told {
-        Told { log: commit_index, ..Told::default() }
+    pub(super) fn recovered(commit_index: Index) -> CommitMarks {
+        CommitMarks { log: commit_index, ..CommitMarks::default() }
     }
 }
 
 impl Node {
     /// Persists and broadcasts the commit index if due. `has_ticked`: a tick passed in this turn.
-    pub(super) fn tell_committed(&mut self, has_ticked: bool, output: &mut Output) {
+    pub(super) fn publish_commit_index(&mut self, has_ticked: bool, output: &mut Output) {
         let committed = self.raft.hard_state().commit_index;
-        self.told.is_due |= has_ticked;
-        if self.told.is_due && committed > self.told.log {
-            self.told.is_due = false;
+        self.commit_marks.is_due |= has_ticked;
+        if self.commit_marks.is_due && committed > self.commit_marks.log {
+            self.commit_marks.is_due = false;
             self.note_committed();
         }
         // While entries are in flight, their messages carry the commit index.
         let is_quiet = has_ticked && committed == self.raft.last_index();
-        let leads = self.raft.role() == RoleKind::Leader;
-        if leads && is_quiet && committed > self.told.followers {
-            self.told.followers = committed;
+        let is_leader = self.raft.role() == RoleKind::Leader;
+        if is_leader && is_quiet && committed > self.commit_marks.followers {
+            self.commit_marks.followers = committed;
             self.step(Event::BroadcastCommit, None, output);
         }
     }
@@ -52,8 +52,8 @@ impl Node {
 
     fn note_committed(&mut self) {
         let committed = self.raft.hard_state().commit_index;
-        if committed > self.told.log {
-            self.told.log = committed;
+        if committed > self.commit_marks.log {
+            self.commit_marks.log = committed;
             self.log.save_commit_hint(committed);
         }
     }

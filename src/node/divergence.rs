@@ -20,7 +20,7 @@ pub(super) struct StateComparison {
     /// The peers' hashes, by log index.
     others: BTreeMap<Index, BTreeMap<NodeId, u64>>,
     /// The highest index at which a divergence was reported.
-    told: Index,
+    reported: Index,
 }
 
 /// A mismatch between nodes that applied the same entries.
@@ -38,7 +38,7 @@ pub struct Divergence {
 
 impl StateComparison {
     /// Records this node's hash after applying an entry.
-    pub(super) fn applied(
+    pub(super) fn on_applied(
         &mut self,
         own: StateHash,
         id: NodeId,
@@ -52,18 +52,18 @@ impl StateComparison {
     }
 
     /// Records a hash received from a peer.
-    pub(super) fn heard(
+    pub(super) fn on_peer_hash(
         &mut self,
         from: NodeId,
-        told: StateHash,
+        peer_hash: StateHash,
         id: NodeId,
         members: &Membership,
     ) -> Option<Divergence> {
-        self.others.entry(told.index).or_default().insert(from, told.hash);
+        self.others.entry(peer_hash.index).or_default().insert(from, peer_hash.hash);
         if self.others.len() > ENTRIES_MAX {
             self.others.pop_first();
         }
-        self.compare(told.index, id, members)
+        self.compare(peer_hash.index, id, members)
     }
 
     /// Discards this node's hashes after a snapshot has replaced the store.
@@ -78,22 +78,22 @@ impl StateComparison {
         }
         let voters = &members.voters;
         let mut counts = BTreeMap::<u64, usize>::new();
-        let voices = others.iter().map(|(&from, &hash)| (from, hash)).chain([(id, own)]);
-        for (_, hash) in voices.filter(|(from, _)| voters.contains(from)) {
+        let hashes = others.iter().map(|(&from, &hash)| (from, hash)).chain([(id, own)]);
+        for (_, hash) in hashes.filter(|(from, _)| voters.contains(from)) {
             *counts.entry(hash).or_default() += 1;
         }
         let majority = voters.len() / 2 + 1;
         let winner = counts.iter().find(|&(_, &count)| count >= majority).map(|(&hash, _)| hash);
-        let all_spoke = counts.values().sum::<usize>() == voters.len();
+        let all_reported = counts.values().sum::<usize>() == voters.len();
         let stops = match winner {
             Some(hash) => hash != own,
-            None => all_spoke,
+            None => all_reported,
         };
-        let is_news = index > self.told;
-        self.told = self.told.max(index);
+        let is_new = index > self.reported;
+        self.reported = self.reported.max(index);
         let differing = others.iter().filter(|&(_, &hash)| hash != own);
         let others = differing.map(|(&from, &hash)| (from, hash)).collect();
-        (stops || is_news).then_some(Divergence { index, own, others, stops })
+        (stops || is_new).then_some(Divergence { index, own, others, stops })
     }
 }
 
@@ -115,50 +115,50 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_agree_say_nothing() {
+    fn equal_hashes_report_no_divergence() {
         let (mut agreement, members) = (StateComparison::default(), members(3));
-        assert_eq!(agreement.heard(NodeId(2), at(5, 7), ME, &members), None);
-        assert_eq!(agreement.applied(at(5, 7), ME, &members), None);
-        assert_eq!(agreement.heard(NodeId(3), at(5, 7), ME, &members), None);
+        assert_eq!(agreement.on_peer_hash(NodeId(2), at(5, 7), ME, &members), None);
+        assert_eq!(agreement.on_applied(at(5, 7), ME, &members), None);
+        assert_eq!(agreement.on_peer_hash(NodeId(3), at(5, 7), ME, &members), None);
     }
 
     #[test]
-    fn the_odd_one_stops_and_the_others_do_not() {
+    fn only_the_diverged_node_stops() {
         let (mut agreement, members) = (StateComparison::default(), members(3));
-        agreement.applied(at(5, 666), ME, &members);
-        let first = agreement.heard(NodeId(2), at(5, 7), ME, &members);
+        agreement.on_applied(at(5, 666), ME, &members);
+        let first = agreement.on_peer_hash(NodeId(2), at(5, 7), ME, &members);
         assert!(!first.expect("a divergence is reported").stops);
-        let second = agreement.heard(NodeId(3), at(5, 7), ME, &members).expect("a majority");
+        let second = agreement.on_peer_hash(NodeId(3), at(5, 7), ME, &members).expect("a majority");
         assert!(second.stops && second.others.len() == 2);
         let mut right = StateComparison::default();
-        right.applied(at(5, 7), ME, &members);
-        assert!(!right.heard(NodeId(2), at(5, 666), ME, &members).expect("reported").stops);
-        assert!(right.heard(NodeId(3), at(5, 7), ME, &members).is_none());
+        right.on_applied(at(5, 7), ME, &members);
+        assert!(!right.on_peer_hash(NodeId(2), at(5, 666), ME, &members).expect("reported").stops);
+        assert!(right.on_peer_hash(NodeId(3), at(5, 7), ME, &members).is_none());
     }
 
     #[test]
     fn of_two_that_differ_both_stop() {
         let (mut agreement, members) = (StateComparison::default(), members(2));
-        agreement.applied(at(5, 1), ME, &members);
-        assert!(agreement.heard(NodeId(2), at(5, 2), ME, &members).expect("reported").stops);
+        agreement.on_applied(at(5, 1), ME, &members);
+        assert!(agreement.on_peer_hash(NodeId(2), at(5, 2), ME, &members).expect("reported").stops);
     }
 
     #[test]
-    fn strangers_and_learners_decide_nothing() {
+    fn only_voters_count_toward_the_majority() {
         let (mut agreement, members) = (StateComparison::default(), members(3));
-        agreement.applied(at(5, 1), ME, &members);
-        for stranger in 4..9 {
-            let told = agreement.heard(NodeId(stranger), at(5, 2), ME, &members);
-            assert!(told.is_none_or(|told| !told.stops));
+        agreement.on_applied(at(5, 1), ME, &members);
+        for unknown in 4..9 {
+            let divergence = agreement.on_peer_hash(NodeId(unknown), at(5, 2), ME, &members);
+            assert!(divergence.is_none_or(|divergence| !divergence.stops));
         }
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn the_stored_hashes_are_bounded() {
         let (mut agreement, members) = (StateComparison::default(), members(3));
         for index in 0..10_000 {
-            agreement.applied(at(index, 1), ME, &members);
-            agreement.heard(NodeId(2), at(index + 100_000, 1), ME, &members);
+            agreement.on_applied(at(index, 1), ME, &members);
+            agreement.on_peer_hash(NodeId(2), at(index + 100_000, 1), ME, &members);
         }
         assert!(agreement.own.len() <= ENTRIES_MAX && agreement.others.len() <= ENTRIES_MAX);
     }

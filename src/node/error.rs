@@ -69,14 +69,14 @@ pub enum Error {
     },
     /// The WAL is corrupt, and there is no other node to repair it from.
     #[error(
-        "{damage}. Nothing was changed, and there is no other node to repair it from. Check the \
+        "{corruption}. Nothing was changed, and there is no other node to repair it from. Check the \
          disk; then restore from a backup, or run `quicraft log salvage {}` to continue without \
          the lost entries",
         dir.display()
     )]
-    Damaged {
+    Corrupt {
         /// The first corruption found.
-        damage: wal::Corruption,
+        corruption: wal::Corruption,
         /// The data directory.
         dir: PathBuf,
     },
@@ -98,7 +98,7 @@ pub enum Error {
     },
     /// The WAL, the snapshot and the membership are inconsistent.
     #[error("{dir}: {reason}")]
-    Contradiction {
+    Inconsistent {
         /// The data directory.
         dir: PathBuf,
         /// A description of the inconsistency.

@@ -18,7 +18,7 @@ use crate::wal::DiskSpace;
 
 /// The state that rate-limits leadership transfers caused by a full disk.
 #[derive(Debug, Default)]
-pub(super) struct HandingOn {
+pub(super) struct LeaderTransfer {
     /// The time and term of this node's last transfer; `None` if it may transfer immediately.
     last: Option<(u64, Term)>,
     /// The last term in which this node campaigned as the target of a transfer.
@@ -31,37 +31,38 @@ pub(super) struct HandingOn {
 
 impl Node {
     /// Transfers leadership if the disk is full and the table in the module docs allows it.
-    pub(super) fn maybe_hand_on(&mut self, now_ms: u64, output: &mut Output) {
-        let leads = self.raft.role() == RoleKind::Leader;
-        if leads && self.handing_on.led.0 != self.term() {
-            self.handing_on.led = (self.term(), now_ms);
+    pub(super) fn maybe_transfer_leadership(&mut self, now_ms: u64, output: &mut Output) {
+        let is_leader = self.raft.role() == RoleKind::Leader;
+        if is_leader && self.leader_transfer.led.0 != self.term() {
+            self.leader_transfer.led = (self.term(), now_ms);
         }
-        self.handing_on.is_due = false;
-        if let Some((at_ms, term)) = self.handing_on.last {
-            let came_back = leads && self.term() != term && self.term() == self.handing_on.chosen;
+        self.leader_transfer.is_due = false;
+        if let Some((at_ms, term)) = self.leader_transfer.last {
+            let came_back =
+                is_leader && self.term() != term && self.term() == self.leader_transfer.chosen;
             if now_ms < at_ms + if came_back { PAUSE_MS } else { ROUND_MS } {
                 return;
             }
-            self.handing_on.last = None;
+            self.leader_transfer.last = None;
         }
-        if !leads || self.room == DiskSpace::Available {
+        if !is_leader || self.disk_space == DiskSpace::Available {
             return;
         }
-        let is_new = now_ms < self.handing_on.led.1 + ANSWERS_MS;
-        match self.next_heir() {
-            Some(heir) if self.is_next(heir) || !is_new => {
-                self.handing_on.last = Some((now_ms, self.term()));
-                self.step(Event::Transfer(Some(heir)), None, output);
+        let is_new = now_ms < self.leader_transfer.led.1 + RESPONSE_TIMEOUT_MS;
+        match self.next_transferee() {
+            Some(transferee) if self.is_next(transferee) || !is_new => {
+                self.leader_transfer.last = Some((now_ms, self.term()));
+                self.step(Event::Transfer(Some(transferee)), None, output);
             }
-            _ => self.handing_on.is_due = is_new && self.raft.membership().voters.len() > 1,
+            _ => self.leader_transfer.is_due = is_new && self.raft.membership().voters.len() > 1,
         }
     }
 
     /// Whether the transferee directly follows this node in ID order. Without this check the
     /// fastest voter would be chosen every time, and leadership would never rotate.
-    fn is_next(&self, heir: NodeId) -> bool {
+    fn is_next(&self, transferee: NodeId) -> bool {
         let (own, voters) = (self.raft.id(), &self.raft.membership().voters);
-        voters.iter().find(|&&id| id > own).or(voters.first()) == Some(&heir)
+        voters.iter().find(|&&id| id > own).or(voters.first()) == Some(&transferee)
     }
 }
 
@@ -70,4 +71,4 @@ const ROUND_MS: u64 = 60_000;
 /// Long enough that three nodes with full disks do not trigger the `LeaderFlapping` alert.
 const PAUSE_MS: u64 = 15 * 60_000;
 /// The time within which a new leader hears from all live voters.
-const ANSWERS_MS: u64 = 1000;
+const RESPONSE_TIMEOUT_MS: u64 = 1000;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Asker;
+use super::Responder;
 use super::divergence::Divergence;
 use crate::proto::client::Manage;
 use crate::proto::command::{Level, Principal};
@@ -45,7 +45,7 @@ pub struct Input {
     /// Peers that were reached, and the address that worked.
     pub reached: Vec<(NodeId, String)>,
     /// Committed memberships reported by peers, which may be newer than the local log.
-    pub vouched: Vec<MembershipAt>,
+    pub reported: Vec<MembershipAt>,
     /// Peers whose connection broke.
     pub unreachable: Vec<NodeId>,
     /// Compacted or caught-up shards for the store to adopt; `None` for a compaction that failed.
@@ -53,9 +53,9 @@ pub struct Input {
     /// Checkpoints that are durable now; `None` if one failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Results of snapshots that were sent to peers.
-    pub snapshots_sent: Vec<(NodeId, Sent)>,
+    pub snapshots_sent: Vec<(NodeId, SendResult)>,
     /// Whether the newest snapshot was found corrupt while it was being read for a client.
-    pub snapshot_is_damaged: bool,
+    pub snapshot_is_corrupt: bool,
     /// Snapshots received from a leader.
     pub snapshots_received: Vec<ReceivedSnapshot>,
     /// Requests a leadership transfer because this node is shutting down.
@@ -66,19 +66,19 @@ pub struct Input {
 
 /// The result of sending a snapshot to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SendResult {
     /// The receiver has this snapshot or a newer one, covering this index.
     Arrived(Index),
     /// The transfer failed, or the receiver was busy.
     Lost,
     /// The received data was invalid, so this node's file may be corrupt.
-    Damaged,
+    Corrupt,
 }
 
 /// A request, decoded as far as the node needs.
 #[derive(Debug)]
 pub struct Request {
-    pub asker: Asker,
+    pub responder: Responder,
     pub body: RequestBody,
 }
 
@@ -151,7 +151,7 @@ pub struct ReceivedSnapshot {
 pub struct Forward {
     /// The leader.
     pub to: NodeId,
-    pub asker: Asker,
+    pub responder: Responder,
     /// The client's identity.
     pub client: Arc<str>,
     pub what: Forwarded,
@@ -197,7 +197,7 @@ pub struct Output {
     /// Detected mismatches between this node's state and its peers'.
     pub divergences: Vec<Divergence>,
     /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
-    pub contradictions: Vec<(NodeId, Index)>,
+    pub conflicts: Vec<(NodeId, Index)>,
     /// Whether work remains, so that another turn should run immediately.
     pub again: bool,
     /// Set if committed entries cannot be read from the WAL. The node must stop serving.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_bytes::ByteBuf;
 
-use super::{Answer, Asker, Node};
+use super::{Node, Responder, Response};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
@@ -25,24 +25,24 @@ use crate::store::{Lease, Store};
 #[derive(Debug, Default)]
 pub(super) struct Lessor {
     /// Whether this node is the leader and has applied all entries of earlier terms.
-    pub(super) leads: bool,
+    pub(super) is_leader: bool,
     /// The monotonic time, in milliseconds.
     now_ms: u64,
-    leases: BTreeMap<LeaseId, Time>,
+    leases: BTreeMap<LeaseId, Timer>,
     /// The leases ordered by the time of their next check. Each appears once, unless its expiry has
     /// been proposed. A renewal does not update this set: the lease is rescheduled when it is
     /// checked.
-    looks: BTreeSet<(u64, LeaseId)>,
+    checks: BTreeSet<(u64, LeaseId)>,
 }
 
 /// The expiry timer of one lease.
 #[derive(Clone, Copy, Debug)]
-struct Time {
-    ends_ms: u64,
+struct Timer {
+    expires_ms: u64,
     /// The time of the last keep-alive or TTL checkpoint.
     known_ms: u64,
     /// The time under which the lease is scheduled in `checks`.
-    look_ms: u64,
+    check_ms: u64,
     state: State,
 }
 
@@ -51,9 +51,9 @@ enum State {
     /// A new leader would give the lease its full TTL.
     Fresh,
     /// The remaining TTL is checkpointed in the log, or has been proposed.
-    Aged,
+    Checkpointed,
     /// The lease's expiry has been proposed.
-    Ending,
+    Expiring,
 }
 
 /// The result of a keep-alive.
@@ -69,86 +69,86 @@ pub(super) enum Renewal {
 
 impl Lessor {
     /// Sets the monotonic time at the start of a turn.
-    pub(super) fn count(&mut self, now_ms: u64) {
+    pub(super) fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }
 
     /// Updates the timers from newly applied entries. Timers exist only while `is_leader`.
-    pub(super) fn follow(&mut self, leads: bool, store: &mut Store) {
+    pub(super) fn follow(&mut self, is_leader: bool, store: &mut Store) {
         let changed = store.take_changed_leases();
-        if !leads {
-            if std::mem::take(&mut self.leads) {
-                (self.leases, self.looks) = Default::default();
+        if !is_leader {
+            if std::mem::take(&mut self.is_leader) {
+                (self.leases, self.checks) = Default::default();
             }
             return;
         }
-        if !std::mem::replace(&mut self.leads, true) {
+        if !std::mem::replace(&mut self.is_leader, true) {
             // Build in bulk, which is faster: a new leader must not stall its heartbeats.
             let all = store.leases_after(LeaseId::NONE);
-            self.leases = all.map(|(id, lease)| (id, Time::new(lease, self.now_ms))).collect();
-            self.looks = self.leases.iter().map(|(&id, time)| (time.look_ms, id)).collect();
+            self.leases = all.map(|(id, lease)| (id, Timer::new(lease, self.now_ms))).collect();
+            self.checks = self.leases.iter().map(|(&id, timer)| (timer.check_ms, id)).collect();
             return;
         }
         for id in changed {
             match store.lease(id) {
-                Some(lease) => self.begin(id, lease),
+                Some(lease) => self.start(id, lease),
                 None => self.forget(id),
             }
         }
     }
 
     /// Starts or restarts a lease's timer.
-    fn begin(&mut self, id: LeaseId, lease: &Lease) {
+    fn start(&mut self, id: LeaseId, lease: &Lease) {
         self.forget(id);
-        let time = Time::new(lease, self.now_ms);
-        self.leases.insert(id, time);
-        self.looks.insert((time.look_ms, id));
+        let timer = Timer::new(lease, self.now_ms);
+        self.leases.insert(id, timer);
+        self.checks.insert((timer.check_ms, id));
     }
 
     fn forget(&mut self, id: LeaseId) {
-        if let Some(time) = self.leases.remove(&id) {
-            self.looks.remove(&(time.look_ms, id));
+        if let Some(timer) = self.leases.remove(&id) {
+            self.checks.remove(&(timer.check_ms, id));
         }
     }
 
     /// Schedules the next check of a lease that is not currently in `checks`.
-    fn place(&mut self, id: LeaseId, look_ms: u64) {
-        if let Some(time) = self.leases.get_mut(&id) {
-            time.look_ms = look_ms;
-            self.looks.insert((look_ms, id));
+    fn schedule(&mut self, id: LeaseId, check_ms: u64) {
+        if let Some(timer) = self.leases.get_mut(&id) {
+            timer.check_ms = check_ms;
+            self.checks.insert((check_ms, id));
         }
     }
 
     /// Handles a keep-alive after leadership has been confirmed.
     pub(super) fn renew(&mut self, id: LeaseId, store: &Store) -> Renewal {
         let found = self.leases.get_mut(&id).zip(store.lease(id));
-        let Some((time, Lease { ttl_s, .. })) = found else { return Renewal::Unknown };
+        let Some((timer, Lease { ttl_s, .. })) = found else { return Renewal::Unknown };
         let ttl_s = *ttl_s;
-        match time.state {
-            State::Fresh if !time.is_up(self.now_ms) => {
-                time.ends_ms = self.now_ms.saturating_add(ttl_s * 1000);
-                time.known_ms = self.now_ms;
+        match timer.state {
+            State::Fresh if !timer.is_expired(self.now_ms) => {
+                timer.expires_ms = self.now_ms.saturating_add(ttl_s * 1000);
+                timer.known_ms = self.now_ms;
                 Renewal::Done { ttl_s }
             }
-            State::Aged if !time.is_up(self.now_ms) => {
+            State::Checkpointed if !timer.is_expired(self.now_ms) => {
                 // The lease must not expire while the renewal is being replicated.
-                time.ends_ms = self.now_ms.saturating_add(ttl_s * 1000);
-                time.known_ms = self.now_ms;
+                timer.expires_ms = self.now_ms.saturating_add(ttl_s * 1000);
+                timer.known_ms = self.now_ms;
                 Renewal::Logged
             }
-            State::Fresh | State::Aged | State::Ending => Renewal::Unknown,
+            State::Fresh | State::Checkpointed | State::Expiring => Renewal::Unknown,
         }
     }
 
     /// The remaining TTL of a lease in milliseconds.
     pub(super) fn left_ms(&self, id: LeaseId) -> Option<u64> {
-        let time = self.leases.get(&id).filter(|time| time.state != State::Ending)?;
-        Some(time.ends_ms.saturating_sub(self.now_ms))
+        let timer = self.leases.get(&id).filter(|timer| timer.state != State::Expiring)?;
+        Some(timer.expires_ms.saturating_sub(self.now_ms))
     }
 
     /// Whether [`Lessor::due`] may return a command.
     pub(super) fn is_due(&self) -> bool {
-        self.looks.first().is_some_and(|&(at_ms, _)| at_ms <= self.now_ms)
+        self.checks.first().is_some_and(|&(at_ms, _)| at_ms <= self.now_ms)
     }
 
     /// The commands that are due, each of which must be passed to [`Lessor::proposed`]. IDs in
@@ -159,22 +159,22 @@ impl Lessor {
         granted: &BTreeSet<LeaseId>,
     ) -> Vec<Command<'static>> {
         let (mut ids, mut left_ms, mut keys) = (Vec::new(), Vec::new(), 0);
-        for _ in 0..LOT_LOOKS {
-            let is_full = ids.len() + left_ms.len() >= LOT_LEASES || keys >= LOT_KEYS;
+        for _ in 0..CHECKS_PER_TURN_MAX {
+            let is_full = ids.len() + left_ms.len() >= BATCH_LEASES_MAX || keys >= BATCH_KEYS_MAX;
             if is_full || !self.is_due() {
                 break;
             }
-            let Some((_, id)) = self.looks.pop_first() else { break };
-            let time = self.leases[&id];
-            if time.next_look() > self.now_ms {
-                self.place(id, time.next_look());
+            let Some((_, id)) = self.checks.pop_first() else { break };
+            let timer = self.leases[&id];
+            if timer.next_check() > self.now_ms {
+                self.schedule(id, timer.next_check());
             } else if granted.contains(&id) {
-                self.place(id, self.now_ms + 1);
-            } else if time.is_up(self.now_ms) {
+                self.schedule(id, self.now_ms + 1);
+            } else if timer.is_expired(self.now_ms) {
                 keys += store.lease(id).map_or(0, |lease| lease.keys.len());
                 ids.push(id);
             } else {
-                left_ms.push((id, time.ends_ms - self.now_ms));
+                left_ms.push((id, timer.expires_ms - self.now_ms));
             }
         }
         let expire = (!ids.is_empty()).then_some(Command::ExpireLeases { ids });
@@ -185,60 +185,60 @@ impl Lessor {
     /// Records whether a command from [`Lessor::due`] was appended to the log or rejected.
     pub(super) fn proposed(&mut self, command: &Command<'_>, is_logged: bool) {
         let (ids, state): (Vec<LeaseId>, _) = match command {
-            Command::ExpireLeases { ids } => (ids.clone(), State::Ending),
+            Command::ExpireLeases { ids } => (ids.clone(), State::Expiring),
             Command::CheckpointLeases { left_ms } => {
-                (left_ms.iter().map(|&(id, _)| id).collect(), State::Aged)
+                (left_ms.iter().map(|&(id, _)| id).collect(), State::Checkpointed)
             }
             _ => return,
         };
         for id in ids {
-            let Some(time) = self.leases.get_mut(&id) else { continue };
+            let Some(timer) = self.leases.get_mut(&id) else { continue };
             if is_logged {
-                (time.state, time.known_ms) = (state, self.now_ms);
+                (timer.state, timer.known_ms) = (state, self.now_ms);
             }
-            if time.state != State::Ending {
-                let look_ms = time.next_look();
-                self.place(id, look_ms);
+            if timer.state != State::Expiring {
+                let check_ms = timer.next_check();
+                self.schedule(id, check_ms);
             }
         }
     }
 }
 
-impl Time {
+impl Timer {
     /// Starts a timer at `now_ms`.
-    fn new(lease: &Lease, now_ms: u64) -> Time {
-        let state = if lease.left_ms.is_some() { State::Aged } else { State::Fresh };
-        let ends_ms = now_ms.saturating_add(lease.left_ms());
-        let time = Time { ends_ms, known_ms: now_ms, look_ms: 0, state };
-        Time { look_ms: time.next_look(), ..time }
+    fn new(lease: &Lease, now_ms: u64) -> Timer {
+        let state = if lease.left_ms.is_some() { State::Checkpointed } else { State::Fresh };
+        let expires_ms = now_ms.saturating_add(lease.left_ms());
+        let timer = Timer { expires_ms, known_ms: now_ms, check_ms: 0, state };
+        Timer { check_ms: timer.next_check(), ..timer }
     }
 
     /// Whether the lease has expired. Strictly later, because clocks round down to milliseconds.
-    fn is_up(&self, now_ms: u64) -> bool {
-        now_ms > self.ends_ms
+    fn is_expired(&self, now_ms: u64) -> bool {
+        now_ms > self.expires_ms
     }
 
     /// When the lease expires or its next TTL checkpoint is due, whichever comes first.
-    fn next_look(&self) -> u64 {
-        self.ends_ms.saturating_add(1).min(self.known_ms.saturating_add(AGE_EVERY_MS))
+    fn next_check(&self) -> u64 {
+        self.expires_ms.saturating_add(1).min(self.known_ms.saturating_add(CHECKPOINT_EVERY_MS))
     }
 }
 
 impl Node {
     /// Handles a lease request, after leadership was confirmed following its arrival.
-    pub(super) fn answer_lease(&mut self, asker: Asker, request: LeaseRequest) {
-        if !self.lessor.leads {
+    pub(super) fn handle_lease_request(&mut self, responder: Responder, request: LeaseRequest) {
+        if !self.lessor.is_leader {
             let leader = self.raft.leader().map(|NodeId(id)| id);
-            return asker.refuse(Refusal::NotLeader { leader });
+            return responder.refuse(Refusal::NotLeader { leader });
         }
         let reply = match request {
             LeaseRequest::KeepAlive { id } => {
                 return match self.lessor.renew(id, &self.store) {
                     Renewal::Done { ttl_s } => {
-                        asker.answer(Answer::Applied(Outcome::LeaseGranted { ttl_s }));
+                        responder.respond(Response::Applied(Outcome::LeaseGranted { ttl_s }));
                     }
-                    Renewal::Unknown => asker.answer(Answer::Applied(Outcome::LeaseUnknown)),
-                    Renewal::Logged => self.renewals.push((asker, id)),
+                    Renewal::Unknown => responder.respond(Response::Applied(Outcome::LeaseUnknown)),
+                    Renewal::Logged => self.renewals.push((responder, id)),
                 };
             }
             LeaseRequest::Show { id } => {
@@ -262,18 +262,18 @@ impl Node {
             }
             LeaseRequest::Ago { ms } => {
                 let now_ms = self.log_time.now();
-                let begins_ms = self.store.history_start_ms();
+                let start_ms = self.store.history_start_ms();
                 let then_ms = now_ms.saturating_sub(ms);
-                let is_readable = begins_ms.is_some_and(|begins_ms| then_ms >= begins_ms);
+                let is_readable = start_ms.is_some_and(|start_ms| then_ms >= start_ms);
                 LeaseReply::Then {
                     revision: is_readable.then(|| self.store.revision_at(then_ms).0),
                     oldest: self.store.oldest().0,
-                    oldest_ago_ms: now_ms.saturating_sub(begins_ms.unwrap_or(now_ms)),
+                    oldest_ago_ms: now_ms.saturating_sub(start_ms.unwrap_or(now_ms)),
                     now_ms,
                 }
             }
         };
-        asker.answer(Answer::Lease(reply));
+        responder.respond(Response::Lease(reply));
     }
 
     /// The state of a lease; `None` if its expiry has been proposed.
@@ -299,13 +299,13 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
 
 /// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
 /// extends a lease by at most this much.
-const AGE_EVERY_MS: u64 = 60_000;
+const CHECKPOINT_EVERY_MS: u64 = 60_000;
 /// Maximum number of leases checked per turn.
-const LOT_LOOKS: usize = 10_000;
+const CHECKS_PER_TURN_MAX: usize = 10_000;
 /// Maximum number of leases in one log entry.
-const LOT_LEASES: usize = 1000;
+const BATCH_LEASES_MAX: usize = 1000;
 /// Maximum number of keys that one expiry entry deletes. A single lease may exceed it.
-const LOT_KEYS: usize = 10_000;
+const BATCH_KEYS_MAX: usize = 10_000;
 
 #[cfg(test)]
 mod tests;

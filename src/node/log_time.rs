@@ -29,13 +29,13 @@ impl LogTime {
     }
 
     /// Sets the monotonic time at the start of a turn.
-    pub(super) fn count(&mut self, now_ms: u64) {
+    pub(super) fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.known_at_ms.get_or_insert(self.now_ms);
     }
 
     /// Records a new clock entry with time `entry_ms`.
-    pub(super) fn know(&mut self, entry_ms: u64) {
+    pub(super) fn set(&mut self, entry_ms: u64) {
         self.entry_ms = entry_ms;
         self.known_at_ms = Some(self.now_ms);
     }
@@ -56,8 +56,8 @@ impl LogTime {
             return Some(wall_ms.max(1));
         }
         let elapsed = self.now_ms - self.known_at_ms?;
-        let (on, bend) = (self.entry_ms.saturating_add(elapsed), elapsed / BEND);
-        (elapsed >= CLOCK_EVERY_MS).then(|| wall_ms.clamp(on - bend, on.saturating_add(bend)))
+        let (on, slew) = (self.entry_ms.saturating_add(elapsed), elapsed / SLEW_DIVISOR);
+        (elapsed >= CLOCK_EVERY_MS).then(|| wall_ms.clamp(on - slew, on.saturating_add(slew)))
     }
 }
 
@@ -76,22 +76,22 @@ impl Node {
     ///
     /// Returns nothing until all entries of earlier terms are applied, because the last clock entry
     /// is not known for certain before then.
-    pub(super) fn own_commands(&self, wall_ms: u64) -> Vec<Command<'static>> {
+    pub(super) fn internal_commands(&self, wall_ms: u64) -> Vec<Command<'static>> {
         let applied_term = self.raft.term_at(self.store.applied_index());
         if applied_term != Some(self.raft.hard_state().term) {
             return Vec::new();
         }
         let Some(now_ms) = self.log_time.next(wall_ms) else { return Vec::new() };
-        let below = self.history_end(now_ms);
+        let below = self.retention_floor(now_ms);
         let compact = (below > self.store.oldest()).then_some(Command::Compact { below: below.0 });
         std::iter::once(Command::Clock { now_ms }).chain(compact).collect()
     }
 
     /// The oldest revision to retain, by count and by age. Under memory pressure only the current
     /// revision is retained.
-    pub(super) fn history_end(&self, now_ms: u64) -> Revision {
+    pub(super) fn retention_floor(&self, now_ms: u64) -> Revision {
         let (newest, retention) = (self.store.revision(), self.settings.retention);
-        if self.is_pressed() {
+        if self.is_under_pressure() {
             return newest;
         }
         let by_number = Revision(newest.0.saturating_sub(retention.revisions));
@@ -114,4 +114,4 @@ pub(super) const IDLE_CLOCK_EVERY_MS: u64 = 60_000;
 const LAST_CLOCK_AFTER_MS: u64 = 5000;
 /// Log time converges on the wall clock by 1/8 of the elapsed time, so a one-hour difference takes
 /// eight hours to correct.
-const BEND: u64 = 8;
+const SLEW_DIVISOR: u64 = 8;

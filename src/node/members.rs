@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Answer, Asker, Node, Output};
+use super::{Node, Output, Responder, Response};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::Level;
 use crate::raft::{
@@ -33,7 +33,7 @@ pub type MembersVersion = ((u64, Index, Index), u64, Level);
 /// A membership change whose requester is waiting for it to complete.
 #[derive(Debug)]
 pub(super) struct WaitingChange {
-    asker: Asker,
+    responder: Responder,
     id: NodeId,
     goal: Goal,
 }
@@ -105,7 +105,7 @@ impl Node {
 
     /// The nodes to query for the membership when there is no leader: those in the configuration
     /// and those in the log, each with all known addresses.
-    pub fn acquaintances(&self) -> BTreeMap<String, Vec<String>> {
+    pub fn known_nodes(&self) -> BTreeMap<String, Vec<String>> {
         let mut known: BTreeMap<String, Vec<String>> = BTreeMap::new();
         let configured = self.settings.configured.iter();
         for (name, contact) in configured.filter(|(name, _)| **name != self.settings.name) {
@@ -123,14 +123,14 @@ impl Node {
     /// The next live voter in cyclic ID order that has all committed entries; `None` unless this
     /// node is the leader. Choosing by match index could make two nodes with full disks pick each
     /// other forever, so that a third node with space would never become leader.
-    pub(super) fn next_heir(&self) -> Option<NodeId> {
+    pub(super) fn next_transferee(&self) -> Option<NodeId> {
         let (own, committed) = (self.raft.id(), self.raft.hard_state().commit_index);
-        let mut heirs = self.raft.followers();
+        let mut candidates = self.raft.followers();
         let voters = &self.raft.membership().voters;
-        heirs.retain(|&(id, match_index, is_alive)| {
+        candidates.retain(|&(id, match_index, is_alive)| {
             is_alive && match_index >= committed && voters.contains(&id)
         });
-        let next = heirs.iter().find(|&&(id, ..)| id > own).or(heirs.first());
+        let next = candidates.iter().find(|&&(id, ..)| id > own).or(candidates.first());
         next.map(|&(id, ..)| id)
     }
 
@@ -174,10 +174,10 @@ impl Node {
     }
 
     /// Starts a membership change or leadership transfer.
-    pub(super) fn manage(&mut self, asker: Asker, manage: Manage, output: &mut Output) {
+    pub(super) fn manage(&mut self, responder: Responder, manage: Manage, output: &mut Output) {
         if self.raft.role() != RoleKind::Leader {
             let leader = self.raft.leader().map(|NodeId(id)| id);
-            asker.refuse(Refusal::NotLeader { leader });
+            responder.refuse(Refusal::NotLeader { leader });
             return;
         }
         let (change, goal) = match manage {
@@ -189,7 +189,7 @@ impl Node {
             Manage::Promote { id } => (Change::Promote(NodeId(id)), Goal::Voter),
             Manage::Remove { id } => (Change::Remove(NodeId(id)), Goal::Gone),
             Manage::Transfer { to } => {
-                self.transfer(asker, NodeId(to), output);
+                self.transfer(responder, NodeId(to), output);
                 return;
             }
         };
@@ -197,14 +197,14 @@ impl Node {
             && goal.is_reached(id, self.committed_membership())
         {
             // The change is already complete: this is a retry after a lost response.
-            asker.answer(Answer::Managed(id));
+            responder.respond(Response::Managed(id));
             return;
         }
         let members = self.raft.membership().members().into_iter();
         let contacts = members.filter_map(|id| Some((id, self.contact(id)?.clone()))).collect();
         let effects = self.step(Event::ChangeMembers { change, contacts }, None, output);
         match effects.change.expect("a change has a result in the same step") {
-            Ok(id) => self.changes.push(WaitingChange { asker, id, goal }),
+            Ok(id) => self.changes.push(WaitingChange { responder, id, goal }),
             Err(refused) => {
                 let refusal = match refused {
                     ChangeRefused::NotLeader(leader) => {
@@ -217,7 +217,7 @@ impl Node {
                     }
                     refused => Refusal::Invalid { reason: self.explain(&refused) },
                 };
-                asker.refuse(refusal);
+                responder.refuse(refusal);
             }
         }
     }
@@ -247,22 +247,22 @@ impl Node {
         }
     }
 
-    fn transfer(&mut self, asker: Asker, to: NodeId, output: &mut Output) {
+    fn transfer(&mut self, responder: Responder, to: NodeId, output: &mut Output) {
         let is_voter = self.raft.membership().voters.contains(&to);
         let alive = self.raft.followers().iter().any(|&(id, _, alive)| id == to && alive);
-        let answer = if to == self.raft.id() {
-            Answer::Managed(to)
+        let response = if to == self.raft.id() {
+            Response::Managed(to)
         } else if !is_voter {
             let reason = format!("{} is not a voter, so it cannot lead", self.name_of(to));
-            Answer::Refused(Refusal::Invalid { reason })
+            Response::Refused(Refusal::Invalid { reason })
         } else if !alive {
             let reason = format!("{} has not responded recently", self.name_of(to));
-            Answer::Refused(Refusal::Invalid { reason })
+            Response::Refused(Refusal::Invalid { reason })
         } else {
             self.step(Event::Transfer(Some(to)), None, output);
-            Answer::Managed(to)
+            Response::Managed(to)
         };
-        asker.answer(answer);
+        responder.respond(response);
     }
 
     fn committed_membership(&self) -> &Membership {
@@ -270,24 +270,24 @@ impl Node {
     }
 
     /// Responds to the membership changes that have completed.
-    pub(super) fn answer_changes(&mut self) {
+    pub(super) fn complete_changes(&mut self) {
         if self.changes.is_empty() {
             return;
         }
         let membership = self.committed_membership().clone();
         let is_done = |change: &mut WaitingChange| change.goal.is_reached(change.id, &membership);
-        for WaitingChange { asker, id, .. } in self.changes.extract_if(.., is_done) {
-            asker.answer(Answer::Managed(id));
+        for WaitingChange { responder, id, .. } in self.changes.extract_if(.., is_done) {
+            responder.respond(Response::Managed(id));
         }
     }
 
     /// Resolves all waiting changes after losing leadership. Unfinished ones have unknown outcomes.
     pub(super) fn abandon_changes(&mut self) {
         let membership = self.committed_membership().clone();
-        for WaitingChange { asker, id, goal } in std::mem::take(&mut self.changes) {
-            asker.answer(match goal.is_reached(id, &membership) {
-                true => Answer::Managed(id),
-                false => Answer::Refused(Refusal::Unknown),
+        for WaitingChange { responder, id, goal } in std::mem::take(&mut self.changes) {
+            responder.respond(match goal.is_reached(id, &membership) {
+                true => Response::Managed(id),
+                false => Response::Refused(Refusal::Unknown),
             });
         }
     }

@@ -41,23 +41,23 @@ mod write_checks;
 
 use std::collections::{BTreeMap, VecDeque};
 
-pub use admission::{Admission, Stranger};
-pub use answer::{Answer, Asker, Mailbox, Slot, Ticket};
+pub use admission::{Admission, PeerRejection};
+pub use answer::{Mailbox, ReadView, Responder, Response, Slot};
 pub use divergence::Divergence;
 pub use error::Error;
 pub use io::{
     CheckpointJob, CompactionJob, Forward, Forwarded, Input, Output, ReceivedSnapshot, Request,
-    RequestBody, Sent, SnapshotAt,
+    RequestBody, SendResult, SnapshotAt,
 };
 pub use members::{MembersVersion, Peer};
-pub use open::create::{admission_of, check, init, init_learner, is_unseated, restore};
-pub use open::repair::{Outcome, Repair, Wanted};
+pub use open::create::{admission_of, check, init, init_learner, is_superseded, restore};
+pub use open::repair::{Outcome, Repair, RepairRequest};
 pub use open::salvage::{Salvaged, salvage};
 pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open, snapshots_dir};
 pub use promise::Promise;
 pub use settings::{Retention, Settings};
-pub use status::{Numbers, Outcomes};
-pub use transfer::{NotInstalled, Transfer};
+pub use status::{Outcomes, Stats};
+pub use transfer::{InstallError, Transfer};
 pub use wire::{check_membership, decode_message};
 
 use crate::proto::client::Refusal;
@@ -70,9 +70,9 @@ use crate::raft::{
 use crate::store::{Reader, Store};
 use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
 use checkpoints::Snapshots;
-use commit_index::Told;
+use commit_index::CommitMarks;
 use divergence::StateComparison;
-use full_disk::HandingOn;
+use full_disk::LeaderTransfer;
 use lessor::Lessor;
 use log_time::LogTime;
 use members::WaitingChange;
@@ -108,19 +108,19 @@ pub struct Node {
     log_time: LogTime,
     lessor: Lessor,
     /// Keep-alives that must be proposed to the log in the next turn.
-    renewals: Vec<(Asker, LeaseId)>,
-    room: DiskSpace,
+    renewals: Vec<(Responder, LeaseId)>,
+    disk_space: DiskSpace,
     outcomes: Outcomes,
-    handing_on: HandingOn,
-    told: Told,
+    leader_transfer: LeaderTransfer,
+    commit_marks: CommitMarks,
 }
 
 impl Node {
     /// The first half of a turn: consumes the input, and produces WAL writes and messages.
     pub fn step_in(&mut self, input: &mut Input, output: &mut Output) {
         self.raft.set_now(input.clock_ms);
-        self.log_time.count(input.clock_ms);
-        self.lessor.count(input.clock_ms);
+        self.log_time.set_now(input.clock_ms);
+        self.lessor.set_now(input.clock_ms);
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
@@ -132,12 +132,12 @@ impl Node {
             let is_chosen = matches!(message.body, raft::Body::TimeoutNow);
             self.step(Event::Receive(message), batch, output);
             if is_chosen {
-                self.handing_on.chosen = self.term();
+                self.leader_transfer.chosen = self.term();
             }
         }
-        for (from, told) in input.state_hashes.drain(..) {
+        for (from, peer_hash) in input.state_hashes.drain(..) {
             let members = self.raft.membership();
-            let found = self.comparison.heard(from, told, self.raft.id(), members);
+            let found = self.comparison.on_peer_hash(from, peer_hash, self.raft.id(), members);
             output.divergences.extend(found);
         }
         for (id, contact) in input.announced.drain(..) {
@@ -149,7 +149,7 @@ impl Node {
         for (id, address) in input.reached.drain(..) {
             self.on_reached(id, &address);
         }
-        for members in input.vouched.drain(..) {
+        for members in input.reported.drain(..) {
             self.step(Event::MembershipReported(members), None, output);
         }
         for peer in input.unreachable.drain(..) {
@@ -157,29 +157,29 @@ impl Node {
         }
         for (to, sent) in input.snapshots_sent.drain(..) {
             let index = match sent {
-                Sent::Arrived(index) => Some(index),
-                Sent::Lost | Sent::Damaged => None,
+                SendResult::Arrived(index) => Some(index),
+                SendResult::Lost | SendResult::Corrupt => None,
             };
-            self.snapshots.is_suspect |= sent == Sent::Damaged;
+            self.snapshots.is_suspect |= sent == SendResult::Corrupt;
             self.snapshots.sent = index.map(|index| (index, 0)).or(self.snapshots.sent);
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
-        self.snapshots.is_suspect |= std::mem::take(&mut input.snapshot_is_damaged);
+        self.snapshots.is_suspect |= std::mem::take(&mut input.snapshot_is_corrupt);
         self.snapshots.compacted.append(&mut input.compacted);
         for checkpoint in input.checkpoints.drain(..) {
             self.on_checkpoint(checkpoint, output);
         }
-        self.snapshots.count(input.ticks, std::mem::take(&mut input.was_read));
+        self.snapshots.advance(input.ticks, std::mem::take(&mut input.was_read));
         let ticks = std::mem::take(&mut input.ticks);
         for _ in 0..ticks {
             self.step(Event::Tick, None, output);
         }
-        self.maybe_hand_on(input.clock_ms, output);
+        self.maybe_transfer_leadership(input.clock_ms, output);
         if std::mem::take(&mut input.transfer) {
             self.step(Event::Transfer(None), None, output);
         }
         self.take_requests(input, output);
-        self.tell_committed(ticks > 0, output);
+        self.publish_commit_index(ticks > 0, output);
         output.log_work.extend(self.log.take_pending());
     }
 
@@ -187,12 +187,12 @@ impl Node {
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
         self.take_compacted(output);
-        let leads = self.raft.role() == RoleKind::Leader && self.knows_level();
-        self.lessor.follow(leads, &mut self.store);
-        self.answer_changes();
-        self.answer_reads();
+        let is_leader = self.raft.role() == RoleKind::Leader && self.knows_level();
+        self.lessor.follow(is_leader, &mut self.store);
+        self.complete_changes();
+        self.complete_reads();
         output.again |= !self.renewals.is_empty();
-        self.answer_snapshots();
+        self.respond_to_snapshots();
         self.maybe_checkpoint(output);
         if output.failure.is_none() {
             self.check_invariants();
@@ -216,7 +216,7 @@ impl Node {
             }
         }
         output.send_snapshots.append(&mut effects.send_snapshots);
-        output.contradictions.append(&mut effects.conflicts);
+        output.conflicts.append(&mut effects.conflicts);
         for (id, index) in effects.reads.drain(..) {
             self.reads.confirmed(id, index);
         }
@@ -274,9 +274,9 @@ impl Node {
     }
 
     fn on_persisted(&mut self, persisted: crate::wal::Persisted, output: &mut Output) {
-        self.room = persisted.space;
+        self.disk_space = persisted.space;
         self.log.on_persisted(persisted);
-        self.spare_disk(output);
+        self.purge_if_disk_full(output);
         let ordinal = self.log.persisted();
         let mut durable = None;
         while self.writes.front().is_some_and(|&(_, write)| write <= ordinal) {
@@ -293,7 +293,7 @@ impl Node {
         if lost_leadership {
             self.abandon_proposals();
             self.abandon_changes();
-            self.renewals.drain(..).for_each(|(asker, _)| asker.refuse(Refusal::Unknown));
+            self.renewals.drain(..).for_each(|(responder, _)| responder.refuse(Refusal::Unknown));
         }
     }
 
@@ -329,11 +329,11 @@ impl Node {
         }
         // Entries that cannot be read here may be readable on another node.
         let batches = log.read(first, last, FETCH_BYTES_MAX).ok()?;
-        let mut whole = BatchBuilder::new(first);
+        let mut builder = BatchBuilder::new(first);
         for (meta, body) in batches.iter().flat_map(Batch::borrowed) {
-            whole.push(meta.term, meta.kind, body);
+            builder.push(meta.term, meta.kind, body);
         }
-        Some(whole.finish())
+        Some(builder.finish())
     }
 
     /// The current leader, if known.
@@ -347,7 +347,7 @@ impl Node {
     }
 
     /// Whether this node is the leader and is transferring leadership.
-    pub fn is_handing_over(&self) -> bool {
+    pub fn is_transferring(&self) -> bool {
         self.raft.role() == RoleKind::Leader && self.raft.transferee().is_some()
     }
 

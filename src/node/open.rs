@@ -23,8 +23,8 @@ use super::divergence::StateComparison;
 use super::error::Error;
 use super::reads::Reads;
 use super::{
-    Growth, HandingOn, Lessor, LogTime, Node, Outcomes, Promise, Settings, SnapshotAt, Snapshots,
-    Told, wire,
+    CommitMarks, Growth, LeaderTransfer, Lessor, LogTime, Node, Outcomes, Promise, Settings,
+    SnapshotAt, Snapshots, wire,
 };
 use crate::disk::Disk;
 use crate::proto;
@@ -53,7 +53,7 @@ pub struct OpenOptions {
     /// The node's names and limits.
     pub settings: Settings,
     /// The initial members from the configuration, by ID, for a node that cannot read its own WAL.
-    pub founders: BTreeMap<NodeId, String>,
+    pub initial_members: BTreeMap<NodeId, String>,
     /// Whether there are other nodes that could supply entries to repair a corrupt WAL.
     pub has_others: bool,
 }
@@ -85,7 +85,7 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
         return Err(Error::Empty(options.dir));
     }
     options.identity = identity(&options)?;
-    check_age(&options, options.identity.data)?;
+    check_format(&options, options.identity.data)?;
     options.raft.data = options.identity.data;
     let dir = snapshots_dir(&options.disk, &options.dir);
     let snapshots = match dir.list() {
@@ -101,7 +101,7 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
 }
 
 /// Rejects a directory in an old format, before anything in it is changed.
-pub(super) fn check_age(options: &OpenOptions, data: DataId) -> Result<(), Error> {
+pub(super) fn check_format(options: &OpenOptions, data: DataId) -> Result<(), Error> {
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     // Ignore corruption here: it is reported when the snapshot is loaded.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());
@@ -116,7 +116,7 @@ pub(super) fn check_age(options: &OpenOptions, data: DataId) -> Result<(), Error
 /// be corrupt, the whole WAL is read.
 fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
     match open_log(&options, options.identity, covered)? {
-        wal::OpenOutcome::Corrupt(damaged) => repair::begin(*damaged, options, Vec::new()),
+        wal::OpenOutcome::Corrupt(corrupt) => repair::start(*corrupt, options, Vec::new()),
         wal::OpenOutcome::Intact(opened) if is_blank(&opened.recovered) => {
             Err(Error::Empty(options.dir))
         }
@@ -130,7 +130,7 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
             match covers(&options.dir, reached, &found.corrupt, log_base) {
                 Err(gap) => {
                     drop(found);
-                    repair::begin_snapshot(options, &opened, gap)
+                    repair::start_snapshot(options, &opened, gap)
                 }
                 Ok(()) => {
                     ready(options, *opened, found).map(|opened| Opening::Ready(Box::new(opened)))
@@ -171,15 +171,15 @@ pub(super) fn covered(found: &snapshot::Recovery) -> (Index, Term) {
 pub(super) fn covers(
     dir: &Path,
     covered: Index,
-    damaged: &[store::Error],
+    corrupt: &[store::Error],
     log_base: Index,
 ) -> Result<(), Error> {
     if covered >= log_base {
         return Ok(());
     }
-    let damaged: Vec<String> = damaged.iter().map(ToString::to_string).collect();
+    let corrupt: Vec<String> = corrupt.iter().map(ToString::to_string).collect();
     let detail =
-        if damaged.is_empty() { "there is no snapshot".to_owned() } else { damaged.join("; ") };
+        if corrupt.is_empty() { "there is no snapshot".to_owned() } else { corrupt.join("; ") };
     Err(Error::Gap { dir: dir.to_owned(), log_base, snapshot: covered, detail })
 }
 
@@ -209,7 +209,7 @@ fn ready(
     let mut base = (log_base, base_term);
     let term_at = |index: Index| match index.0 - log_base.0 {
         0 => Some(base_term),
-        place => entries.get(place as usize - 1).map(|meta| meta.term),
+        offset => entries.get(offset as usize - 1).map(|meta| meta.term),
     };
     if let Some(at) = &newest
         && term_at(at.index) != Some(at.term)
@@ -239,7 +239,7 @@ fn ready(
             }
         },
     });
-    let promise = begin_promise(&mut options, &mut notes)?;
+    let promise = open_promise(&mut options, &mut notes)?;
     let promised_ms = promise.given_ms();
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
@@ -250,16 +250,16 @@ fn ready(
 }
 
 /// Prepares the lease promise file. If the disk is too full to update it, leases are disabled.
-fn begin_promise(options: &mut OpenOptions, notes: &mut Vec<String>) -> Result<Promise, Error> {
+fn open_promise(options: &mut OpenOptions, notes: &mut Vec<String>) -> Result<Promise, Error> {
     let usual_ms = u64::from(options.raft.election_ticks) * TICK_MS;
-    let begin = |own_ms| Promise::begin(&options.disk, &options.dir, own_ms, usual_ms);
-    match begin(options.raft.promise_ms()) {
+    let start = |own_ms| Promise::open(&options.disk, &options.dir, own_ms, usual_ms);
+    match start(options.raft.promise_ms()) {
         Err(Error::Log(error @ wal::Error::NoSpace { .. })) => {
             notes.push(format!("lease_reads stays off until the next start: {error}"));
             options.raft.has_leases = false;
-            begin(0)
+            start(0)
         }
-        begun => begun,
+        started => started,
     }
 }
 
@@ -274,7 +274,7 @@ fn assemble(
 ) -> Node {
     Node {
         settings,
-        told: Told::recovered(raft.hard_state().commit_index),
+        commit_marks: CommitMarks::recovered(raft.hard_state().commit_index),
         raft,
         log,
         log_time: LogTime::opened(store.time_ms()),
@@ -292,9 +292,9 @@ fn assemble(
         raised: (Term(0), Level::FIRST),
         snapshots,
         comparison: StateComparison::default(),
-        room: wal::DiskSpace::Available,
+        disk_space: wal::DiskSpace::Available,
         outcomes: Outcomes::default(),
-        handing_on: HandingOn::default(),
+        leader_transfer: LeaderTransfer::default(),
     }
 }
 
@@ -305,7 +305,7 @@ fn check_terms(dir: &Path, term: Term, entries: &[wal::EntryMeta]) -> Result<(),
         Some(last) if last.term > term => {
             let reason =
                 format!("the WAL ends in term {}, after the node's current term", last.term);
-            Err(Error::Contradiction { dir: dir.to_owned(), reason })
+            Err(Error::Inconsistent { dir: dir.to_owned(), reason })
         }
         Some(_) | None => Ok(()),
     }
@@ -370,13 +370,13 @@ pub(super) fn snapshot_membership(
     options: &OpenOptions,
     meta: &SnapshotMeta,
 ) -> Result<Membership, Error> {
-    let contradiction = |reason| Error::Contradiction { dir: options.dir.clone(), reason };
+    let inconsistent = |reason| Error::Inconsistent { dir: options.dir.clone(), reason };
     if meta.cluster != options.identity.cluster {
-        return Err(contradiction(format!("snapshot {} belongs to another cluster", meta.index)));
+        return Err(inconsistent(format!("snapshot {} belongs to another cluster", meta.index)));
     }
     proto::decode(&meta.membership, "membership")
         .and_then(wire::check_membership)
-        .map_err(|error| contradiction(format!("the snapshot at {} holds a {error}", meta.index)))
+        .map_err(|error| inconsistent(format!("the snapshot at {} holds a {error}", meta.index)))
 }
 
 /// Reads all membership entries in the WAL.
@@ -388,7 +388,7 @@ fn memberships(
     let entries = recovered.entries.iter().filter(|entry| entry.kind == EntryKind::Membership);
     let payload = |entry: &wal::EntryMeta| {
         let body = log.entry(entry.index)?.body;
-        let payload = wire::payload(entry.kind, &body).map_err(|error| Error::Contradiction {
+        let payload = wire::payload(entry.kind, &body).map_err(|error| Error::Inconsistent {
             dir: dir.to_owned(),
             reason: format!("the WAL holds a {error} at index {}", entry.index),
         })?;

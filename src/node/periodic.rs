@@ -18,15 +18,15 @@ use crate::wal::DiskSpace;
 impl Node {
     /// Whether elapsed time has made an expiry due that needs a log entry. An idle cluster writes
     /// such entries rarely, and none once nothing is left to expire.
-    pub(super) fn is_upkeep_due(&self) -> bool {
+    pub(super) fn is_maintenance_due(&self) -> bool {
         let elapsed = self.log_time.elapsed();
-        let leads = self.raft.role() == RoleKind::Leader;
-        if !leads || elapsed < CLOCK_EVERY_MS || self.room == DiskSpace::Exhausted {
+        let is_leader = self.raft.role() == RoleKind::Leader;
+        if !is_leader || elapsed < CLOCK_EVERY_MS || self.disk_space == DiskSpace::Exhausted {
             return false;
         }
         // A full store does not wait for the idle interval, since any expiry frees space.
         let is_turn = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
-        let ends_history = || self.history_end(self.log_time.now()) > self.store.oldest();
+        let ends_history = || self.retention_floor(self.log_time.now()) > self.store.oldest();
         is_turn && (self.store.has_cached_writes() || ends_history())
     }
 
@@ -39,28 +39,28 @@ impl Node {
         }
         let (bytes, max) = (self.store.bytes(), self.arena_bytes_max());
         let before = self.snapshots.store_bytes;
-        let room = max.saturating_sub(before);
+        let free = max.saturating_sub(before);
         let copied = before.min(self.store.copied_bytes(false));
-        let allowed = (copied + COMPACT_BYTES_MIN).min((room / 2).max(max / 64));
+        let allowed = (copied + COMPACT_BYTES_MIN).min((free / 2).max(max / 64));
         let has_grown = bytes.saturating_sub(before) >= allowed;
         has_grown && self.store.is_worth_compacting()
-            || self.is_pressed()
+            || self.is_under_pressure()
             || self.may_squeeze()
-            || self.has_ended_history()
+            || self.has_compacted_history()
     }
 
     /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
     /// the revisions since the last round have been compacted.
-    fn has_ended_history(&self) -> bool {
+    fn has_compacted_history(&self) -> bool {
         let (oldest, newest) = (self.store.oldest().0, self.store.revision().0);
         let has_ended = oldest - self.snapshots.oldest.0 >= newest - oldest;
-        let is_much = || self.store.dead_bytes() >= (self.store.bytes() / 4).max(ENDED_BYTES_MIN);
-        self.snapshots.age_ticks >= ENDED_TICKS && has_ended && is_much()
+        let is_much = || self.store.dead_bytes() >= (self.store.bytes() / 4).max(RECLAIM_BYTES_MIN);
+        self.snapshots.age_ticks >= RECLAIM_TICKS && has_ended && is_much()
     }
 
     /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
     /// small amount is enough.
-    pub(super) fn is_pressed(&self) -> bool {
+    pub(super) fn is_under_pressure(&self) -> bool {
         let max = self.arena_bytes_max();
         self.is_nearly_full() && self.store.dead_bytes() > max / 16
             || self.may_squeeze() && self.store.reclaimable_bytes() > max / LEAST_SHARE
@@ -78,9 +78,11 @@ impl Node {
     }
 
     /// Whether a full store will soon free space, so that clients should retry instead of failing.
-    pub(super) fn makes_room(&self) -> bool {
-        let has_news = self.store.revision() > self.snapshots.oldest;
-        self.snapshots.compacting || has_news && self.is_pressed() || self.has_left_dead()
+    pub(super) fn will_free_space(&self) -> bool {
+        let has_new_revisions = self.store.revision() > self.snapshots.oldest;
+        self.snapshots.compacting
+            || has_new_revisions && self.is_under_pressure()
+            || self.has_left_dead()
     }
 
     /// Whether the last compaction of a full store left enough dead values to justify another.
@@ -91,8 +93,8 @@ impl Node {
 
 /// The minimum amount of compacted history worth reclaiming, at most once per 30 seconds. Under
 /// load, growth of the store triggers compactions sooner.
-const ENDED_BYTES_MIN: u64 = 4 << 20;
-const ENDED_TICKS: u32 = 3000;
+const RECLAIM_BYTES_MIN: u64 = 4 << 20;
+const RECLAIM_TICKS: u32 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
 const LEAST_SHARE: u64 = 4096;
 /// Dead values left by a compaction justify another if they exceed 1/256 of the store limit.

@@ -31,7 +31,7 @@ impl Promise {
     ///
     /// # Errors
     /// I/O errors. After [`wal::Error::NoSpace`] the file is unchanged.
-    pub(super) fn begin(
+    pub(super) fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
         own_ms: u64,
@@ -51,7 +51,7 @@ impl Promise {
     }
 
     /// How long after startup [`Promise::shorten`] should be called, if at all.
-    pub fn outlasts(&self) -> Option<Duration> {
+    pub fn shorten_after(&self) -> Option<Duration> {
         (self.given_ms > self.own_ms).then(|| Duration::from_millis(self.given_ms))
     }
 
@@ -104,22 +104,22 @@ mod tests {
         let (memory, dir) = (MemDisk::new(), Path::new("/data"));
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         disk.create_dir(dir).unwrap();
-        let begin = |own_ms| {
+        let open = |own_ms| {
             memory.crash();
-            Promise::begin(&disk, dir, own_ms, 300).unwrap()
+            Promise::open(&disk, dir, own_ms, 300).unwrap()
         };
-        assert_eq!((begin(0).given_ms, begin(290).given_ms), (300, 300), "no file yet");
-        begin(290).shorten().unwrap();
-        assert_eq!((begin(290).given_ms, begin(1490).given_ms), (290, 290));
-        let shorter = begin(290);
+        assert_eq!((open(0).given_ms, open(290).given_ms), (300, 300), "no file yet");
+        open(290).shorten().unwrap();
+        assert_eq!((open(290).given_ms, open(1490).given_ms), (290, 290));
+        let shorter = open(290);
         assert_eq!(
-            (shorter.given_ms, shorter.outlasts()),
+            (shorter.given_ms, shorter.shorten_after()),
             (1490, Some(Duration::from_millis(1490)))
         );
-        assert_eq!(begin(0).given_ms, 1490, "the run before may have been too short");
-        begin(290).shorten().unwrap();
-        assert_eq!((begin(290).given_ms, begin(290).outlasts()), (290, None));
+        assert_eq!(open(0).given_ms, 1490, "the run before may have been too short");
+        open(290).shorten().unwrap();
+        assert_eq!((open(290).given_ms, open(290).shorten_after()), (290, None));
         memory.tamper(&dir.join(FILE), |bytes| bytes.fill(0xFF));
-        assert_eq!(begin(290).given_ms, LONGEST_MS);
+        assert_eq!(open(290).given_ms, LONGEST_MS);
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Answer, Asker, Node, Ticket};
+use super::{Node, ReadView, Responder, Response};
 use crate::proto::client::Refusal;
 use crate::proto::lease::LeaseRequest;
 use crate::raft::{Event, Index, NodeId, ReadId};
@@ -16,15 +16,15 @@ use crate::store::Users;
 /// A read that waits for its index.
 #[derive(Debug)]
 pub(super) struct WaitingRead {
-    pub(super) asker: Asker,
-    pub(super) what: What,
+    pub(super) responder: Responder,
+    pub(super) kind: ReadKind,
 }
 
 /// The purpose of a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum ReadKind {
     /// A client read, which needs a read view.
-    Ticket,
+    ReadView,
     /// A health check of whether reads work.
     Probe,
     Snapshot,
@@ -70,11 +70,11 @@ impl Reads {
 
 impl Node {
     /// Starts one read round for all reads of a turn.
-    pub(super) fn begin_reads(&mut self, reads: Vec<WaitingRead>, output: &mut super::Output) {
+    pub(super) fn start_reads(&mut self, reads: Vec<WaitingRead>, output: &mut super::Output) {
         if reads.is_empty() {
             return;
         }
-        output.reads = reads.iter().filter(|read| read.what != What::Probe).count() as u64;
+        output.reads = reads.iter().filter(|read| read.kind != ReadKind::Probe).count() as u64;
         let id = self.reads.next_id;
         self.reads.next_id = ReadId(id.0 + 1);
         self.reads.rounds.insert(id, reads);
@@ -84,7 +84,7 @@ impl Node {
     pub(super) fn refuse_reads(&mut self, id: ReadId) {
         let leader = self.raft.leader().map(|NodeId(id)| id);
         for read in self.reads.rounds.remove(&id).unwrap_or_default() {
-            read.asker.refuse(Refusal::NotLeader { leader });
+            read.responder.refuse(Refusal::NotLeader { leader });
         }
     }
 
@@ -99,9 +99,9 @@ impl Node {
     }
 
     /// A read view of the currently applied state.
-    pub fn ticket(&self) -> Ticket {
+    pub fn read_view(&self) -> ReadView {
         let (at, users) = (self.store.revision(), Arc::clone(self.store.users()));
-        Ticket { reader: self.store.reader(), at, users }
+        ReadView { reader: self.store.reader(), at, users }
     }
 
     /// The etcd users and roles.
@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// Responds to the reads whose read index has been applied.
-    pub(super) fn answer_reads(&mut self) {
+    pub(super) fn complete_reads(&mut self) {
         let applied = self.store.applied_index();
         if self.reads.ready.is_empty() {
             return;
@@ -118,16 +118,16 @@ impl Node {
         let ready = std::mem::take(&mut self.reads.ready).into_iter();
         let (now, later): (Vec<_>, _) = ready.partition(|&(_, index, _)| index <= applied);
         self.reads.ready = later;
-        let ticket = self.ticket();
-        for WaitingRead { asker, what } in now.into_iter().flat_map(|(_, _, reads)| reads) {
-            match what {
-                What::Ticket => {
+        let view = self.read_view();
+        for WaitingRead { responder, kind } in now.into_iter().flat_map(|(_, _, reads)| reads) {
+            match kind {
+                ReadKind::ReadView => {
                     self.snapshots.quiet_ticks = 0;
-                    asker.answer(Answer::Ticket(ticket.clone()));
+                    responder.respond(Response::ReadView(view.clone()));
                 }
-                What::Probe => asker.answer(Answer::Ticket(ticket.clone())),
-                What::Snapshot => self.snapshots.wanted.push((asker, applied)),
-                What::Lease(request) => self.answer_lease(asker, request),
+                ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
+                ReadKind::Snapshot => self.snapshots.wanted.push((responder, applied)),
+                ReadKind::Lease(request) => self.handle_lease_request(responder, request),
             }
         }
     }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::reads::{WaitingRead, What};
+use super::reads::{ReadKind, WaitingRead};
 use super::write_checks::Growth;
-use super::{Answer, Asker, Forward, Forwarded, Input, Node, Output, Request, RequestBody};
+use super::{Forward, Forwarded, Input, Node, Output, Request, RequestBody, Responder, Response};
 use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Principal};
@@ -16,15 +16,15 @@ use crate::wal::{BatchBuilder, ENTRY_HEADER_BYTES};
 #[derive(Debug)]
 pub(super) struct Proposal {
     pub(super) index: Index,
-    pub(super) asker: Asker,
+    pub(super) responder: Responder,
     pub(super) growth: Growth,
     /// The leases that the write may grant or renew.
     pub(super) grants: Vec<LeaseId>,
 }
 
 /// A validated write that has not been proposed yet.
-struct Asked {
-    asker: Asker,
+struct PendingWrite {
+    responder: Responder,
     owner: Principal,
     command: Bytes,
     growth: Growth,
@@ -37,81 +37,87 @@ impl Node {
         input.request_bytes = 0;
         let mut writes = Vec::new();
         let mut reads = Vec::new();
-        for Request { asker, body } in input.requests.drain(..) {
+        for Request { responder, body } in input.requests.drain(..) {
             match body {
                 RequestBody::WriteAnywhere { command, client, .. }
-                    if self.elsewhere().is_some() =>
+                    if self.remote_leader().is_some() =>
                 {
-                    let to = self.elsewhere().expect("checked by the guard");
+                    let to = self.remote_leader().expect("checked by the guard");
                     let what = Forwarded::Write(command);
-                    output.forwards.push(Forward { to, asker, client, what });
+                    output.forwards.push(Forward { to, responder, client, what });
                 }
                 RequestBody::Write { owner, command }
                 | RequestBody::WriteAnywhere { owner, command, .. } => {
                     match self.check_command(&command) {
                         Ok((growth, grants)) => {
                             self.growth.add(growth);
-                            writes.push(Asked { asker, owner, command, growth, grants });
+                            writes.push(PendingWrite { responder, owner, command, growth, grants });
                         }
                         Err(refusal) => {
                             self.outcomes.refused += 1;
-                            asker.refuse(refusal);
+                            responder.refuse(refusal);
                         }
                     }
                 }
-                RequestBody::Manage { manage, client } => match (self.elsewhere(), client) {
+                RequestBody::Manage { manage, client } => match (self.remote_leader(), client) {
                     (Some(to), Some(client)) => {
                         let what = Forwarded::Manage(manage);
-                        output.forwards.push(Forward { to, asker, client, what });
+                        output.forwards.push(Forward { to, responder, client, what });
                     }
-                    _ => self.manage(asker, manage, output),
+                    _ => self.manage(responder, manage, output),
                 },
-                RequestBody::Fetch(want) => asker.answer(Answer::Fetched(self.fetch(&want))),
-                RequestBody::Lease { request, client } => match (self.elsewhere(), client) {
+                RequestBody::Fetch(want) => responder.respond(Response::Fetched(self.fetch(&want))),
+                RequestBody::Lease { request, client } => match (self.remote_leader(), client) {
                     (Some(to), Some(client)) => {
                         let what = Forwarded::Lease(request);
-                        output.forwards.push(Forward { to, asker, client, what });
+                        output.forwards.push(Forward { to, responder, client, what });
                     }
                     (Some(NodeId(id)), None) => {
-                        asker.refuse(Refusal::NotLeader { leader: Some(id) });
+                        responder.refuse(Refusal::NotLeader { leader: Some(id) });
                     }
-                    (None, _) => reads.push(WaitingRead { asker, what: What::Lease(request) }),
+                    (None, _) => {
+                        reads.push(WaitingRead { responder, kind: ReadKind::Lease(request) })
+                    }
                 },
-                RequestBody::Read => reads.push(WaitingRead { asker, what: What::Ticket }),
-                RequestBody::Probe => reads.push(WaitingRead { asker, what: What::Probe }),
-                RequestBody::Snapshot => reads.push(WaitingRead { asker, what: What::Snapshot }),
+                RequestBody::Read => {
+                    reads.push(WaitingRead { responder, kind: ReadKind::ReadView })
+                }
+                RequestBody::Probe => reads.push(WaitingRead { responder, kind: ReadKind::Probe }),
+                RequestBody::Snapshot => {
+                    reads.push(WaitingRead { responder, kind: ReadKind::Snapshot })
+                }
             }
         }
         writes.extend(self.take_renewals());
-        let has_own = self.is_clock_overdue()
-            || self.is_upkeep_due()
+        let has_internal = self.is_clock_overdue()
+            || self.is_maintenance_due()
             || self.raise().is_some()
             || self.lessor.is_due();
-        if !writes.is_empty() || has_own {
+        if !writes.is_empty() || has_internal {
             self.propose(writes, input.now_ms, output);
         }
-        self.begin_reads(reads, output);
+        self.start_reads(reads, output);
     }
 
     /// Turns keep-alives for leases with a TTL checkpoint into `RenewLease` commands.
-    fn take_renewals(&mut self) -> Vec<Asked> {
+    fn take_renewals(&mut self) -> Vec<PendingWrite> {
         let renewals = std::mem::take(&mut self.renewals).into_iter();
-        let asked = renewals.map(|(asker, id)| {
+        let writes = renewals.map(|(responder, id)| {
             let mut command = Vec::new();
             proto::encode(&Command::RenewLease { id }, &mut command);
             let (owner, growth) = (Principal::CLUSTER, Growth::default());
-            Asked { asker, owner, command: command.into(), growth, grants: vec![id] }
+            PendingWrite { responder, owner, command: command.into(), growth, grants: vec![id] }
         });
-        asked.collect()
+        writes.collect()
     }
 
     /// The leader, if it is another node.
-    fn elsewhere(&self) -> Option<NodeId> {
+    fn remote_leader(&self) -> Option<NodeId> {
         self.raft.leader().filter(|&leader| leader != self.raft.id())
     }
 
     /// Proposes any internal commands that are due, followed by the client writes.
-    fn propose(&mut self, writes: Vec<Asked>, wall_ms: u64, output: &mut Output) {
+    fn propose(&mut self, writes: Vec<PendingWrite>, wall_ms: u64, output: &mut Output) {
         if self.raft.role() != RoleKind::Leader {
             let leader = self.raft.leader().map(|NodeId(id)| id);
             self.refuse_writes(writes, &Refusal::NotLeader { leader });
@@ -122,7 +128,7 @@ impl Node {
             return;
         }
         let term = self.raft.hard_state().term;
-        let mut own = self.own_commands(wall_ms);
+        let mut own = self.internal_commands(wall_ms);
         own.extend(self.raise());
         if self.lessor.is_due() {
             let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
@@ -133,7 +139,7 @@ impl Node {
             return;
         }
         let entry_bytes =
-            |write: &Asked| ENTRY_HEADER_BYTES + Principal::BYTES + write.command.len();
+            |write: &PendingWrite| ENTRY_HEADER_BYTES + Principal::BYTES + write.command.len();
         let bytes = writes.iter().map(entry_bytes).sum();
         let mut builder =
             BatchBuilder::with_capacity(self.raft.last_index().next(), writes.len(), bytes);
@@ -155,7 +161,7 @@ impl Node {
             Ok(first) => {
                 for command in &own {
                     match *command {
-                        Command::Clock { now_ms } => self.log_time.know(now_ms),
+                        Command::Clock { now_ms } => self.log_time.set(now_ms),
                         Command::RaiseLevel { to } => self.raised = (term, to),
                         _ => self.lessor.proposed(command, true),
                     }
@@ -163,9 +169,9 @@ impl Node {
                 output.writes = writes.len() as u64;
                 let first = first.plus(own.len() as u64);
                 let indexes = (0..).map(|count| first.plus(count));
-                self.proposals.extend(indexes.zip(writes).map(|(index, asked)| {
-                    let Asked { asker, growth, grants, .. } = asked;
-                    Proposal { index, asker, growth, grants }
+                self.proposals.extend(indexes.zip(writes).map(|(index, write)| {
+                    let PendingWrite { responder, growth, grants, .. } = write;
+                    Proposal { index, responder, growth, grants }
                 }));
             }
             Err(refused) => {
@@ -181,23 +187,23 @@ impl Node {
         }
     }
 
-    fn refuse_writes(&mut self, writes: Vec<Asked>, refusal: &Refusal) {
+    fn refuse_writes(&mut self, writes: Vec<PendingWrite>, refusal: &Refusal) {
         // A redirected write is counted by the leader that receives it.
         if !matches!(refusal, Refusal::NotLeader { leader: Some(_) }) {
             self.outcomes.refused += writes.len() as u64;
         }
-        for Asked { asker, growth, .. } in writes {
+        for PendingWrite { responder, growth, .. } in writes {
             self.growth.remove(growth);
-            asker.refuse(refusal.clone());
+            responder.refuse(refusal.clone());
         }
     }
 
     /// Fails all pending proposals with `Unknown` after losing leadership: they may still commit.
     pub(super) fn abandon_proposals(&mut self) {
         self.outcomes.unknown += self.proposals.len() as u64;
-        for Proposal { asker, growth, .. } in std::mem::take(&mut self.proposals) {
+        for Proposal { responder, growth, .. } in std::mem::take(&mut self.proposals) {
             self.growth.remove(growth);
-            asker.refuse(Refusal::Unknown);
+            responder.refuse(Refusal::Unknown);
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use self::spare_memory::{SPARE_KEPT, SpareMemory};
+use self::spare_memory::{SPARE_RETENTION, SpareMemory};
 use super::{CheckpointJob, CompactionJob, SnapshotAt};
 use crate::lock::Mutex;
 use crate::metrics::{Log, Metrics};
@@ -29,7 +29,7 @@ pub fn clock_ns() -> u64 {
 }
 
 /// Called when a thread has something to report; must not block.
-pub type Bell = Arc<dyn Fn() + Send + Sync>;
+pub type Notifier = Arc<dyn Fn() + Send + Sync>;
 
 /// The results that the background threads have produced.
 #[derive(Default)]
@@ -55,14 +55,14 @@ enum Job {
 }
 
 /// A closable work queue for one thread.
-struct Slot<W> {
+struct WorkQueue<W> {
     work: Mutex<(Vec<W>, bool)>,
     ready: Condvar,
 }
 
-impl<W> Slot<W> {
-    fn new() -> Arc<Slot<W>> {
-        Arc::new(Slot { work: Mutex::new((Vec::new(), false)), ready: Condvar::new() })
+impl<W> WorkQueue<W> {
+    fn new() -> Arc<WorkQueue<W>> {
+        Arc::new(WorkQueue { work: Mutex::new((Vec::new(), false)), ready: Condvar::new() })
     }
 
     fn put(&self, work: impl IntoIterator<Item = W>) {
@@ -81,11 +81,11 @@ impl<W> Slot<W> {
     }
 
     /// Waits for work and takes it all. Returns an empty list on timeout, `None` once closed.
-    fn take(&self, patience: Duration) -> Option<Vec<W>> {
+    fn take(&self, timeout: Duration) -> Option<Vec<W>> {
         let guard = self.work.lock();
         let (mut guard, _) = self
             .ready
-            .wait_timeout_while(guard, patience, |(work, stopped)| work.is_empty() && !*stopped)
+            .wait_timeout_while(guard, timeout, |(work, stopped)| work.is_empty() && !*stopped)
             .unwrap_or_else(PoisonError::into_inner);
         if guard.0.is_empty() && guard.1 {
             return None;
@@ -96,8 +96,8 @@ impl<W> Slot<W> {
 
 /// Handles to the background threads. Use [`Threads::stop`] to shut them down.
 pub struct Threads {
-    sync: Arc<Slot<(Ordinal, Record)>>,
-    checkpoint: Arc<Slot<Job>>,
+    sync: Arc<WorkQueue<(Ordinal, Record)>>,
+    checkpoint: Arc<WorkQueue<Job>>,
     reports: Arc<Mutex<Reports>>,
     cancel: Arc<AtomicBool>,
     handles: Vec<JoinHandle<()>>,
@@ -112,19 +112,20 @@ impl Threads {
         writer: Writer,
         snapshots: snapshot::Dir,
         cluster: [u8; 16],
-        bell: Bell,
+        notifier: Notifier,
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Threads> {
-        let (sync, checkpoint) = (Slot::new(), Slot::new());
+        let (sync, checkpoint) = (WorkQueue::new(), WorkQueue::new());
         let reports = Arc::new(Mutex::new(Reports::default()));
         let cancel = Arc::new(AtomicBool::new(false));
         let mut handles = Vec::new();
-        let (slot, report, ring) = (Arc::clone(&sync), Arc::clone(&reports), Arc::clone(&bell));
+        let (queue, report, notify) =
+            (Arc::clone(&sync), Arc::clone(&reports), Arc::clone(&notifier));
         let counts = Arc::clone(metrics);
         handles.push(spawn("sync", move || {
-            run_sync(writer, &slot, &report, &ring, &counts.log);
+            run_sync(writer, &queue, &report, &notify, &counts.log);
         })?);
-        let slot = Arc::clone(&checkpoint);
+        let queue = Arc::clone(&checkpoint);
         let mut checkpointer = Checkpointer {
             dir: snapshots,
             cluster,
@@ -134,11 +135,11 @@ impl Threads {
                 cancel: Arc::clone(&cancel),
                 is_short_lived: false,
             },
-            bell,
+            notifier,
             spare_memory: SpareMemory::default(),
             metrics: Arc::clone(metrics),
         };
-        handles.push(spawn("checkpoint", move || checkpointer.run(&slot))?);
+        handles.push(spawn("checkpoint", move || checkpointer.run(&queue))?);
         Ok(Threads { sync, checkpoint, reports, cancel, handles })
     }
 
@@ -160,8 +161,8 @@ impl Threads {
     }
 
     /// Queues a compacted shard to be brought up to date on the checkpoint thread.
-    pub fn catch_up(&self, part: CatchUp) {
-        self.checkpoint.put([Job::CatchUp(Box::new(part))]);
+    pub fn catch_up(&self, shard: CatchUp) {
+        self.checkpoint.put([Job::CatchUp(Box::new(shard))]);
     }
 
     /// Queues memory to be freed on the checkpoint thread.
@@ -197,23 +198,23 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<Jo
 
 fn run_sync(
     mut writer: Writer,
-    slot: &Slot<(Ordinal, Record)>,
+    queue: &WorkQueue<(Ordinal, Record)>,
     reports: &Mutex<Reports>,
-    bell: &Bell,
+    notifier: &Notifier,
     counts: &Log,
 ) {
-    while let Some(work) = slot.take(IDLE) {
-        let (has_work, begun_ns) = (!work.is_empty(), clock_ns());
+    while let Some(work) = queue.take(IDLE) {
+        let (has_work, started_ns) = (!work.is_empty(), clock_ns());
         // No request waits for a commit index record, so it needs no notification.
         let is_note = |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_noting = has_work && work.iter().all(is_note);
         // Also when idle: the WAL's mark is written then, and the disk may hang on it.
-        counts.begun_ns.set(begun_ns);
+        counts.begun_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
         counts.begun_ns.set(0);
         let ended_ns = clock_ns();
         if has_work && !is_noting {
-            counts.sync.observe(ended_ns.saturating_sub(begun_ns), 1);
+            counts.sync.observe(ended_ns.saturating_sub(started_ns), 1);
         }
         match result {
             Ok(Some(persisted)) => {
@@ -227,11 +228,11 @@ fn run_sync(
             Ok(None) => continue,
             Err(error) => {
                 reports.lock().failure = Some(error);
-                bell();
+                notifier();
                 return;
             }
         }
-        bell();
+        notifier();
     }
     if let Err(error) = writer.idle() {
         tracing::error!(%error, "the WAL could not be closed cleanly");
@@ -243,35 +244,35 @@ struct Checkpointer {
     cluster: [u8; 16],
     reports: Arc<Mutex<Reports>>,
     pace: Pace,
-    bell: Bell,
+    notifier: Notifier,
     spare_memory: SpareMemory,
     metrics: Arc<Metrics>,
 }
 
 impl Checkpointer {
-    fn run(&mut self, slot: &Slot<Job>) {
+    fn run(&mut self, queue: &WorkQueue<Job>) {
         if let Err(error) = rustix::process::setpriority_process(None, CHECKPOINT_NICENESS) {
             tracing::debug!(%error, "cannot lower the priority of the checkpoint thread");
         }
-        while let Some(jobs) = slot.take(SPARE_KEPT) {
+        while let Some(jobs) = queue.take(SPARE_RETENTION) {
             if jobs.is_empty() {
-                self.spare_memory.give_back();
+                self.spare_memory.release();
             }
-            jobs.into_iter().for_each(|job| self.work(job, slot));
+            jobs.into_iter().for_each(|job| self.work(job, queue));
         }
     }
 
-    fn work(&mut self, job: Job, slot: &Slot<Job>) {
+    fn work(&mut self, job: Job, queue: &WorkQueue<Job>) {
         match job {
             Job::Compaction(job) => {
                 let compacted = self.compact(*job);
                 self.report(|reports| reports.compacted.push(compacted));
             }
-            Job::Checkpoint(job) => self.checkpoint(*job, slot),
-            Job::CatchUp(part) => {
-                let part = part.run();
-                self.spare_memory.on_caught_up(&part);
-                self.report(|reports| reports.compacted.push(Some(part)));
+            Job::Checkpoint(job) => self.checkpoint(*job, queue),
+            Job::CatchUp(shard) => {
+                let shard = shard.run();
+                self.spare_memory.on_caught_up(&shard);
+                self.report(|reports| reports.compacted.push(Some(shard)));
             }
             Job::Free(unread) => self.spare_memory.on_unread(unread),
         }
@@ -295,8 +296,8 @@ impl Checkpointer {
 
     /// Writes a snapshot file. Other queued jobs run in between, so that memory is freed long
     /// before the file is durable.
-    fn checkpoint(&mut self, job: CheckpointJob, slot: &Slot<Job>) {
-        let begun_ns = clock_ns();
+    fn checkpoint(&mut self, job: CheckpointJob, queue: &WorkQueue<Job>) {
+        let started_ns = clock_ns();
         // Files kept from an interrupted transfer may no longer be needed.
         if let Err(error) = self.dir.remove_unused() {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
@@ -314,10 +315,10 @@ impl Checkpointer {
         let (cluster, dir) = (self.cluster, self.dir.clone());
         let is_short_lived = job.is_for_growth && self.spare_memory.is_wanted();
         let pace = Pace { is_short_lived, ..self.pace.clone() };
-        let mut meanwhile = || slot.waiting().into_iter().for_each(|job| self.work(job, slot));
+        let mut meanwhile = || queue.waiting().into_iter().for_each(|job| self.work(job, queue));
         let written = write(job, cluster, &dir, &pace, &mut meanwhile);
         let counts = &self.metrics.checkpoints;
-        counts.took.observe(clock_ns().saturating_sub(begun_ns), 1);
+        counts.took.observe(clock_ns().saturating_sub(started_ns), 1);
         let error = written.as_ref().err().map(|error| {
             let is_full = matches!(error, store::Error::Disk(crate::disk::Error::NoSpace { .. }));
             (error.to_string(), if is_full { needed } else { 0 })
@@ -333,7 +334,7 @@ impl Checkpointer {
 
     fn report(&self, add: impl FnOnce(&mut Reports)) {
         add(&mut self.reports.lock());
-        (self.bell)();
+        (self.notifier)();
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) fn blank(settings: &Settings, id: NodeId) -> Status {
 
 /// Statistics for metrics that are not part of the status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Numbers {
+pub struct Stats {
     /// Counts of client writes by outcome.
     pub outcomes: Outcomes,
     /// Client writes that are in the log but not yet applied.
@@ -30,7 +30,7 @@ pub struct Numbers {
     /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: bool,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
-    pub waits_for_room: bool,
+    pub waits_for_space: bool,
 }
 
 /// Counts of client writes by outcome since startup.
@@ -45,15 +45,15 @@ pub struct Outcomes {
 
 impl Node {
     /// The current statistics.
-    pub fn numbers(&self) -> Numbers {
-        Numbers {
+    pub fn stats(&self) -> Stats {
+        Stats {
             outcomes: self.outcomes,
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
             dead_bytes: self.store.dead_bytes(),
-            is_disk_full: self.room != DiskSpace::Available,
+            is_disk_full: self.disk_space != DiskSpace::Available,
             is_store_full: self.is_store_full(),
-            waits_for_room: self.room == DiskSpace::Exhausted,
+            waits_for_space: self.disk_space == DiskSpace::Exhausted,
         }
     }
 
@@ -88,7 +88,7 @@ impl Node {
         status.store_bytes = self.store.bytes() + self.store.metadata_bytes();
         status.oldest_revision = self.store.oldest().0;
         status.state_hash = self.store.state_hash();
-        status.is_disk_full = self.room != DiskSpace::Available;
+        status.is_disk_full = self.disk_space != DiskSpace::Available;
         let followers = self.raft.followers().into_iter();
         status.peers.clear();
         status.peers.extend(followers.map(|(id, match_index, alive)| PeerStatus {

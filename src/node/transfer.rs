@@ -26,21 +26,21 @@ impl Transfer {
     ///
     /// # Errors
     /// [`store::Error::Disk`] if the file cannot be created, or the disk has no space for it.
-    pub fn begin(
+    pub fn start(
         header: SnapshotHeader,
-        broke_off: Option<Transfer>,
+        interrupted: Option<Transfer>,
         dir: &snapshot::Dir,
     ) -> Result<Transfer, store::Error> {
-        let same = broke_off.filter(|begun| {
-            begun.header.digest == header.digest && begun.incoming.bytes() <= header.bytes
+        let same = interrupted.filter(|started| {
+            started.header.digest == header.digest && started.incoming.bytes() <= header.bytes
         });
         let incoming = match same {
-            Some(begun) => begun.incoming,
+            Some(started) => started.incoming,
             None => Incoming::create(dir)?,
         };
-        let has_room = || header.bytes - incoming.bytes() <= dir.available_bytes();
+        let has_space = || header.bytes - incoming.bytes() <= dir.available_bytes();
         // Files from an interrupted transfer could be reused, but are removed if space is short.
-        if !has_room() && !dir.remove_unused().map(|()| has_room())? {
+        if !has_space() && !dir.remove_unused().map(|()| has_space())? {
             let (op, path, full) =
                 ("receive a snapshot in", dir.path().to_owned(), SpaceLimit::Disk);
             return Err(disk::Error::NoSpace { op, path, full }.into());
@@ -64,40 +64,40 @@ impl Transfer {
     }
 
     /// The byte ranges that need not be sent, once they are known.
-    pub fn needless(&self) -> Option<&[Range<u64>]> {
+    pub fn skippable(&self) -> Option<&[Range<u64>]> {
         self.incoming.skippable()
     }
 
     /// Whether all chunks have arrived.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.offset() == self.header.bytes
     }
 
     /// Whether a chunk with this offset and length is a valid next chunk.
     pub fn is_next(&self, offset: u64, bytes: usize) -> bool {
         let left = self.header.bytes.saturating_sub(offset);
-        let has_place =
+        let is_in_order =
             offset == self.offset() || (self.offset()..=self.wanted()).contains(&offset);
-        has_place && bytes > 0 && bytes as u64 <= left
+        is_in_order && bytes > 0 && bytes as u64 <= left
     }
 
     /// Appends a chunk for which [`Transfer::is_next`] is true.
     ///
     /// # Errors
     /// [`store::Error::Disk`], after which the transfer cannot continue.
-    pub fn add(&mut self, offset: u64, piece: &[u8]) -> Result<(), store::Error> {
-        assert!(self.is_next(offset, piece.len()), "{} bytes at {offset}", piece.len());
+    pub fn add(&mut self, offset: u64, chunk: &[u8]) -> Result<(), store::Error> {
+        assert!(self.is_next(offset, chunk.len()), "{} bytes at {offset}", chunk.len());
         if offset > self.offset() {
             self.incoming.skip_to(offset)?;
         }
-        self.incoming.write(piece)
+        self.incoming.write(chunk)
     }
 
     /// Verifies the complete file, and keeps it for the next start. Returns its index.
     ///
     /// # Errors
     /// As [`Transfer::install`].
-    pub fn keep(self, cluster: &[u8; 16], dir: &snapshot::Dir) -> Result<Index, NotInstalled> {
+    pub fn keep(self, cluster: &[u8; 16], dir: &snapshot::Dir) -> Result<Index, InstallError> {
         let path = self.incoming.finish(cluster)?;
         let meta = dir.meta(&path)?;
         proto::decode(&meta.membership, "membership").and_then(check_membership)?;
@@ -114,7 +114,7 @@ impl Transfer {
         (from, data): (NodeId, DataId),
         cluster: &[u8; 16],
         options: store::Options,
-    ) -> Result<ReceivedSnapshot, NotInstalled> {
+    ) -> Result<ReceivedSnapshot, InstallError> {
         let (store, meta) = self.incoming.load(cluster, options)?;
         let membership =
             proto::decode(&meta.membership, "membership").and_then(check_membership)?;
@@ -125,7 +125,7 @@ impl Transfer {
 
 /// Why a complete snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum NotInstalled {
+pub enum InstallError {
     /// The file is invalid or could not be accessed.
     #[error(transparent)]
     Store(#[from] store::Error),
@@ -134,9 +134,9 @@ pub enum NotInstalled {
     Malformed(#[from] Malformed),
 }
 
-impl NotInstalled {
+impl InstallError {
     /// Whether the received data is corrupt, as opposed to a local disk failure.
-    pub fn is_damage(&self) -> bool {
-        matches!(self, NotInstalled::Store(store::Error::Corrupt { .. }))
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, InstallError::Store(store::Error::Corrupt { .. }))
     }
 }

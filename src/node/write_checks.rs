@@ -83,7 +83,7 @@ impl Node {
             _ => Vec::new(),
         };
         let need = self.need_of(op)?;
-        Ok((self.find_room(need)?, grants))
+        Ok((self.check_capacity(need)?, grants))
     }
 
     fn need_of(&self, op: &Op<'_>) -> Result<Need, Refusal> {
@@ -175,20 +175,23 @@ impl Node {
     }
 
     /// Checks that there is capacity for the write in addition to all pending proposals.
-    fn find_room(&mut self, Need { growth, adds }: Need) -> Result<Growth, Refusal> {
+    fn check_capacity(&mut self, Need { growth, adds }: Need) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
-        let leads_on = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
-        let is_full = self.room != DiskSpace::Available && leads_on;
-        if is_full && self.handing_on.is_due && (adds || self.room == DiskSpace::Exhausted) {
+        let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
+        let is_full = self.disk_space != DiskSpace::Available && stays_leader;
+        if is_full
+            && self.leader_transfer.is_due
+            && (adds || self.disk_space == DiskSpace::Exhausted)
+        {
             return Err(Refusal::BUSY);
         }
-        if is_full && self.room == DiskSpace::Exhausted {
+        if is_full && self.disk_space == DiskSpace::Exhausted {
             return Err(Refusal::NoSpace);
         }
         if !adds {
             return Ok(growth);
         }
-        if !is_full && self.is_store_full() && self.makes_room() {
+        if !is_full && self.is_store_full() && self.will_free_space() {
             return Err(Refusal::BUSY);
         }
         if is_full || self.is_store_full() {
@@ -199,7 +202,7 @@ impl Node {
             return Err(Refusal::NoSpace);
         }
         let store_bytes = self.store.bytes() + self.growth.store_bytes + growth.store_bytes;
-        if store_bytes > capacity || self.outruns_checkpoint(growth.store_bytes) {
+        if store_bytes > capacity || self.should_throttle(growth.store_bytes) {
             return Err(Refusal::BUSY);
         }
         Ok(growth)

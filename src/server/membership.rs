@@ -51,7 +51,7 @@ impl Membership {
     /// Requests shutdown with this error. A peer's claim that this member is bound to another data
     /// directory is ignored if the local Raft log proves otherwise.
     pub(super) fn ends(&self, ending: Error) {
-        if matches!(ending, Error::OtherData { .. }) && self.admission.borrow().is_seated() {
+        if matches!(ending, Error::OtherData { .. }) && self.admission.borrow().is_bound() {
             return;
         }
         *self.ending.lock() = Some(ending);
@@ -60,7 +60,7 @@ impl Membership {
     /// Whether this node is waiting for the other initial members to bootstrap the cluster. May
     /// also be true during a repair.
     pub fn is_founding(&self) -> bool {
-        self.admission.borrow().is_founding()
+        self.admission.borrow().is_bootstrapping()
     }
 
     /// Requests shutdown because the other nodes bootstrapped the cluster without this one.

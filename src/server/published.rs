@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::node::{Numbers, Opening, Ticket};
+use crate::node::{Opening, ReadView, Stats};
 use crate::proto::client::{MemberInfo, Status};
 use crate::store::Users;
 
@@ -12,10 +12,10 @@ pub(crate) struct Published {
     pub(crate) status: Status,
     pub(crate) members: Vec<MemberInfo>,
     /// The read view for local reads; `None` during a WAL repair.
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) ticket: Option<ReadView>,
     /// The etcd API's users; `None` during a WAL repair.
     pub(crate) users: Option<Arc<Users>>,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: Stats,
 }
 
 impl Published {
@@ -25,9 +25,9 @@ impl Published {
             Opening::Ready(opened) => Published {
                 status: opened.node.status(),
                 members: opened.node.member_infos(),
-                ticket: Some(opened.node.ticket()),
+                ticket: Some(opened.node.read_view()),
                 users: Some(Arc::clone(opened.node.users())),
-                numbers: opened.node.numbers(),
+                numbers: opened.node.stats(),
             },
             Opening::Repair(repair) => Published {
                 status: repair.status(),

@@ -135,7 +135,7 @@ pub(super) fn open_options(
             },
             levels: Levels::OWN,
         },
-        founders,
+        initial_members: founders,
         has_others: joined.is_some() || settings.members.len() > 1,
     })
 }

@@ -12,7 +12,7 @@ use super::limits::ports::Gates;
 use super::published::Published;
 use crate::config::Config;
 use crate::disk::MemDisk;
-use crate::node::{Admission, Input, Ticket};
+use crate::node::{Admission, Input, ReadView};
 use crate::quic::Keyring;
 use crate::raft::{DataId, NodeId};
 use crate::store::snapshot::Dir;
@@ -36,7 +36,7 @@ impl Service {
     }
 
     /// Sets the state that local reads see.
-    pub(crate) fn publish(&self, ticket: Ticket) {
+    pub(crate) fn publish(&self, ticket: ReadView) {
         self.published().ticket = Some(ticket.clone());
         self.watches.hub.advance(&ticket.reader, ticket.at);
     }

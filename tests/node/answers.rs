@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quicraft::node::{self, Mailbox, Request, RequestBody, Ticket};
+use quicraft::node::{self, Mailbox, ReadView, Request, RequestBody};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::Outcome;
 
@@ -29,7 +29,7 @@ pub(crate) struct Answers {
 impl Answers {
     /// Builds a request whose response is collected here.
     pub(crate) fn request(&self, number: u64, body: RequestBody) -> Request {
-        Request { asker: self.mailbox.asker(number), body }
+        Request { responder: self.mailbox.responder(number), body }
     }
 
     /// Builds a read request for this key.
@@ -49,9 +49,9 @@ impl Answers {
         self.mailbox.take(&mut mail);
         for (number, answer) in mail {
             let answer = match answer {
-                node::Answer::Applied(outcome) => Answer::Outcome(outcome),
-                node::Answer::Refused(refusal) => Answer::Refused(refusal),
-                node::Answer::Ticket(ticket) => self.read(number, &ticket),
+                node::Response::Applied(outcome) => Answer::Outcome(outcome),
+                node::Response::Refused(refusal) => Answer::Refused(refusal),
+                node::Response::ReadView(ticket) => self.read(number, &ticket),
                 _ => Answer::Other,
             };
             let doubled = self.given.insert(number, answer);
@@ -59,7 +59,7 @@ impl Answers {
         }
     }
 
-    fn read(&self, number: u64, ticket: &Ticket) -> Answer {
+    fn read(&self, number: u64, ticket: &ReadView) -> Answer {
         match ticket.reader.get(&self.keys[&number], ticket.at) {
             Some(found) => Answer::Value(found.value.to_vec()),
             None => Answer::NotFound,

@@ -153,7 +153,7 @@ impl Cluster {
                 retention: node::Retention { revisions: 1000, age_ms: 3_600_000 },
                 levels: self.levels[node],
             },
-            founders: std::collections::BTreeMap::new(),
+            initial_members: std::collections::BTreeMap::new(),
             has_others: false,
         }
     }
@@ -162,7 +162,7 @@ impl Cluster {
         self.starts += 1;
         let opened = match node::open(self.options(node)) {
             Ok(Opening::Ready(opened)) => *opened,
-            Ok(Opening::Repair(repair)) => panic!("{:?}", repair.damages()),
+            Ok(Opening::Repair(repair)) => panic!("{:?}", repair.corruptions()),
             Err(error) => panic!("{error}"),
         };
         self.cells[node].running = Some((opened.node, opened.writer));
@@ -276,7 +276,7 @@ impl Cluster {
         }
         node.step_out(&mut output);
         cell.answers.collect();
-        assert!(output.failure.is_none() && output.contradictions.is_empty());
+        assert!(output.failure.is_none() && output.conflicts.is_empty());
         self.unknown = output.unknown.or(self.unknown);
         self.level = output.level.or(self.level);
         if let Some(part) = output.catch_up.take() {

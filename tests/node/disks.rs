@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use quicraft::disk::MemDisk;
-use quicraft::node::{self, Sent, Transfer};
+use quicraft::node::{self, SendResult, Transfer};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::peer::SnapshotHeader;
@@ -191,7 +191,7 @@ fn a_full_disk_keeps_the_log_while_the_snapshot_is_damaged() {
     let (mut cluster, leader) = node_with_a_snapshot();
     let before = cluster.segments(leader);
     cluster.lost = Lost::Failed;
-    cluster.cells[leader].input.snapshots_sent.push((NodeId(2), Sent::Damaged));
+    cluster.cells[leader].input.snapshots_sent.push((NodeId(2), SendResult::Corrupt));
     cluster.turns();
     cluster.fill(&[leader]);
     cluster.idle();
@@ -212,7 +212,7 @@ fn a_snapshot_that_was_damaged_when_a_client_asked_for_it_is_written_again() {
     let cell = &mut cluster.cells[leader];
     let dir = node::snapshots_dir(&disk(&cell.disk), &cell.dir);
     assert!(dir.verify(&dir.list().unwrap()[0].1).is_err());
-    cell.input.snapshot_is_damaged = true;
+    cell.input.snapshot_is_corrupt = true;
     for _ in 0..5 {
         cluster.idle();
     }
@@ -226,9 +226,9 @@ fn a_snapshot_that_the_disk_has_no_room_for_is_refused_before_its_first_piece() 
     dir.create().unwrap();
     memory.set_capacity(Some(memory.used_bytes() + 100_000));
     let header = |bytes| SnapshotHeader { term: Term(1), index: Index(1), bytes, digest: [0; 16] };
-    let refused = Transfer::begin(header(200_000), None, &dir).err().unwrap();
+    let refused = Transfer::start(header(200_000), None, &dir).err().unwrap();
     assert!(refused.to_string().contains("receive a snapshot"), "{refused}");
-    assert!(Transfer::begin(header(50_000), None, &dir).is_ok());
+    assert!(Transfer::start(header(50_000), None, &dir).is_ok());
 }
 
 #[test]

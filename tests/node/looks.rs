@@ -30,7 +30,7 @@ fn a_node_without_descriptors_says_so_and_takes_nothing_for_lost() {
         disk.fail_reads_after(Some(looks));
         let is_enough = match open() {
             Ok(Opening::Ready(_)) => true,
-            Ok(Opening::Repair(repair)) => panic!("{looks} looks: {:?}", repair.damages()),
+            Ok(Opening::Repair(repair)) => panic!("{looks} looks: {:?}", repair.corruptions()),
             Err(error) => {
                 let error = error.to_string();
                 assert!(error.contains("Too many open files"), "{looks} looks: {error}");

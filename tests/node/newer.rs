@@ -207,7 +207,7 @@ fn an_older_node_does_not_take_in_a_snapshot_of_a_higher_level() {
     // Without a log, the node follows a leader only once the membership is reported to it.
     let core = cluster.cells[leader].running.as_ref().unwrap().0.core();
     let members = core.membership_at(core.hard_state().commit_index).clone();
-    cluster.cells[behind].input.vouched.push(members);
+    cluster.cells[behind].input.reported.push(members);
     cluster.run(50);
     assert_eq!((cluster.level, cluster.unknown), (Some(Level(2)), None));
     assert!(cluster.snapshots_sent > 0);

@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use quicraft::disk::Disk;
-use quicraft::node::{self, CheckpointJob, CompactionJob, ReceivedSnapshot, Sent, SnapshotAt};
+use quicraft::node::{
+    self, CheckpointJob, CompactionJob, ReceivedSnapshot, SendResult, SnapshotAt,
+};
 use quicraft::raft::NodeId;
 use quicraft::store::{self, Pace, Store};
 use quicraft::{proto, raft};
@@ -66,7 +68,7 @@ impl Cluster {
         let outgoing = store::Outgoing::open(&dir, index).unwrap().unwrap();
         let is_cut = self.isolated == Some(from) || self.isolated == Some(target);
         if is_cut || self.cells[target].running.is_none() {
-            self.cells[from].input.snapshots_sent.push((to, Sent::Lost));
+            self.cells[from].input.snapshots_sent.push((to, SendResult::Lost));
             return;
         }
         let receiver = &self.cells[target];
@@ -84,7 +86,7 @@ impl Cluster {
         let data = source.core().data();
         let received = ReceivedSnapshot { from: from_id, data, term, at, membership, store };
         self.cells[target].input.snapshots_received.push(received);
-        self.cells[from].input.snapshots_sent.push((to, Sent::Arrived(index)));
+        self.cells[from].input.snapshots_sent.push((to, SendResult::Arrived(index)));
         self.snapshots_sent += 1;
     }
 }

@@ -142,7 +142,7 @@ impl Cell {
             Ok(Opening::Ready(opened)) => *opened,
             Ok(Opening::Repair(repair)) => {
                 if !self.is_damaged {
-                    return Err(format!("n{} is corrupt: {:?}", self.id + 1, repair.damages()));
+                    return Err(format!("n{} is corrupt: {:?}", self.id + 1, repair.corruptions()));
                 }
                 coverage.count("repair: started");
                 self.repair = Some(repair);
@@ -322,7 +322,7 @@ impl Cell {
                 },
                 levels: self.levels,
             },
-            founders: founding(options).members,
+            initial_members: founding(options).members,
             has_others: options.nodes > 1,
         }
     }
@@ -353,7 +353,7 @@ impl Cell {
 
 /// The ticks until lease promises from before a restart expire, if they exceed the new setting.
 fn ticks_left(promise: Promise, coverage: &mut Coverage) -> Option<(u64, Promise)> {
-    let rest = promise.outlasts()?;
+    let rest = promise.shorten_after()?;
     coverage.count("promise: longer one from before restart");
     Some((rest.as_millis() as u64 / TICK_MS + 1, promise))
 }

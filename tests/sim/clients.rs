@@ -3,7 +3,7 @@
 //!
 //! The `workloads` and `lockers` modules choose the requests.
 
-use quicraft::node::{self, RequestBody, Ticket};
+use quicraft::node::{self, ReadView, RequestBody};
 use quicraft::proto;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, Revision, SessionId};
@@ -167,26 +167,26 @@ impl Client {
     /// transaction, from the store. The reply to an outdated request is ignored later anyway.
     pub(crate) fn read(
         &self,
-        answer: node::Answer,
+        answer: node::Response,
         records: &[Record],
         reader: Option<&Reader>,
     ) -> Answer {
         match (answer, self.what(records)) {
-            (node::Answer::Refused(refusal), _) => Answer::Refused(refusal),
-            (node::Answer::Applied(outcome), Some(What::Write { op, .. })) => {
+            (node::Response::Refused(refusal), _) => Answer::Refused(refusal),
+            (node::Response::Applied(outcome), Some(What::Write { op, .. })) => {
                 let txn = op.txn();
                 let results = txn.zip(reader).and_then(|(txn, it)| results(&txn, outcome, it));
                 Answer::Outcome(outcome, results)
             }
-            (node::Answer::Applied(outcome), _) => Answer::Outcome(outcome, None),
-            (node::Answer::Ticket(ticket), Some(What::Query { txn, .. })) => {
+            (node::Response::Applied(outcome), _) => Answer::Outcome(outcome, None),
+            (node::Response::ReadView(ticket), Some(What::Query { txn, .. })) => {
                 look(&txn.txn().expect("a query is a transaction"), &ticket)
             }
-            (node::Answer::Ticket(ticket), Some(What::Get { key })) => {
+            (node::Response::ReadView(ticket), Some(What::Get { key })) => {
                 let found = ticket.reader.get(key, ticket.at);
                 Answer::Value(found.map(|found| found.value.to_vec()))
             }
-            (node::Answer::Ticket(_), _) => Answer::Value(None),
+            (node::Response::ReadView(_), _) => Answer::Value(None),
             (other, _) => panic!("unexpected response to a client: {other:?}"),
         }
     }
@@ -370,7 +370,7 @@ fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<Shown
 }
 
 /// Runs a read-only transaction against a read view.
-fn look(txn: &Txn<'_>, ticket: &Ticket) -> Answer {
+fn look(txn: &Txn<'_>, ticket: &ReadView) -> Answer {
     let is_there = |step: &Step<'_>| match step {
         Step::Select(select) => ticket.at(select.revision).is_ok(),
         _ => true,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quicraft::node::{self, RequestBody, Sent};
+use quicraft::node::{self, RequestBody, SendResult};
 use quicraft::proto::peer::PeerHello;
 use quicraft::raft::Body;
 
@@ -50,7 +50,7 @@ pub(crate) enum Event {
     SnapshotReported {
         node: usize,
         to: usize,
-        sent: Sent,
+        sent: SendResult,
         life: u64,
     },
     Hear {
@@ -73,7 +73,7 @@ pub(crate) enum Event {
     ForwardAnswered {
         node: usize,
         number: u64,
-        answer: node::Answer,
+        answer: node::Response,
     },
     /// A watch client connects to a node if necessary, or occasionally moves to another.
     Watch {

@@ -2,7 +2,7 @@
 //! When the leader changes, all outstanding writes get the response `Unknown`, as in the real
 //! server's forwarder.
 
-use quicraft::node::{Answer, Forward, Forwarded, RequestBody};
+use quicraft::node::{Forward, Forwarded, RequestBody, Response};
 use quicraft::proto::command::Principal;
 use quicraft::raft::NodeId;
 
@@ -26,7 +26,7 @@ impl World {
 
     /// Sends a node's forwarded requests to the leader.
     pub(crate) fn forward(&mut self, from: usize, forwards: Vec<Forward>) {
-        for Forward { to, asker, client, what } in forwards {
+        for Forward { to, responder: asker, client, what } in forwards {
             self.coverage.count("forward: write forwarded");
             self.next_request += 1;
             let (number, to_node) = (self.next_request, to.0 as usize - 1);
@@ -60,7 +60,13 @@ impl World {
     }
 
     /// Sends the leader's response back to the forwarding node.
-    pub(crate) fn answer_forwarded(&mut self, at: usize, stream: u64, number: u64, answer: Answer) {
+    pub(crate) fn answer_forwarded(
+        &mut self,
+        at: usize,
+        stream: u64,
+        number: u64,
+        answer: Response,
+    ) {
         let node = (stream - FORWARDED) as usize;
         if let Some(at) = self.arrival(at, node) {
             self.schedule_at(at, Event::ForwardAnswered { node, number, answer });
@@ -68,11 +74,11 @@ impl World {
     }
 
     /// Relays the leader's response to the client, unless the request was abandoned.
-    pub(crate) fn hand_back(&mut self, node: usize, number: u64, answer: Answer) {
+    pub(crate) fn hand_back(&mut self, node: usize, number: u64, answer: Response) {
         let Some(running) = &mut self.cells[node].running else { return };
         if let Some((_, asker)) = running.forwarded.remove(&number) {
             self.coverage.count("forward: response relayed");
-            asker.answer(answer);
+            asker.respond(answer);
             // Already checked in the leader's turn, against the membership at that time.
             for (to, answer) in running.answers() {
                 self.answer(node, to, answer);

@@ -1,6 +1,6 @@
 //! Repair of corrupt WALs and snapshots from peers, over the simulated network.
 
-use quicraft::node::{Outcome, Wanted};
+use quicraft::node::{Outcome, RepairRequest};
 use quicraft::proto::peer::{FetchEntries, FetchKeys, FetchedKeys};
 use quicraft::raft::NodeId;
 
@@ -16,19 +16,19 @@ impl World {
             return Ok(());
         };
         match repair.outcome() {
-            Outcome::Wanting => {
-                match repair.ask().filter(|(to, _)| self.reaches(at, to.0 as usize - 1)) {
-                    Some((to, Wanted::Entries(want))) => self.fetch_entries(at, to, want),
-                    Some((to, Wanted::Keys(want))) => self.fetch_keys(at, to, &want),
+            Outcome::Incomplete => {
+                match repair.next_request().filter(|(to, _)| self.reaches(at, to.0 as usize - 1)) {
+                    Some((to, RepairRequest::Entries(want))) => self.fetch_entries(at, to, want),
+                    Some((to, RepairRequest::Keys(want))) => self.fetch_keys(at, to, &want),
                     None => {}
                 }
                 let wait = self.rng.spread(2000);
                 self.schedule(wait, Event::Repair { node: at, life });
             }
-            Outcome::Mendable => {
+            Outcome::Repairable => {
                 let repair = self.cells[at].repair.take().expect("a repair is in progress");
-                let is_of_snapshot = repair.is_of_snapshot();
-                let opening = repair.mend();
+                let is_of_snapshot = repair.is_snapshot_repair();
+                let opening = repair.finish();
                 if opening.is_ok() {
                     self.coverage.count(match is_of_snapshot {
                         true => "repair: snapshot repaired",
@@ -66,16 +66,16 @@ impl World {
             Some(_) => "repair: entries fetched",
             None => "repair: peer lacks the entries too",
         });
-        self.cells[at].repair.as_mut().expect("in repair").answered(to, want, answer);
+        self.cells[at].repair.as_mut().expect("in repair").on_entries(to, want, answer);
     }
 
     /// Streams keys from a peer to a node under repair. The stream may break at any message.
     fn fetch_keys(&mut self, at: usize, to: NodeId, want: &FetchKeys) {
         let Some(other) = &self.cells[to.0 as usize - 1].running else { return };
-        let reader = other.node.ticket().reader;
+        let reader = other.node.read_view().reader;
         let repair = self.cells[at].repair.as_mut().expect("a repair is in progress");
         reader.export(want, |keys| {
-            let is_taken = repair.answered_keys(to, keys);
+            let is_taken = repair.on_keys(to, keys);
             assert!(
                 is_taken || *keys == FetchedKeys::Unavailable,
                 "n{} rejects the keys of {to}",

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quicraft::node::{
-    self, Admission, Asker, CheckpointJob, CompactionJob, Input, Mailbox, MembersVersion, Node,
-    Promise, RequestBody, Transfer,
+    self, Admission, CheckpointJob, CompactionJob, Input, Mailbox, MembersVersion, Node, Promise,
+    RequestBody, Responder, Transfer,
 };
 use quicraft::raft::NodeId;
 use quicraft::store::{UnusedArena, snapshot};
@@ -22,7 +22,7 @@ pub(crate) struct Running {
     /// The response mailboxes, by stream ID. They are lost when the process exits.
     pub(crate) mailboxes: BTreeMap<u64, Arc<Mailbox>>,
     /// The writes forwarded to the leader, by request ID: the target node and the responder.
-    pub(crate) forwarded: BTreeMap<u64, (NodeId, Asker)>,
+    pub(crate) forwarded: BTreeMap<u64, (NodeId, Responder)>,
     pub(crate) turn_is_due: bool,
     /// The WAL records being written, and those queued behind them.
     pub(crate) writing: Vec<(Ordinal, Record)>,

@@ -171,7 +171,7 @@ impl World {
                 return self.unseat(node);
             }
             if let Some(running) = &mut self.cells[node].running {
-                running.input.vouched.push(members);
+                running.input.reported.push(members);
             }
         }
     }
@@ -209,7 +209,7 @@ impl World {
         let after = picture(&running.node);
         let is_silent = forged.messages.is_empty()
             && forged.log_work.is_empty()
-            && forged.contradictions.is_empty()
+            && forged.conflicts.is_empty()
             && forged.send_snapshots.is_empty();
         if before != after || !is_silent {
             return Err(format!("n{}: {message:?} changed {before:?} to {after:?}", node + 1));

@@ -59,8 +59,8 @@ impl World {
         let cell = &self.cells[at];
         if let Some(running) = cell.running.as_ref().filter(|_| !cell.is_odd) {
             self.coverage.count("response: local read");
-            let ticket = running.node.ticket();
-            self.answer(at, to, node::Answer::Ticket(ticket));
+            let ticket = running.node.read_view();
+            self.answer(at, to, node::Response::ReadView(ticket));
         }
     }
 
@@ -75,7 +75,7 @@ impl World {
         &mut self,
         at: usize,
         (stream, request): (u64, u64),
-        answer: node::Answer,
+        answer: node::Response,
     ) {
         match stream {
             u64::MAX | HOSTILE => return,
@@ -133,12 +133,12 @@ impl World {
 impl Running {
     /// Queues a request for the node's next turn.
     pub(crate) fn ask(&mut self, stream: u64, request: u64, body: RequestBody) {
-        let asker = self.mailboxes.entry(stream).or_default().asker(request);
-        self.input.requests.push(Request { asker, body });
+        let asker = self.mailboxes.entry(stream).or_default().responder(request);
+        self.input.requests.push(Request { responder: asker, body });
     }
 
     /// Takes the responses of a turn, each with its stream ID and request ID.
-    pub(crate) fn answers(&mut self) -> Vec<((u64, u64), node::Answer)> {
+    pub(crate) fn answers(&mut self) -> Vec<((u64, u64), node::Response)> {
         self.give_up_forwarded();
         let mut answers = Vec::new();
         for (&stream, mailbox) in &self.mailboxes {

@@ -1,6 +1,6 @@
 //! Simulates compactions, checkpoints and snapshot transfers between nodes.
 
-use quicraft::node::{self, Output, Sent, Transfer};
+use quicraft::node::{self, Output, SendResult, Transfer};
 use quicraft::proto::peer::{SnapshotHeader, StateHash};
 use quicraft::raft::{DataId, NodeId, Term};
 use quicraft::store::{self, Outgoing, Pace, Store};
@@ -86,7 +86,7 @@ impl World {
         let dir = cell.snapshots();
         let newest = dir.list().ok().and_then(|all| all.into_iter().next());
         let opened = newest.map_or(Ok(None), |(index, _)| Outgoing::open(&dir, index));
-        let failure = opened.as_ref().err().map_or(Sent::Lost, unreadable);
+        let failure = opened.as_ref().err().map_or(SendResult::Lost, unreadable);
         let file = opened.ok().flatten();
         let (term, data) = (node.term(), cell.data());
         let pieces = self.rng.between(1, 4);
@@ -113,12 +113,12 @@ impl World {
             || self.rng.permille(50);
         let is_changed = self.rng.permille(10);
         let Some(running) = self.cells[to].running.as_mut() else {
-            return self.report(100, (from, life), to, Sent::Lost);
+            return self.report(100, (from, life), to, SendResult::Lost);
         };
         let is_busy = running.sender.is_some_and(|sender| sender != shipment.number);
         if is_broken || is_busy {
             running.sender = running.sender.filter(|_| is_busy);
-            return self.report(100, (from, life), to, Sent::Lost);
+            return self.report(100, (from, life), to, SendResult::Lost);
         }
         match self.cells[to].take_piece(&shipment, is_changed, &mut self.coverage) {
             Some(sent) => {
@@ -136,11 +136,11 @@ impl World {
     }
 
     /// Schedules the report of a snapshot transfer's result to its sender.
-    fn report(&mut self, wait: u64, (node, life): (usize, u64), to: usize, sent: Sent) {
+    fn report(&mut self, wait: u64, (node, life): (usize, u64), to: usize, sent: SendResult) {
         self.coverage.count(match sent {
-            Sent::Arrived(_) => "snapshot: installed",
-            Sent::Damaged => "snapshot: arrived corrupt",
-            Sent::Lost => "snapshot: failed to arrive",
+            SendResult::Arrived(_) => "snapshot: installed",
+            SendResult::Corrupt => "snapshot: arrived corrupt",
+            SendResult::Lost => "snapshot: failed to arrive",
         });
         self.schedule(wait, Event::SnapshotReported { node, to, sent, life });
     }
@@ -153,7 +153,7 @@ impl Cell {
         shipment: &Shipment,
         is_changed: bool,
         coverage: &mut Coverage,
-    ) -> Option<Sent> {
+    ) -> Option<SendResult> {
         let dir = self.snapshots();
         let running = self.running.as_mut()?;
         let begun = running.transfer.take();
@@ -163,16 +163,16 @@ impl Cell {
                 let (index, bytes) = (shipment.file.index(), shipment.file.bytes());
                 let (term, digest) = (shipment.term, shipment.file.digest());
                 let begun =
-                    Transfer::begin(SnapshotHeader { term, index, bytes, digest }, begun, &dir);
+                    Transfer::start(SnapshotHeader { term, index, bytes, digest }, begun, &dir);
                 if begun.as_ref().is_ok_and(|begun| begun.offset() > 0) {
                     coverage.count("snapshot: transfer resumed");
                 }
                 begun
             }
         };
-        let Ok(mut transfer) = begun else { return Some(Sent::Lost) };
-        if !transfer.is_whole() {
-            if transfer.needless().is_some_and(|bytes| !bytes.is_empty()) {
+        let Ok(mut transfer) = begun else { return Some(SendResult::Lost) };
+        if !transfer.is_complete() {
+            if transfer.skippable().is_some_and(|bytes| !bytes.is_empty()) {
                 coverage.count("snapshot: existing files skipped");
             }
             // The sender may learn late which ranges it can skip.
@@ -185,10 +185,10 @@ impl Cell {
             // Simulate a corrupt read on the sender's disk.
             piece[0] ^= u8::from(is_changed);
             if transfer.add(at, &piece).is_err() {
-                return Some(Sent::Lost);
+                return Some(SendResult::Lost);
             }
         }
-        if !transfer.is_whole() {
+        if !transfer.is_complete() {
             running.transfer = Some(transfer);
             return None;
         }
@@ -197,17 +197,21 @@ impl Cell {
             Ok(received) => {
                 let index = received.at.index;
                 running.input.snapshots_received.push(received);
-                Sent::Arrived(index)
+                SendResult::Arrived(index)
             }
-            Err(why) if why.is_damage() => Sent::Damaged,
-            Err(_) => Sent::Lost,
+            Err(why) if why.is_corruption() => SendResult::Corrupt,
+            Err(_) => SendResult::Lost,
         })
     }
 }
 
 /// The result of a transfer whose sender cannot read the snapshot. A corrupt snapshot is retaken.
-fn unreadable(error: &store::Error) -> Sent {
-    if matches!(error, store::Error::Corrupt { .. }) { Sent::Damaged } else { Sent::Lost }
+fn unreadable(error: &store::Error) -> SendResult {
+    if matches!(error, store::Error::Corrupt { .. }) {
+        SendResult::Corrupt
+    } else {
+        SendResult::Lost
+    }
 }
 
 /// A snapshot transfer in progress between two nodes.

@@ -6,7 +6,7 @@
 //!
 //! `cargo test --release --test sim -- --wan` prints the table, and every simulator run checks it.
 
-use quicraft::node::{Answer, RequestBody};
+use quicraft::node::{RequestBody, Response};
 use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
 
@@ -183,7 +183,7 @@ fn next_leader(world: &mut World) -> Result<usize, Broken> {
 }
 
 /// Sends one request to a node, and returns the latency and the response.
-fn probe(world: &mut World, node: usize, body: RequestBody) -> Result<(u64, Answer), Broken> {
+fn probe(world: &mut World, node: usize, body: RequestBody) -> Result<(u64, Response), Broken> {
     let begun = world.now;
     world.next_request += 1;
     let request = world.next_request;
@@ -233,9 +233,9 @@ fn put(session: SessionId, seq: u64) -> RequestBody {
     write(&Command::Write { session, seq, acked_below: seq, op })
 }
 
-fn outcome(answer: &Answer) -> Option<Outcome> {
+fn outcome(answer: &Response) -> Option<Outcome> {
     match answer {
-        Answer::Applied(outcome) => Some(*outcome),
+        Response::Applied(outcome) => Some(*outcome),
         _ => None,
     }
 }

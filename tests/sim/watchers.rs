@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use quicraft::node::Ticket;
+use quicraft::node::ReadView;
 use quicraft::proto::client::ChangeKinds;
 use quicraft::proto::command::Revision;
 use quicraft::proto::range::KeyRange;
@@ -42,7 +42,7 @@ pub(crate) struct Watches {
     hub: Arc<Hub>,
     bell: Arc<Notifier>,
     /// The previous turn's read view, which a frontend may still use after the hub has advanced.
-    earlier: Option<Ticket>,
+    earlier: Option<ReadView>,
 }
 
 impl Default for Watches {
@@ -68,7 +68,7 @@ impl Watch {
     /// Reads the next batch of changes and compares it with the model.
     fn read(
         &mut self,
-        ticket: &Ticket,
+        ticket: &ReadView,
         state: &State,
         may_break: bool,
         coverage: &mut Coverage,
@@ -121,7 +121,7 @@ impl World {
         let Some(running) = cell.running.as_mut().filter(|_| !self.watches.is_empty()) else {
             return Ok(());
         };
-        let (newest, watches) = (running.node.ticket(), &mut running.watches);
+        let (newest, watches) = (running.node.read_view(), &mut running.watches);
         watches.hub.advance(&newest.reader, newest.at);
         let rung = watches.bell.take();
         let earlier = watches.earlier.replace(newest.clone());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quicraft::node::{self, Admission, Stranger};
+use quicraft::node::{self, Admission, PeerRejection};
 use quicraft::proto;
 use quicraft::proto::command::Level;
 use quicraft::proto::greeting::{TailWith, VERSIONS};
@@ -83,7 +83,7 @@ impl World {
         let Some(running) = &mut self.cells[to].running else { return Ok(()) };
         let decoded = node::decode_message(bytes).map_err(|error| error.to_string())?;
         let name = running.node.name_of(hello.from);
-        match running.admission().judge(hello, &name) {
+        match running.admission().authorize(hello, &name) {
             Ok(_) => {
                 let (message, batch) = decoded;
                 let is_answer =
@@ -104,21 +104,21 @@ impl World {
     }
 
     /// Reports the reason for a refused connection to the sender, which may then stop or upgrade.
-    fn refuse(&mut self, hello: &PeerHello, stranger: &Stranger) {
+    fn refuse(&mut self, hello: &PeerHello, stranger: &PeerRejection) {
         let from = hello.from.0 as usize - 1;
         self.coverage.count(match stranger {
-            Stranger::Unknown => "refused: unknown",
-            Stranger::Removed => "refused: removed",
-            Stranger::Fenced => "refused: fenced",
-            Stranger::Misdirected => "refused: misdirected",
-            Stranger::OtherData => "refused: other data directory",
-            Stranger::FoundedDifferently { .. } => "refused: different initial members",
-            Stranger::TooOld { .. } => "refused: too old",
+            PeerRejection::Unknown => "refused: unknown",
+            PeerRejection::Removed => "refused: removed",
+            PeerRejection::Fenced => "refused: fenced",
+            PeerRejection::Misdirected => "refused: misdirected",
+            PeerRejection::OtherData => "refused: other data directory",
+            PeerRejection::BootstrapMismatch { .. } => "refused: different initial members",
+            PeerRejection::TooOld { .. } => "refused: too old",
         });
         let is_its_own = self.cells[from].data() == hello.data;
         match *stranger {
-            Stranger::OtherData if is_its_own => self.unseat(from),
-            Stranger::TooOld { .. } if is_its_own => self.renew(from),
+            PeerRejection::OtherData if is_its_own => self.unseat(from),
+            PeerRejection::TooOld { .. } if is_its_own => self.renew(from),
             _ => {}
         }
     }
@@ -127,7 +127,7 @@ impl World {
     /// that it is still the member.
     pub(crate) fn unseat(&mut self, node: usize) {
         let Some(running) = &mut self.cells[node].running else { return };
-        if !running.admission().is_seated() {
+        if !running.admission().is_bound() {
             self.coverage.count("binding: superseded node stopped");
             self.crash(node, false);
             self.cells[node].is_unseated = true;

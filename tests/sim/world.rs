@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use quicraft::node::{Answer, Output};
+use quicraft::node::{Output, Response};
 use quicraft::proto::command::Outcome;
 use quicraft::raft::{Index, NodeId, RoleKind};
 
@@ -35,7 +35,7 @@ pub(crate) struct World {
     pub(crate) truth: Truth,
     pub(crate) coverage: Coverage,
     /// The time and content of the last response to [`crate::wan::PROBE`].
-    pub(crate) probed: Option<(u64, Answer)>,
+    pub(crate) probed: Option<(u64, Response)>,
     /// The total time for which all machines were suspended while their clocks kept running.
     pub(crate) slept_us: u64,
     /// A hash of all events so far, used to detect nondeterminism.
@@ -235,7 +235,7 @@ impl World {
         }
         self.begin_checkpoint((at, life), &mut output);
         self.write_turn(at, has_ticked);
-        if let Some((peer, index)) = output.contradictions.first() {
+        if let Some((peer, index)) = output.conflicts.first() {
             return Err(format!("n{}: {peer} contradicts the committed entry {index}", at + 1));
         }
         for (message, batches) in messages {
@@ -270,7 +270,7 @@ impl World {
     }
 
     /// Runs all invariant checks on a node after a turn.
-    fn check(&mut self, at: usize, answers: &[((u64, u64), Answer)]) -> Result<(), Broken> {
+    fn check(&mut self, at: usize, answers: &[((u64, u64), Response)]) -> Result<(), Broken> {
         let is_damaged = self.cells[at].is_damaged;
         if self.cells[at].is_odd {
             return self.check_odd(at);
@@ -293,7 +293,7 @@ impl World {
         self.truth.check(at, node, seen, &mut self.coverage)?;
         self.cells[at].durable = self.cells[at].durable.max(durable);
         let revisions = answers.iter().filter_map(|(_, answer)| match answer {
-            Answer::Applied(
+            Response::Applied(
                 Outcome::Written { revision, .. } | Outcome::Transacted { revision, .. },
             ) => Some(*revision),
             _ => None,

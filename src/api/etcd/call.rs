@@ -12,7 +12,7 @@ use super::messages::etcdserverpb::ResponseHeader;
 use super::shared::Shared;
 use super::wire::open_requests::Held;
 use crate::auth::{Access, Rights, Verb, accesses};
-use crate::node::Ticket;
+use crate::node::ReadView;
 use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
@@ -52,7 +52,7 @@ pub(super) struct User {
 }
 
 /// An applied transaction, and a read view from which to read its results.
-type Done<'a> = (Txn<'a>, Ticket, TxnOutcome);
+type Done<'a> = (Txn<'a>, ReadView, TxnOutcome);
 
 impl Call {
     pub(super) fn new(shared: Arc<Shared>, caller: Arc<Caller>, held: Arc<Held>) -> Call {
@@ -96,7 +96,7 @@ impl Call {
     /// # Errors
     /// If this node has been without a leader for too long. Only clients that require a leader get
     /// `no leader`, because etcd client libraries do not reopen a stream after that error.
-    pub(super) fn read_changes(&self) -> Result<Ticket> {
+    pub(super) fn read_changes(&self) -> Result<ReadView> {
         self.service().read_changes().map_err(|_| match self.wants_leader {
             true => errors::NO_LEADER.into(),
             false => errors::TIMED_OUT.into(),
@@ -108,7 +108,7 @@ impl Call {
         &self,
         accesses: &[Access<'_>],
         serializable: bool,
-    ) -> Result<Ticket> {
+    ) -> Result<ReadView> {
         let consistency = if serializable { Consistency::Local } else { Consistency::Linearizable };
         if !serializable {
             self.confirm().await?;
@@ -202,7 +202,7 @@ impl Call {
         &self,
         txn: &Txn<'_>,
         serializable: bool,
-    ) -> Result<(Ticket, TxnOutcome)> {
+    ) -> Result<(ReadView, TxnOutcome)> {
         let ticket = self.ticket(&accesses::of_txn(txn), serializable).await?;
         // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || ticket.reader.choose(txn, ticket.at);
@@ -323,7 +323,7 @@ impl Call {
     }
 
     /// Waits until the local store has reached an acknowledged revision.
-    pub(super) async fn catch_up(&self, revision: Revision) -> Result<Ticket> {
+    pub(super) async fn catch_up(&self, revision: Revision) -> Result<ReadView> {
         let caught_up = patiently(self.until, || self.service().read_from(&self.caller, revision));
         caught_up.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
     }
@@ -337,7 +337,7 @@ pub(super) fn rights_of(users: &Users, name: &str) -> Rights {
 }
 
 /// Validates the revision that a request wants to read; 0 means the latest.
-pub(super) fn revision(ticket: &Ticket, wanted: i64) -> Result<Revision> {
+pub(super) fn revision(ticket: &ReadView, wanted: i64) -> Result<Revision> {
     match u64::try_from(wanted).unwrap_or(0) {
         0 => Ok(ticket.at),
         wanted if wanted > ticket.at.0 => Err(errors::FUTURE_REVISION.into()),

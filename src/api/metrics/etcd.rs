@@ -9,7 +9,7 @@ use super::family::Value;
 use super::peers::add_each;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION, cluster_id, member_id};
 use crate::metrics::{Calls, Method};
-use crate::node::{Numbers, Outcomes};
+use crate::node::{Outcomes, Stats};
 use crate::proto::client::{MemberKind, RoleName, Status};
 use crate::server::{PeerTraffic, Service, process_usage};
 
@@ -41,8 +41,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     // These are gauges in etcd too, despite the `_total` suffix.
     families.set("etcd_server_proposals_committed_total", status.commit_index);
     families.set("etcd_server_proposals_applied_total", status.applied_index);
-    let Numbers { outcomes: Outcomes { refused, unknown, .. }, writes_open, .. } =
-        service.numbers();
+    let Stats { outcomes: Outcomes { refused, unknown, .. }, writes_open, .. } = service.numbers();
     families.set("etcd_server_proposals_pending", writes_open);
     families.set("etcd_server_proposals_failed_total", refused + unknown);
     let checks = families.add("etcd_server_healthcheck");

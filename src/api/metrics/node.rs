@@ -3,7 +3,7 @@
 use super::Families;
 use crate::health::Name;
 use crate::metrics::{LOG_LINES, LOG_LINES_LOST};
-use crate::node::{Numbers, Outcomes};
+use crate::node::{Outcomes, Stats};
 use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
 use crate::server::{Activity, Phase, Service};
 use crate::text;
@@ -87,7 +87,7 @@ fn add_log(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_durable_index", status.durable_index);
     families.set("quicraft_commit_index", status.commit_index);
     families.set("quicraft_applied_index", status.applied_index);
-    let Numbers { outcomes, writes_open, .. } = service.numbers();
+    let Stats { outcomes, writes_open, .. } = service.numbers();
     let Outcomes { applied, refused, unknown } = outcomes;
     families
         .add("quicraft_proposals_total")

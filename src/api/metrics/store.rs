@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Families;
-use crate::node::Numbers;
+use crate::node::Stats;
 use crate::node::run::clock_ns;
 use crate::proto::client::Status;
 use crate::server::Service;
@@ -36,7 +36,7 @@ fn add_disk(families: &mut Families, service: &Service, status: &Status) {
     let space = service.space();
     families.set_known("quicraft_disk_free_bytes", space.map(|space| space.free_bytes));
     families.set_known("quicraft_disk_size_bytes", space.map(|space| space.size_bytes));
-    let Numbers { is_disk_full, waits_for_room, .. } = service.numbers();
+    let Stats { is_disk_full, waits_for_space: waits_for_room, .. } = service.numbers();
     families
         .add("quicraft_disk_room")
         .set(["ample"], !is_disk_full)

@@ -5,7 +5,7 @@ use super::gets::reply;
 use super::metric_labels::end;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
 use crate::metrics::{End, Op};
-use crate::node::Answer;
+use crate::node::Response;
 use crate::proto::client::Reply;
 use crate::raft::NodeId;
 
@@ -16,7 +16,7 @@ pub(super) async fn run(stream: &Stream) {
         let holds = stream.holds();
         tokio::select! {
             biased;
-            () = stream.mailbox.bell().notified() => {}
+            () = stream.mailbox.notifier().notified() => {}
             _ = stream.room(STREAM_REPLY_BYTES / 2), if holds => stream.read_held(),
         }
         if stream.writer.is_closed() && stream.holds() {
@@ -30,9 +30,10 @@ pub(super) async fn run(stream: &Stream) {
 }
 
 /// Sends the node's responses, and reads the values of gets that have been granted a read view.
-fn answer(stream: &Stream, mail: &mut Vec<(u64, Answer)>) {
-    let is_short =
-        |(_, answer): &&(u64, Answer)| matches!(answer, Answer::Applied(_) | Answer::Managed(_));
+fn answer(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
+    let is_short = |(_, answer): &&(u64, Response)| {
+        matches!(answer, Response::Applied(_) | Response::Managed(_))
+    };
     let told = mail.iter().filter(is_short).count();
     let requests = &stream.service.metrics.requests;
     if told > 0 {
@@ -41,8 +42,8 @@ fn answer(stream: &Stream, mail: &mut Vec<(u64, Answer)>) {
         let _ = stream.push(|buffer| {
             for (number, answer) in &*mail {
                 match *answer {
-                    Answer::Applied(outcome) => reply(buffer, *number, &Reply::Outcome(outcome)),
-                    Answer::Managed(NodeId(id)) => reply(buffer, *number, &Reply::Managed { id }),
+                    Response::Applied(outcome) => reply(buffer, *number, &Reply::Outcome(outcome)),
+                    Response::Managed(NodeId(id)) => reply(buffer, *number, &Reply::Managed { id }),
                     _ => {}
                 }
             }
@@ -51,18 +52,18 @@ fn answer(stream: &Stream, mail: &mut Vec<(u64, Answer)>) {
     }
     for (number, answer) in mail.drain(..) {
         match answer {
-            Answer::Applied(_) | Answer::Managed(_) => {}
+            Response::Applied(_) | Response::Managed(_) => {}
             // These responses go only to tasks that await them directly, never to a mailbox.
-            Answer::Snapshot(_) | Answer::Fetched(_) => {}
-            Answer::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
-            Answer::Ticket(ticket) => match stream.take_waiting(number) {
+            Response::Snapshot(_) | Response::Fetched(_) => {}
+            Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
+            Response::ReadView(ticket) => match stream.take_waiting(number) {
                 Some(gets) => {
                     requests.count(Op::Get, End::Ok, gets.left());
                     stream.read(gets, &ticket);
                 }
                 None => stream.answered(1),
             },
-            Answer::Refused(refusal) => match stream.take_waiting(number) {
+            Response::Refused(refusal) => match stream.take_waiting(number) {
                 Some(gets) => {
                     requests.count(Op::Get, end(&refusal), gets.left());
                     stream.refuse(gets, &refusal);

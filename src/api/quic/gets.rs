@@ -1,7 +1,7 @@
 //! Batches the gets that arrive together, so that they share one read view.
 
 use super::rows;
-use crate::node::Ticket;
+use crate::node::ReadView;
 use crate::proto;
 use crate::proto::client::{Get, Refusal, Reply};
 use crate::proto::frame::{FrameKind, encode_frame};
@@ -62,7 +62,7 @@ impl Gets {
     /// On a shared stream, a large value is replaced by [`Reply::Large`].
     pub(super) fn read(
         &mut self,
-        ticket: &Ticket,
+        ticket: &ReadView,
         is_shared: bool,
         room: usize,
         buffer: &mut Vec<u8>,
@@ -88,7 +88,7 @@ impl Gets {
     }
 
     /// Prefetches the memory for the reads.
-    pub(super) fn warm_up(&self, ticket: &Ticket) {
+    pub(super) fn warm_up(&self, ticket: &ReadView) {
         if self.left() > 1 {
             ticket.reader.warm_up((self.answered..self.asked.len()).map(|place| {
                 let begin = self.key_begin(place);

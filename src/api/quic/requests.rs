@@ -102,9 +102,13 @@ impl Asking {
         if let Some(name) = linearizable.name() {
             linearizable.count_for(account);
             stream.wait(linearizable);
-            let asker = stream.mailbox.asker(name);
+            let asker = stream.mailbox.responder(name);
             // Each key was authorized when its get was added to the batch.
-            self.requests.add(&stream.caller, &[], Request { asker, body: RequestBody::Read });
+            self.requests.add(
+                &stream.caller,
+                &[],
+                Request { responder: asker, body: RequestBody::Read },
+            );
         }
         service.ask(&mut self.requests);
         if local.left() > 0 {
@@ -127,7 +131,7 @@ impl Asking {
         match frame.kind {
             FrameKind::Write | FrameKind::WriteAnywhere => {
                 let is_anywhere = frame.kind == FrameKind::WriteAnywhere;
-                let asker = stream.mailbox.asker(number);
+                let asker = stream.mailbox.responder(number);
                 self.requests.add_write(caller, asker, frame.body, is_anywhere);
             }
             FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => {
@@ -135,7 +139,7 @@ impl Asking {
             }
             FrameKind::Lease => {
                 let request = decode(&frame, "lease request")?;
-                let asker = stream.mailbox.asker(number);
+                let asker = stream.mailbox.responder(number);
                 self.requests.add_lease(caller, asker, request, false);
             }
             FrameKind::Hello => {
@@ -166,9 +170,9 @@ impl Asking {
                 check_manage(&manage, &caller.identity.who).map_err(|reason| invalid(&reason))?;
                 let is_join = matches!(manage, Manage::Add { .. });
                 let access = Access::all(if is_join { Verb::Join } else { Verb::Manage });
-                let asker = stream.mailbox.asker(number);
+                let asker = stream.mailbox.responder(number);
                 let body = RequestBody::Manage { manage, client: None };
-                self.requests.add(caller, &[access], Request { asker, body });
+                self.requests.add(caller, &[access], Request { responder: asker, body });
             }
             _ => return Err(invalid("not a request")),
         }

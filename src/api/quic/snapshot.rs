@@ -35,7 +35,7 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
     };
     let tell_damage = |error: &SourceError| {
         if error.is_damage() {
-            stream.service.inbox.tell(|input| input.snapshot_is_damaged = true);
+            stream.service.inbox.tell(|input| input.snapshot_is_corrupt = true);
         }
     };
     let mut file = Sending::open(snapshots, index).await.map_err(|error| {

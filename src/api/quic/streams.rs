@@ -20,7 +20,7 @@ use super::metric_labels::end;
 use super::stream_limits::StreamLimits;
 use crate::lock::Mutex;
 use crate::metrics::{End, Op};
-use crate::node::{Mailbox, Ticket};
+use crate::node::{Mailbox, ReadView};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, IdMap, Progress, PushError};
@@ -244,7 +244,7 @@ impl Stream {
     }
 
     /// Replies to as many gets as there is buffer space for, and defers the rest.
-    pub(super) fn read(&self, mut gets: Gets, ticket: &Ticket) {
+    pub(super) fn read(&self, mut gets: Gets, ticket: &ReadView) {
         gets.warm_up(ticket);
         while gets.left() > 0 {
             let room = self.writer.available_bytes(STREAM_REPLY_BYTES);
@@ -337,7 +337,7 @@ impl Stream {
         self.caller.account.answered(questions);
         if is_over {
             self.writer.close();
-            self.mailbox.bell().notify_one();
+            self.mailbox.notifier().notify_one();
         }
     }
 
@@ -349,7 +349,7 @@ impl Stream {
 
     fn look(&self) {
         self.attention.notify_one();
-        self.mailbox.bell().notify_one();
+        self.mailbox.notifier().notify_one();
     }
 
     /// Returns the error code with which to reset the stream, if it has been stalled for too long.

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::answers;
 use super::requests::Asking;
 use super::streams::{STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, STUCK_PATIENCE, Stream, Streams};
-use crate::node::{Answer, Input, Ticket};
+use crate::node::{Input, ReadView, Response};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 use crate::proto::client::{Consistency, Get, Scan, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
@@ -71,7 +71,7 @@ impl Door {
         self.service.take_input(&mut input);
         let count = input.requests.len();
         for request in input.requests {
-            request.asker.answer(Answer::Ticket(ticket(&self.store)));
+            request.responder.respond(Response::ReadView(ticket(&self.store)));
         }
         count
     }
@@ -104,9 +104,9 @@ impl Open {
     }
 }
 
-fn ticket(store: &Store) -> Ticket {
+fn ticket(store: &Store) -> ReadView {
     let (at, users) = (store.revision(), Arc::clone(store.users()));
-    Ticket { reader: store.reader(), at, users }
+    ReadView { reader: store.reader(), at, users }
 }
 
 fn get(request_id: u64, key: &[u8], consistency: Consistency) -> Frame {

@@ -14,7 +14,7 @@ use super::streams::{STREAM_REPLY_BYTES, Stream};
 use crate::api::blocking::beside;
 use crate::auth::accesses;
 use crate::metrics;
-use crate::node::{Answer, Ticket};
+use crate::node::{ReadView, Response};
 use crate::proto::client::{Consistency, Query, Refusal, Reply, StepResult};
 use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::proto::frame::{Frame, FrameKind};
@@ -90,7 +90,7 @@ async fn answer(asked: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>
 }
 
 /// Whether reading the transaction's results could take long enough to delay heartbeats.
-fn is_long(txn: &Txn<'_>, ticket: &Ticket) -> bool {
+fn is_long(txn: &Txn<'_>, ticket: &ReadView) -> bool {
     // Sorting by value can be slow, because values may share long prefixes.
     let is_by_value = |step: &Step<'_>| matches!(step, Step::Select(it) if it.sort == Sort::Value);
     if txn.steps.iter().any(is_by_value) {
@@ -104,7 +104,7 @@ fn is_long(txn: &Txn<'_>, ticket: &Ticket) -> bool {
 
 /// An applied transaction, whose results can be read.
 struct Applied {
-    ticket: Ticket,
+    ticket: ReadView,
     done: TxnOutcome,
     /// Whether the comparisons succeeded; `None` for a read-only query, which is evaluated later.
     succeeded: Option<bool>,
@@ -129,7 +129,7 @@ impl Applied {
 
 /// Validates the revisions that the executed steps request. Returns whether the comparisons of the
 /// first step succeeded.
-fn check_revisions(txn: &Txn<'_>, ticket: &Ticket) -> Result<bool, Refusal> {
+fn check_revisions(txn: &Txn<'_>, ticket: &ReadView) -> Result<bool, Refusal> {
     let taken = ticket.reader.choose(txn, ticket.at);
     for &at in &taken.steps {
         if let Step::Select(Select { revision, .. }) = &txn.steps[at] {
@@ -144,8 +144,8 @@ async fn write(asked: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>
     let (caller, service) = (&stream.caller, &stream.service);
     let anywhere = asked.kind == FrameKind::TransactAnywhere;
     let outcome = match service.write(caller, asked.body.clone(), anywhere).await {
-        Answer::Applied(outcome) => outcome,
-        Answer::Refused(refusal) => return Err(Reply::Refused(refusal)),
+        Response::Applied(outcome) => outcome,
+        Response::Refused(refusal) => return Err(Reply::Refused(refusal)),
         _ => return Err(Reply::Refused(Refusal::Unknown)),
     };
     let Outcome::Transacted { revision, succeeded, has_changed } = outcome else {

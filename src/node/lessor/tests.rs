@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     fn turn(&mut self) -> Vec<Command<'static>> {
-        self.lessor.count(self.now_ms);
+        self.lessor.set_now(self.now_ms);
         self.lessor.follow(true, &mut self.store);
         let due = self.lessor.due(&self.store, &BTreeSet::new());
         due.iter().for_each(|command| self.lessor.proposed(command, true));
@@ -82,7 +82,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_lease_ends_right_after_its_time_with_all_its_keys() {
+fn a_lease_expires_right_after_its_ttl_with_all_its_keys() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 3);
     let before = cluster.store.revision();
@@ -93,7 +93,7 @@ fn a_lease_ends_right_after_its_time_with_all_its_keys() {
     assert_eq!((cluster.store.leases(), cluster.store.keys()), (0, 0));
     assert_eq!(cluster.store.revision(), before.next(), "all keys are deleted in one revision");
     assert!(!cluster.renew(1));
-    assert!(cluster.lessor.leases.is_empty() && cluster.lessor.looks.is_empty());
+    assert!(cluster.lessor.leases.is_empty() && cluster.lessor.checks.is_empty());
 }
 
 /// A lease holder's view of its lease, and how late the expiry may be.
@@ -105,7 +105,7 @@ struct Holder {
 }
 
 #[test]
-fn no_lease_ends_early_and_all_end_in_time_whoever_leads() {
+fn leases_expire_neither_early_nor_late_across_leader_changes() {
     let mut cluster = Cluster::new();
     let mut seed = 3_u64;
     let mut below = |bound| {
@@ -120,7 +120,7 @@ fn no_lease_ends_early_and_all_end_in_time_whoever_leads() {
         if below(200) == 0 {
             let gap_ms = below(3000);
             cluster.elect(gap_ms);
-            holders.values_mut().for_each(|it| it.late_ms += AGE_EVERY_MS + gap_ms + 1500);
+            holders.values_mut().for_each(|it| it.late_ms += CHECKPOINT_EVERY_MS + gap_ms + 1500);
         }
         let (id, now_ms) = (round, cluster.now_ms);
         match below(8) {
@@ -131,8 +131,8 @@ fn no_lease_ends_early_and_all_end_in_time_whoever_leads() {
                 holders.insert(id, Holder { ttl_ms, alive_ms: now_ms, late_ms: 1500 });
             }
             1..=5 if !holders.is_empty() => {
-                let place = below(holders.len() as u64) as usize;
-                let (&id, holder) = holders.iter_mut().nth(place).unwrap();
+                let offset = below(holders.len() as u64) as usize;
+                let (&id, holder) = holders.iter_mut().nth(offset).unwrap();
                 let entries = cluster.entries;
                 if cluster.renew(id) {
                     (holder.alive_ms, holder.late_ms) = (now_ms, 1500);
@@ -150,13 +150,13 @@ fn no_lease_ends_early_and_all_end_in_time_whoever_leads() {
             ended += u64::from(!is_there);
             is_there
         });
-        assert_eq!(cluster.lessor.looks.len(), cluster.lessor.leases.len());
+        assert_eq!(cluster.lessor.checks.len(), cluster.lessor.leases.len());
     }
     assert!(ended > 1000 && logged > 50, "{ended} expired, {logged} renewals in the log");
 }
 
 #[test]
-fn the_time_that_is_left_outlives_every_leader() {
+fn the_remaining_ttl_survives_leader_changes() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 3600, 0);
     let mut passed_ms = 0;
@@ -172,7 +172,7 @@ fn the_time_that_is_left_outlives_every_leader() {
 }
 
 #[test]
-fn leases_end_in_lots() {
+fn leases_expire_in_batches() {
     let mut cluster = Cluster::new();
     (1..=2500).for_each(|id| cluster.grant(id, 5, 0));
     let mut lots = vec![cluster.pass(5001)];
@@ -184,7 +184,7 @@ fn leases_end_in_lots() {
     assert!(sizes.eq([1000, 1000, 500]));
     assert!(cluster.turn().is_empty() && cluster.store.leases() == 0);
     // Leases with many keys make the batches smaller.
-    (1..=3).for_each(|id| cluster.grant(id, 5, LOT_KEYS as u64 / 2));
+    (1..=3).for_each(|id| cluster.grant(id, 5, BATCH_KEYS_MAX as u64 / 2));
     cluster.pass(5001);
     assert_eq!(cluster.store.leases(), 1);
     cluster.turn();
@@ -192,10 +192,10 @@ fn leases_end_in_lots() {
 }
 
 #[test]
-fn a_command_that_was_not_taken_comes_again() {
+fn a_rejected_command_is_retried() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
-    cluster.lessor.count(cluster.now_ms + 5001);
+    cluster.lessor.set_now(cluster.now_ms + 5001);
     for _ in 0..3 {
         let due = cluster.lessor.due(&cluster.store, &BTreeSet::new());
         assert_eq!(due, [Command::ExpireLeases { ids: vec![LeaseId(1)] }]);
@@ -206,10 +206,10 @@ fn a_command_that_was_not_taken_comes_again() {
 /// The first lease was revoked and its ID granted again. Both entries are in the log but not yet
 /// applied.
 #[test]
-fn the_end_of_a_lease_does_not_meet_a_new_one_of_the_same_id() {
+fn an_expiry_does_not_hit_a_new_lease_with_the_same_id() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
-    cluster.lessor.count(cluster.now_ms + 5001);
+    cluster.lessor.set_now(cluster.now_ms + 5001);
     let granted = BTreeSet::from([LeaseId(1)]);
     assert!(cluster.lessor.due(&cluster.store, &granted).is_empty());
     cluster.write(Op::RevokeLease { id: LeaseId(1) });
@@ -220,14 +220,14 @@ fn the_end_of_a_lease_does_not_meet_a_new_one_of_the_same_id() {
 }
 
 #[test]
-fn who_does_not_lead_renews_nothing() {
+fn a_follower_renews_nothing() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 0);
     assert!(cluster.renew(1));
     cluster.lessor.follow(false, &mut cluster.store);
     assert_eq!(cluster.lessor.renew(LeaseId(1), &cluster.store), Renewal::Unknown);
     cluster.now_ms += 100_000;
-    cluster.lessor.count(cluster.now_ms);
+    cluster.lessor.set_now(cluster.now_ms);
     assert!(cluster.lessor.due(&cluster.store, &BTreeSet::new()).is_empty());
 }
 

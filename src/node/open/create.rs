@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{
-    OpenOptions, Opening, check_age, check_level, holds_data, identity, open, open_log,
+    OpenOptions, Opening, check_format, check_level, holds_data, identity, open, open_log,
     snapshots_dir,
 };
 use crate::node::{Admission, Error};
@@ -23,8 +23,8 @@ use crate::wal::{self, BatchBuilder};
 ///
 /// # Errors
 /// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
-pub fn init(options: &OpenOptions, founding: Bootstrap) -> Result<(), Error> {
-    let membership = Membership::initial(founding);
+pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
+    let membership = Membership::initial(bootstrap);
     let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
     // A blank WAL left by an interrupted attempt may be reused.
     if !is_blank(&recovered) {
@@ -126,7 +126,7 @@ pub fn check(options: &OpenOptions) -> Result<(), Error> {
     }
     let log = options.dir.join("wal");
     let found = wal::identity(&*options.disk, &log)?;
-    check_age(options, found.data)?;
+    check_format(options, found.data)?;
     wal::Identity { data: found.data, ..options.identity }.check(&log, found)?;
     options.disk.lock(&log.join("LOCK")).map_err(wal::Error::from)?;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
@@ -156,7 +156,7 @@ pub fn admission_of(options: OpenOptions) -> Result<Option<Admission>, Error> {
 ///
 /// # Errors
 /// As [`open`].
-pub fn is_unseated(options: OpenOptions) -> Result<bool, Error> {
+pub fn is_superseded(options: OpenOptions) -> Result<bool, Error> {
     let opening = match open(options) {
         // The directory's creation was interrupted before anything was logged.
         Err(Error::Empty(_)) => return Ok(true),
@@ -165,9 +165,9 @@ pub fn is_unseated(options: OpenOptions) -> Result<bool, Error> {
     match opening {
         Opening::Ready(opened) => {
             let core = opened.node.core();
-            let standing = core.roster().peer_state(core.id(), core.data());
+            let state = core.roster().peer_state(core.id(), core.data());
             Ok(matches!(
-                standing,
+                state,
                 PeerState::InitialMember | PeerState::OtherData | PeerState::Removed
             ))
         }

@@ -40,14 +40,14 @@ pub struct Repair {
     /// Peers that were sent the current request, whether or not they responded.
     tried: BTreeSet<NodeId>,
     /// The peer that was sent the last request.
-    asked: NodeId,
+    last_peer: NodeId,
     /// The number of entries or shards received.
     fetched: u64,
 }
 
 /// The data that a repairing node requests from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RepairRequest {
     /// Log entries.
     Entries(FetchEntries),
     /// The keys of one snapshot shard.
@@ -58,9 +58,9 @@ pub enum Wanted {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// Some entries or keys are still missing.
-    Wanting,
+    Incomplete,
     /// All missing data has been received.
-    Mendable,
+    Repairable,
     /// Repair is impossible for this reason, so the node must rejoin as a new member.
     Lost(String),
 }
@@ -69,7 +69,7 @@ pub enum Outcome {
 ///
 /// # Errors
 /// [`Error::Corrupt`] if no other node can supply the entries, and I/O errors.
-pub(super) fn begin(
+pub(super) fn start(
     mut log: CorruptLog,
     options: OpenOptions,
     mut notes: Vec<String>,
@@ -80,20 +80,20 @@ pub(super) fn begin(
         Some((_, meta)) => snapshot_membership(&options, meta)?,
         None => Membership::default(),
     };
-    let is_mendable = log.is_repairable();
-    if is_mendable && log.missing().is_empty() {
-        notes.extend(log.corruptions().iter().map(|damage| {
-            format!("{damage}; no needed data was lost, and the WAL is being rewritten")
+    let is_repairable = log.is_repairable();
+    if is_repairable && log.missing().is_empty() {
+        notes.extend(log.corruptions().iter().map(|corruption| {
+            format!("{corruption}; no needed data was lost, and the WAL is being rewritten")
         }));
         drop(found);
-        return mend(log, options, notes);
+        return rewrite_log(log, options, notes);
     }
     // Check the membership too: other nodes may have joined a single-node cluster.
     if !options.has_others && membership.members().len() <= 1 {
-        let damage = log.corruptions()[0].clone();
-        return Err(Error::Damaged { damage, dir: options.dir });
+        let corruption = log.corruptions()[0].clone();
+        return Err(Error::Corrupt { corruption, dir: options.dir });
     }
-    let lost = (!is_mendable)
+    let lost = (!is_repairable)
         .then(|| format!("{}; the extent of the loss is unknown", log.corruptions()[0]));
     Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
 }
@@ -102,7 +102,7 @@ pub(super) fn begin(
 ///
 /// # Errors
 /// `gap` if no other node can help, and I/O errors.
-pub(super) fn begin_snapshot(
+pub(super) fn start_snapshot(
     options: OpenOptions,
     opened: &wal::OpenedLog,
     gap: Error,
@@ -133,7 +133,11 @@ pub(super) fn begin_snapshot(
 }
 
 /// Rewrites the WAL and opens the node.
-fn mend(log: CorruptLog, options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
+fn rewrite_log(
+    log: CorruptLog,
+    options: OpenOptions,
+    notes: Vec<String>,
+) -> Result<Opening, Error> {
     log.repair()?;
     open_with(options, notes)
 }
@@ -156,7 +160,7 @@ impl Repair {
     ) -> Repair {
         let membership = match membership.members().is_empty() {
             // The configuration has only IDs and names, not data directories.
-            true => Membership::initial(Bootstrap::of(options.founders.clone())),
+            true => Membership::initial(Bootstrap::of(options.initial_members.clone())),
             false => membership.clone(),
         };
         let contact = |id: NodeId| {
@@ -164,7 +168,7 @@ impl Repair {
             Some((id, configured.or_else(|| membership.contacts.get(&id))?.clone()))
         };
         let contacts = membership.members().into_iter().filter_map(contact).collect();
-        let asked = options.raft.id;
+        let last_peer = options.raft.id;
         Repair {
             options,
             log,
@@ -174,7 +178,7 @@ impl Repair {
             contacts,
             lacking: BTreeSet::new(),
             tried: BTreeSet::new(),
-            asked,
+            last_peer,
             fetched: 0,
         }
     }
@@ -205,34 +209,34 @@ impl Repair {
     }
 
     /// Human-readable descriptions of the corruption.
-    pub fn damages(&self) -> Vec<String> {
-        let damages = self.log.iter().flat_map(CorruptLog::corruptions);
-        let parts = self.snapshot.iter().map(|snapshot| {
-            let ((damaged, all), index) = (snapshot.shards(), snapshot.meta().index);
-            format!("{damaged} of {all} shards of the snapshot at index {index} are corrupt")
+    pub fn corruptions(&self) -> Vec<String> {
+        let corruptions = self.log.iter().flat_map(CorruptLog::corruptions);
+        let shards = self.snapshot.iter().map(|snapshot| {
+            let ((corrupt, all), index) = (snapshot.shards(), snapshot.meta().index);
+            format!("{corrupt} of {all} shards of the snapshot at index {index} are corrupt")
         });
-        let all = self.lost.clone().into_iter().chain(parts);
-        all.chain(damages.map(ToString::to_string)).collect()
+        let all = self.lost.clone().into_iter().chain(shards);
+        all.chain(corruptions.map(ToString::to_string)).collect()
     }
 
     /// Abandons the repair because the peers do not recognize this node, which must rejoin.
-    pub fn lose(&mut self, why: String) {
+    pub fn abandon(&mut self, why: String) {
         self.lost.get_or_insert(why);
     }
 
     /// The number of entries that are still missing.
-    pub fn wanted_entries(&self) -> u64 {
+    pub fn missing_entries(&self) -> u64 {
         let gaps = self.log.iter().flat_map(CorruptLog::missing);
         gaps.map(|gap| gap.last.0 - gap.first.0 + 1).sum()
     }
 
     /// Whether snapshot shards are being repaired, rather than the WAL.
-    pub fn is_of_snapshot(&self) -> bool {
+    pub fn is_snapshot_repair(&self) -> bool {
         self.snapshot.is_some()
     }
 
     /// The number of snapshot shards that are still missing.
-    pub fn wanted_parts(&self) -> usize {
+    pub fn missing_shards(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.shards().0)
     }
 
@@ -252,16 +256,16 @@ impl Repair {
         if let Some(why) = &self.lost {
             return Outcome::Lost(why.clone());
         }
-        if self.wanted_parts() > 0 {
+        if self.missing_shards() > 0 {
             let why = "the other nodes' history does not reach back to the corrupt snapshot";
             return if self.is_given_up() {
                 Outcome::Lost(why.to_owned())
             } else {
-                Outcome::Wanting
+                Outcome::Incomplete
             };
         }
         match self.log.as_ref().and_then(|log| log.missing().first()) {
-            None => Outcome::Mendable,
+            None => Outcome::Repairable,
             Some(gap) if self.is_given_up() => {
                 let all = format!("entries {} to {}", gap.first, gap.last);
                 Outcome::Lost(match self.others().next() {
@@ -273,44 +277,44 @@ impl Repair {
                     }
                 })
             }
-            Some(_) => Outcome::Wanting,
+            Some(_) => Outcome::Incomplete,
         }
     }
 
     /// The next peer to query, and the data to request from it.
-    pub fn ask(&mut self) -> Option<(NodeId, Wanted)> {
-        if self.outcome() != Outcome::Wanting {
+    pub fn next_request(&mut self) -> Option<(NodeId, RepairRequest)> {
+        if self.outcome() != Outcome::Incomplete {
             return None;
         }
         let wanted = match &self.snapshot {
-            Some(snapshot) => Wanted::Keys(snapshot.wanted()?),
+            Some(snapshot) => RepairRequest::Keys(snapshot.wanted()?),
             None => {
                 let gap = self.log.as_ref()?.missing().first()?;
-                Wanted::Entries(FetchEntries {
+                RepairRequest::Entries(FetchEntries {
                     first: gap.first,
                     last: gap.last,
                     anchor: gap.anchor,
                 })
             }
         };
-        if self.asked != self.id() {
-            self.tried.insert(self.asked);
+        if self.last_peer != self.id() {
+            self.tried.insert(self.last_peer);
         }
         let others = || self.others().map(|(id, _)| id).filter(|id| !self.lacking.contains(id));
-        let next = others().find(|id| *id > self.asked).or_else(|| others().next())?;
-        self.asked = next;
+        let next = others().find(|id| *id > self.last_peer).or_else(|| others().next())?;
+        self.last_peer = next;
         Some((next, wanted))
     }
 
     /// Handles a peer's response: the entries, or `None` if it does not have them.
-    pub fn answered(&mut self, from: NodeId, want: FetchEntries, answer: Option<Batch>) {
+    pub fn on_entries(&mut self, from: NodeId, want: FetchEntries, response: Option<Batch>) {
         let Some(log) = &mut self.log else { return };
         if log.missing().first().is_none_or(|gap| gap.first != want.first) {
             // Another peer has supplied these entries in the meantime.
             return;
         }
-        let count = answer.as_ref().map_or(0, |batch| batch.len() as u64);
-        if answer.is_some_and(|batch| log.supply(batch).is_ok()) {
+        let count = response.as_ref().map_or(0, |batch| batch.len() as u64);
+        if response.is_some_and(|batch| log.supply(batch).is_ok()) {
             self.fetched += count;
             self.lacking.clear();
             self.tried.clear();
@@ -322,7 +326,7 @@ impl Repair {
 
     /// Handles the next message of a peer's response with keys. Returns false if the rest of that
     /// response should be discarded.
-    pub fn answered_keys(&mut self, from: NodeId, fetched: &FetchedKeys<'_>) -> bool {
+    pub fn on_keys(&mut self, from: NodeId, fetched: &FetchedKeys<'_>) -> bool {
         let Some(snapshot) = &mut self.snapshot else { return false };
         let is_taken = snapshot.supply(fetched).is_ok();
         if !is_taken {
@@ -353,7 +357,7 @@ impl Repair {
     ///
     /// # Panics
     /// If entries are still missing.
-    pub fn mend(self) -> Result<Opening, Error> {
+    pub fn finish(self) -> Result<Opening, Error> {
         if let Some(snapshot) = self.snapshot {
             let (index, all) = (snapshot.meta().index, snapshot.shards().1);
             snapshot.write(&snapshots_dir(&self.options.disk, &self.options.dir))?;
@@ -371,7 +375,7 @@ impl Repair {
              are kept next to it as *.damaged",
             self.fetched
         ));
-        mend(log, self.options, notes)
+        rewrite_log(log, self.options, notes)
     }
 
     /// The status of this node, for clients.

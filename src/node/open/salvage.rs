@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{covers, snapshots_dir};
 use crate::disk::Disk;
 use crate::node::Error;
-use crate::node::apply::{Meaning, meaning};
+use crate::node::apply::{DecodedEntry, decode_for_store};
 use crate::proto::command::Revision;
 use crate::proto::level::Levels;
 use crate::raft::{DataId, Index, Term};
@@ -29,7 +29,7 @@ pub struct Salvaged {
     /// The revision after applying the entry at `committed`.
     pub committed_revision: Revision,
     /// The first corruption in the WAL. Entries after the first lost entry are not applied.
-    pub damage: Option<Corruption>,
+    pub corruption: Option<Corruption>,
 }
 
 /// Replays a data directory into a new store.
@@ -43,19 +43,19 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     }
     let found = snapshots_dir(disk, dir).newest(STORE)?;
     let covered = found.loaded.as_ref().map(|(_, meta)| (meta.index, meta.term));
-    let (at, damaged) = (covered.unwrap_or_default(), &found.corrupt[..]);
+    let (at, corrupt) = (covered.unwrap_or_default(), &found.corrupt[..]);
     let mut store = match found.loaded {
         Some((store, _)) => store,
         None => Store::new(STORE)?,
     };
     let (mut last, mut committed_revision) = (at, store.revision());
     let report = wal::read(disk, &dir.join("wal"), covered, |report, meta, body| {
-        covers(dir, at.0, damaged, report.base.0)?;
-        let (index, meaning) = meaning(meta, body, &Levels::OWN);
-        match meaning {
-            Meaning::Command(owner, command) => _ = store.apply(index, owner, &command),
-            Meaning::Nothing => store.advance(index),
-            Meaning::Raised(needed) => {
+        covers(dir, at.0, corrupt, report.base.0)?;
+        let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
+        match decoded {
+            DecodedEntry::Command(owner, command) => _ = store.apply(index, owner, &command),
+            DecodedEntry::Nothing => store.advance(index),
+            DecodedEntry::Raised(needed) => {
                 let (path, supported) = (dir.to_owned(), Levels::OWN.highest);
                 return Err(Error::LevelTooHigh {
                     path,
@@ -64,9 +64,9 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
                     supported,
                 });
             }
-            Meaning::Unknown => {
+            DecodedEntry::Unknown => {
                 let reason = format!("entry {index} holds a command unknown to this quicraft");
-                return Err(Error::Contradiction { dir: dir.to_owned(), reason });
+                return Err(Error::Inconsistent { dir: dir.to_owned(), reason });
             }
         }
         last = (index, meta.term);
@@ -75,13 +75,13 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
         }
         Ok(())
     })?;
-    covers(dir, at.0, damaged, report.base.0)?;
+    covers(dir, at.0, corrupt, report.base.0)?;
     Ok(Salvaged {
         store,
         last,
         committed: report.hard_state.commit_index.clamp(report.base.0, last.0),
         committed_revision,
-        damage: report.corruptions.into_iter().next(),
+        corruption: report.corruptions.into_iter().next(),
     })
 }
 

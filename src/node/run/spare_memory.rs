@@ -30,25 +30,25 @@ impl SpareMemory {
     }
 
     /// Returns the memory to the OS after a period without compactions.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn release(&mut self) {
         *self = SpareMemory::default();
     }
 
     /// Gives the retained memory to a compaction that is starting.
     pub(super) fn lend(&mut self, job: &mut CompactionJob) {
         self.is_wanted =
-            job.is_for_growth && self.last.is_some_and(|(at, _)| at.elapsed() < SPARE_KEPT);
+            job.is_for_growth && self.last.is_some_and(|(at, _)| at.elapsed() < SPARE_RETENTION);
         self.memory.take().into_iter().for_each(|memory| job.compaction.reuse(memory));
     }
 
     /// Records the time and size of a finished compaction.
-    pub(super) fn on_compacted(&mut self, part: &CompactedShards) {
-        self.last = Some((Instant::now(), part.bytes()));
+    pub(super) fn on_compacted(&mut self, shard: &CompactedShards) {
+        self.last = Some((Instant::now(), shard.bytes()));
     }
 
     /// Records the new size of a compacted shard that has caught up with later writes.
-    pub(super) fn on_caught_up(&mut self, part: &CompactedShards) {
-        self.last = self.last.map(|(at, _)| (at, part.bytes()));
+    pub(super) fn on_caught_up(&mut self, shard: &CompactedShards) {
+        self.last = self.last.map(|(at, _)| (at, shard.bytes()));
     }
 
     /// Retains enough of the freed memory for the next compaction, if one is expected soon.
@@ -62,7 +62,7 @@ impl SpareMemory {
 }
 
 /// Memory is kept for the next compaction if that is likely to come within this time.
-pub(super) const SPARE_KEPT: Duration = Duration::from_secs(20);
+pub(super) const SPARE_RETENTION: Duration = Duration::from_secs(20);
 
 #[cfg(test)]
 mod tests {
@@ -98,11 +98,12 @@ mod tests {
             assert_eq!(spare.memory.is_some(), is_kept, "round {round}");
             assert_eq!(spare.is_wanted(), is_kept, "round {round}");
         }
-        spare.last = spare.last.and_then(|(at, bytes)| Some((at.checked_sub(SPARE_KEPT)?, bytes)));
+        spare.last =
+            spare.last.and_then(|(at, bytes)| Some((at.checked_sub(SPARE_RETENTION)?, bytes)));
         compact(&mut store, &mut spare, true);
         assert!(spare.memory.is_none(), "the previous compaction was long ago");
         compact(&mut store, &mut spare, true);
-        spare.give_back();
+        spare.release();
         assert!(spare.memory.is_none());
     }
 }

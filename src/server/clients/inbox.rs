@@ -197,7 +197,7 @@ impl Inbox {
 }
 
 fn refuse(requests: &mut Vec<Request>, refusal: &Refusal) {
-    requests.drain(..).for_each(|request| request.asker.refuse(refusal.clone()));
+    requests.drain(..).for_each(|request| request.responder.refuse(refusal.clone()));
 }
 
 /// Maximum queued peer messages. Above this, peer streams are not read.
@@ -212,7 +212,7 @@ const REQUEST_BYTES_MAX: usize = 128 << 20;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{Answer, Asker, RequestBody};
+    use crate::node::{RequestBody, Responder, Response};
     use crate::raft::{Body, DataId, Term};
 
     #[test]
@@ -233,12 +233,12 @@ mod tests {
     fn requests_that_find_no_room_are_refused_and_leave_nothing_behind() {
         let inbox = Inbox::default();
         let ask = |bytes| {
-            let (asker, mut answer) = Asker::alone();
-            inbox.request(&mut vec![Request { asker, body: RequestBody::Read }], bytes);
+            let (asker, mut answer) = Responder::oneshot();
+            inbox.request(&mut vec![Request { responder: asker, body: RequestBody::Read }], bytes);
             answer.try_recv()
         };
         assert!(ask(REQUEST_BYTES_MAX - 1).is_err(), "the request is queued");
-        assert!(matches!(ask(2), Ok(Answer::Refused(Refusal::Busy { .. }))));
+        assert!(matches!(ask(2), Ok(Response::Refused(Refusal::Busy { .. }))));
         let mut input = Input::default();
         inbox.take(&mut input);
         assert_eq!((input.requests.len(), inbox.busy()), (1, 1));
@@ -248,8 +248,8 @@ mod tests {
     async fn after_the_end_nobody_waits() {
         let inbox = Inbox::default();
         let ask = || {
-            let (asker, answer) = Asker::alone();
-            inbox.request(&mut vec![Request { asker, body: RequestBody::Read }], 1);
+            let (asker, answer) = Responder::oneshot();
+            inbox.request(&mut vec![Request { responder: asker, body: RequestBody::Read }], 1);
             answer
         };
         let message = || Message {
@@ -274,7 +274,7 @@ mod tests {
         held_back.await;
         inbox.receive(&mut later).await;
         for answer in [before, ask()] {
-            let Ok(Answer::Refused(Refusal::NotLeader { leader: None })) = answer.await else {
+            let Ok(Response::Refused(Refusal::NotLeader { leader: None })) = answer.await else {
                 panic!("an unprocessed request must be retryable on any node")
             };
         }

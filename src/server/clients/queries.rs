@@ -6,7 +6,7 @@ use super::caller::Caller;
 use super::service::Service;
 use crate::auth::{Access, Verb};
 use crate::disk::{self, Disk, OsDisk, ProcessUsage, Space};
-use crate::node::{Answer, Numbers, RequestBody};
+use crate::node::{RequestBody, Response, Stats};
 use crate::proto::client::{Doors, Manage, Refusal};
 use crate::proto::lease::LeaseRequest;
 use crate::raft::NodeId;
@@ -59,7 +59,7 @@ impl Service {
     }
 
     /// Statistics from the last turn that are not part of the status.
-    pub fn numbers(&self) -> Numbers {
+    pub fn numbers(&self) -> Stats {
         self.published().numbers
     }
 
@@ -67,9 +67,9 @@ impl Service {
     ///
     /// # Errors
     /// The refusal, if the request is rejected.
-    pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Answer, Refusal> {
+    pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
         match self.ask_one(|asked, asker| asked.add_lease(caller, asker, request, false)).await {
-            Answer::Refused(refusal) => Err(refusal),
+            Response::Refused(refusal) => Err(refusal),
             answer => Ok(answer),
         }
     }
@@ -82,8 +82,8 @@ impl Service {
         let accesses = [Access::all(Verb::Manage)];
         let body = RequestBody::Manage { manage, client: Some(caller.uri()) };
         match self.ask_alone(caller, &accesses, body).await {
-            Answer::Managed(id) => Ok(id),
-            Answer::Refused(refusal) => Err(refusal),
+            Response::Managed(id) => Ok(id),
+            Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
     }

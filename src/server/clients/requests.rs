@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::caller::Caller;
 use crate::auth::{Access, Verb, accesses};
-use crate::node::{Asker, Request, RequestBody};
+use crate::node::{Request, RequestBody, Responder};
 use crate::proto::client::Refusal;
 use crate::proto::command::Command;
 use crate::proto::lease::LeaseRequest;
@@ -25,14 +25,14 @@ impl Requests {
     }
 
     /// Adds a client-encoded command. If `anywhere` is set, a follower forwards it to the leader.
-    pub fn add_write(&mut self, caller: &Caller, asker: Asker, command: Bytes, anywhere: bool) {
+    pub fn add_write(&mut self, caller: &Caller, asker: Responder, command: Bytes, anywhere: bool) {
         let judged = judge_command(caller, &command);
         let (owner, bytes) = (caller.owner(), command.len());
         let body = match anywhere {
             true => RequestBody::WriteAnywhere { owner, command, client: caller.uri() },
             false => RequestBody::Write { owner, command },
         };
-        self.add_judged(judged, Request { asker, body }, bytes);
+        self.add_judged(judged, Request { responder: asker, body }, bytes);
     }
 
     /// Adds a lease request, which is always handled by the leader. `forwarded` is set if the
@@ -40,7 +40,7 @@ impl Requests {
     pub fn add_lease(
         &mut self,
         caller: &Caller,
-        asker: Asker,
+        asker: Responder,
         request: LeaseRequest,
         forwarded: bool,
     ) {
@@ -49,7 +49,7 @@ impl Requests {
         self.add(
             caller,
             &[access],
-            Request { asker, body: RequestBody::Lease { request, client } },
+            Request { responder: asker, body: RequestBody::Lease { request, client } },
         );
     }
 
@@ -59,7 +59,7 @@ impl Requests {
                 self.bytes += bytes + REQUEST_OVERHEAD_BYTES;
                 self.requests.push(request);
             }
-            Err(refusal) => request.asker.refuse(refusal),
+            Err(refusal) => request.responder.refuse(refusal),
         }
     }
 }

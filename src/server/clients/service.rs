@@ -25,7 +25,7 @@ use crate::auth::{Access, Verb};
 use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
-use crate::node::{Answer, Asker, Request, RequestBody, Ticket};
+use crate::node::{ReadView, Request, RequestBody, Responder, Response};
 use crate::pki::{Credentials, Identity};
 use crate::proto::client::{Consistency, MemberInfo, Refusal, Status};
 use crate::proto::command::Revision;
@@ -128,14 +128,15 @@ impl Service {
         caller: &Caller,
         accesses: &[Access<'_>],
         body: RequestBody,
-    ) -> Answer {
-        self.ask_one(|asked, asker| asked.add(caller, accesses, Request { asker, body })).await
+    ) -> Response {
+        self.ask_one(|asked, asker| asked.add(caller, accesses, Request { responder: asker, body }))
+            .await
     }
 
     /// Submits the request that `add` builds, and waits for the response. Concurrent calls are
     /// batched into one turn, because a turn costs more than a request.
-    pub(super) async fn ask_one(&self, add: impl FnOnce(&mut Requests, Asker)) -> Answer {
-        let (mut asked, (asker, answer)) = (Requests::default(), Asker::alone());
+    pub(super) async fn ask_one(&self, add: impl FnOnce(&mut Requests, Responder)) -> Response {
+        let (mut asked, (asker, answer)) = (Requests::default(), Responder::oneshot());
         add(&mut asked, asker);
         if self.inbox.gather(&mut asked.requests, asked.bytes) {
             let departure = Departure(&self.inbox);
@@ -144,11 +145,11 @@ impl Service {
             }
             drop(departure);
         }
-        answer.await.unwrap_or(Answer::Refused(Refusal::Unknown))
+        answer.await.unwrap_or(Response::Refused(Refusal::Unknown))
     }
 
     /// Submits a write and waits for its outcome. If `anywhere` is set, a follower forwards it.
-    pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Answer {
+    pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Response {
         self.ask_one(|asked, asker| asked.add_write(caller, asker, command, anywhere)).await
     }
 
@@ -161,14 +162,14 @@ impl Service {
         caller: &Caller,
         accesses: &[Access<'_>],
         consistency: Consistency,
-    ) -> Result<Ticket, Refusal> {
+    ) -> Result<ReadView, Refusal> {
         if consistency == Consistency::Local {
             caller.may(accesses)?;
             return self.read_now();
         }
         match self.ask_alone(caller, accesses, RequestBody::Read).await {
-            Answer::Ticket(ticket) => Ok(ticket),
-            Answer::Refused(refusal) => Err(refusal),
+            Response::ReadView(ticket) => Ok(ticket),
+            Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
     }
@@ -178,7 +179,11 @@ impl Service {
     ///
     /// # Errors
     /// The refusal, if the read cannot be served.
-    pub async fn read_from(&self, caller: &Caller, revision: Revision) -> Result<Ticket, Refusal> {
+    pub async fn read_from(
+        &self,
+        caller: &Caller,
+        revision: Revision,
+    ) -> Result<ReadView, Refusal> {
         match self.read_now() {
             Ok(ticket) if ticket.at >= revision => Ok(ticket),
             // This node lags behind the leader.
@@ -210,12 +215,12 @@ impl Service {
     ///
     /// # Errors
     /// [`Refusal::NotLeader`] while the node has no readable state.
-    pub fn read_now(&self) -> Result<Ticket, Refusal> {
+    pub fn read_now(&self) -> Result<ReadView, Refusal> {
         self.was_read.store(true, Ordering::Relaxed);
         let ticket = self.published().ticket.clone();
-        let Ticket { reader, users, .. } = ticket.ok_or(Refusal::NotLeader { leader: None })?;
+        let ReadView { reader, users, .. } = ticket.ok_or(Refusal::NotLeader { leader: None })?;
         // Use the latest revision: a write can be acknowledged before its turn publishes.
-        Ok(Ticket { at: reader.latest(), reader, users })
+        Ok(ReadView { at: reader.latest(), reader, users })
     }
 
     /// Waits for a snapshot that includes all writes acknowledged so far, and returns its index.
@@ -225,8 +230,8 @@ impl Service {
     pub async fn snapshot(&self, caller: &Caller) -> Result<Index, Refusal> {
         let accesses = [Access::all(Verb::Read)];
         match self.ask_alone(caller, &accesses, RequestBody::Snapshot).await {
-            Answer::Snapshot(index) => Ok(index),
-            Answer::Refused(refusal) => Err(refusal),
+            Response::Snapshot(index) => Ok(index),
+            Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
     }
@@ -234,17 +239,17 @@ impl Service {
     /// Reads log entries that another node is missing. Returns `None` if the request queue is full.
     pub(crate) async fn fetch(&self, want: FetchEntries) -> Option<Option<Batch>> {
         match self.ask_at_once(RequestBody::Fetch(want), FETCH_BYTES_MAX).await {
-            Answer::Fetched(found) => Some(found),
+            Response::Fetched(found) => Some(found),
             _ => None,
         }
     }
 
     /// Submits an internal request, without authorization or batching, and waits for the response.
     /// `bytes` is charged against the queue limit.
-    pub(crate) async fn ask_at_once(&self, body: RequestBody, bytes: usize) -> Answer {
-        let (asker, answer) = Asker::alone();
-        self.inbox.request(&mut vec![Request { asker, body }], bytes);
-        answer.await.unwrap_or(Answer::Refused(Refusal::Unknown))
+    pub(crate) async fn ask_at_once(&self, body: RequestBody, bytes: usize) -> Response {
+        let (asker, answer) = Responder::oneshot();
+        self.inbox.request(&mut vec![Request { responder: asker, body }], bytes);
+        answer.await.unwrap_or(Response::Refused(Refusal::Unknown))
     }
 
     /// The node's current certificate and key.

@@ -87,7 +87,7 @@ impl Service {
     /// the original, whose URLs would direct clients to the old nodes.
     fn url_number(&self, member: u64) -> u64 {
         let admission = self.membership.admission.borrow();
-        let origin = admission.founding().map_or([0; 16], |founding| founding.origin);
+        let origin = admission.bootstrap().map_or([0; 16], |founding| founding.origin);
         u64::from_le_bytes(*origin.first_chunk().expect("the origin has at least 8 bytes"))
             .wrapping_add(member)
     }

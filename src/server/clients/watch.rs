@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::caller::{Caller, invalid};
 use super::service::Service;
 use crate::auth::{Access, Verb};
-use crate::node::Ticket;
+use crate::node::ReadView;
 use crate::proto::client::{Consistency, Refusal, Watch};
 use crate::proto::command::Revision;
 use crate::proto::limits::KEY_BYTES_MAX;
@@ -82,7 +82,7 @@ impl Service {
     ///
     /// # Errors
     /// [`Refusal::NotLeader`] if all watches on this node must be cancelled.
-    pub fn read_changes(&self) -> Result<Ticket, Refusal> {
+    pub fn read_changes(&self) -> Result<ReadView, Refusal> {
         let ticket = self.published().ticket.clone();
         let is_cut_off = self.watches.is_cut_off();
         ticket.filter(|_| !is_cut_off).ok_or(Refusal::NotLeader { leader: None })

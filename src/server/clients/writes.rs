@@ -13,7 +13,7 @@ use super::caller::Caller;
 use super::retry::{Pause, passes};
 use super::service::Service;
 use super::session_pool::Number;
-use crate::node::Answer;
+use crate::node::Response;
 use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Outcome, SessionId};
@@ -56,14 +56,14 @@ impl Service {
         let (mut may_be_applied, mut pause) = (false, Pause::default());
         loop {
             let answer = timeout_at(until, self.write(caller, command.clone(), true)).await;
-            let refusal = match answer.unwrap_or(Answer::Refused(Refusal::Unknown)) {
-                Answer::Applied(Outcome::SessionUnknown) if !may_be_applied => return Ok(None),
-                Answer::Applied(Outcome::SessionUnknown | Outcome::SequenceStale) => {
+            let refusal = match answer.unwrap_or(Response::Refused(Refusal::Unknown)) {
+                Response::Applied(Outcome::SessionUnknown) if !may_be_applied => return Ok(None),
+                Response::Applied(Outcome::SessionUnknown | Outcome::SequenceStale) => {
                     return Err(Refusal::Unknown);
                 }
-                Answer::Applied(Outcome::SessionFull) => Refusal::BUSY,
-                Answer::Applied(outcome) => return Ok(Some(outcome)),
-                Answer::Refused(refusal) => refusal,
+                Response::Applied(Outcome::SessionFull) => Refusal::BUSY,
+                Response::Applied(outcome) => return Ok(Some(outcome)),
+                Response::Refused(refusal) => refusal,
                 _ => Refusal::Unknown,
             };
             may_be_applied |= refusal == Refusal::Unknown;

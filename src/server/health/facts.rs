@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::node::{Answer, RequestBody};
+use crate::node::{RequestBody, Response};
 use crate::proto::client::{MemberKind, Refusal};
 use crate::proto::users::AlarmKind;
 use crate::server::clients::retry::patiently;
@@ -70,8 +70,8 @@ impl Service {
     /// Checks that a linearizable read is possible.
     async fn probe(&self) -> Result<(), Refusal> {
         match self.ask_at_once(RequestBody::Probe, PROBE_BYTES).await {
-            Answer::Ticket(_) => Ok(()),
-            Answer::Refused(refusal) => Err(refusal),
+            Response::ReadView(_) => Ok(()),
+            Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
     }

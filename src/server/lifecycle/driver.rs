@@ -112,7 +112,7 @@ impl Driver {
     /// clients never retry a write.
     fn is_needed(&self) -> bool {
         let calls = self.service.metrics.calls.get();
-        self.node.is_handing_over() || calls.is_some_and(|calls| calls.has_open())
+        self.node.is_transferring() || calls.is_some_and(|calls| calls.has_open())
     }
 
     /// Collects all input that arrived since the last turn.
@@ -226,7 +226,7 @@ impl Driver {
     /// Publishes the state after this turn, and then wakes the watches.
     fn publish(&mut self) {
         self.node.refresh(&mut self.status);
-        let (ticket, numbers) = (self.node.ticket(), self.node.numbers());
+        let (ticket, numbers) = (self.node.read_view(), self.node.stats());
         let (mut newest, mut users) = (Some(ticket.clone()), Some(Arc::clone(self.node.users())));
         self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
         {
@@ -289,7 +289,7 @@ impl Driver {
         let is_time = is_blank || now >= leaderless.since + leaderless.patience;
         if is_time && now >= leaderless.next_question {
             leaderless.next_question = now + QUESTION_EVERY;
-            for (name, addresses) in self.node.acquaintances() {
+            for (name, addresses) in self.node.known_nodes() {
                 task::spawn(discovery::ask(Arc::clone(self.links.common()), name, addresses));
             }
         }
@@ -307,7 +307,7 @@ impl Driver {
 
     /// Returns an error, which stops the node, if its log or store conflicts with its peers'.
     fn judge(&self, output: &mut Output) -> Result<(), Error> {
-        if let Some((peer, index)) = output.contradictions.drain(..).next() {
+        if let Some((peer, index)) = output.conflicts.drain(..).next() {
             return Err(Error::Contradicted { by: self.node.name_of(peer), index });
         }
         for Divergence { index, own, others, stops } in output.divergences.drain(..) {

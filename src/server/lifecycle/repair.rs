@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, interval};
 
 use crate::disk::OsDisk;
-use crate::node::{Answer, Input, Outcome, Repair, Request, RequestBody, Wanted};
+use crate::node::{Input, Outcome, Repair, RepairRequest, Request, RequestBody, Response};
 use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     ask: &Ask<'_>,
 ) -> Result<Ended, Error> {
-    repair.damages().iter().for_each(|damage| tracing::warn!("{damage}"));
+    repair.corruptions().iter().for_each(|damage| tracing::warn!("{damage}"));
     links.follow(repair.peers());
     let (begun, mut ticker) = (Instant::now(), interval(TICK));
     let mut asked: Option<(NodeId, Receiver<Found>)> = None;
@@ -75,7 +75,7 @@ pub(crate) async fn run(
         }
         service.activity.turn(clock_ms());
         match service.membership.take_ending() {
-            Some(Error::OtherData { by }) => repair.lose(format!(
+            Some(Error::OtherData { by }) => repair.abandon(format!(
                 "even the data directory ID is unreadable: {by} has a different one on record"
             )),
             Some(ending) => return Err(ending),
@@ -88,7 +88,7 @@ pub(crate) async fn run(
             report(&repair, &outcome);
         }
         match outcome {
-            Outcome::Mendable => return mend(repair),
+            Outcome::Repairable => return mend(repair),
             // The pending response may still contain the missing data.
             Outcome::Lost(_) if asked.is_some() => {}
             Outcome::Lost(why) => {
@@ -100,8 +100,8 @@ pub(crate) async fn run(
                     successor = Some(joining::succeed(settings, others, ask)?);
                 }
             }
-            Outcome::Wanting if asked.is_none() && may_ask(&repair, &links, begun) => {
-                if let Some((to, want)) = repair.ask()
+            Outcome::Incomplete if asked.is_none() && may_ask(&repair, &links, begun) => {
+                if let Some((to, want)) = repair.next_request()
                     && let Some(connection) = links.connection(to)
                 {
                     let (answers, answered) = mpsc::channel(1);
@@ -109,7 +109,7 @@ pub(crate) async fn run(
                     task::spawn(fetch_from(connection, want, answers));
                 }
             }
-            Outcome::Wanting => {}
+            Outcome::Incomplete => {}
         }
     }
 }
@@ -118,29 +118,29 @@ pub(crate) async fn run(
 /// not respond, so all peers first get time to connect.
 fn may_ask(repair: &Repair, links: &Links, begun: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
-    !repair.is_of_snapshot() || begun.elapsed() >= CONNECTING || are_connected()
+    !repair.is_snapshot_repair() || begun.elapsed() >= CONNECTING || are_connected()
 }
 
 /// Passes a peer's data to the repair. Returns whether more of the response is needed.
 fn take(repair: &mut Repair, from: NodeId, found: Found) -> bool {
     match found {
         Found::Entries(want, answer) => {
-            repair.answered(from, want, answer);
+            repair.on_entries(from, want, answer);
             false
         }
         Found::Keys(body) => {
             let keys = proto::decode(&body, "key chunk");
             let keys =
                 keys.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}"));
-            keys.is_ok_and(|keys| repair.answered_keys(from, &keys) && keys != FetchedKeys::End)
+            keys.is_ok_and(|keys| repair.on_keys(from, &keys) && keys != FetchedKeys::End)
         }
     }
 }
 
 /// Writes the repaired data. The next run opens it and reports the corruption.
 fn mend(repair: Box<Repair>) -> Result<Ended, Error> {
-    let what = if repair.is_of_snapshot() { "snapshot" } else { "WAL" };
-    repair.mend()?;
+    let what = if repair.is_snapshot_repair() { "snapshot" } else { "WAL" };
+    repair.finish()?;
     tracing::warn!("the {what} was repaired; restarting the node");
     Ok(Ended::Again)
 }
@@ -154,12 +154,16 @@ fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<Ended,
 }
 
 /// Fetches from a peer, and streams the response into the channel until the receiver is dropped.
-async fn fetch_from(connection: Connection, wanted: Wanted, answers: Sender<Found>) -> Option<()> {
+async fn fetch_from(
+    connection: Connection,
+    wanted: RepairRequest,
+    answers: Sender<Found>,
+) -> Option<()> {
     match wanted {
-        Wanted::Entries(want) => {
+        RepairRequest::Entries(want) => {
             answers.send(Found::Entries(want, fetch::ask(&connection, want).await?)).await.ok()
         }
-        Wanted::Keys(want) => {
+        RepairRequest::Keys(want) => {
             let mut answer = fetch::ask_keys(&connection, &want).await?;
             loop {
                 answers.send(Found::Keys(answer.next().await?)).await.ok()?;
@@ -177,19 +181,19 @@ async fn next_found(
 }
 
 fn report(repair: &Repair, outcome: &Outcome) {
-    if *outcome == Outcome::Wanting && repair.is_of_snapshot() {
+    if *outcome == Outcome::Incomplete && repair.is_snapshot_repair() {
         tracing::warn!(
             "repair in progress: {} snapshot shards must still be fetched from other nodes before \
              this node can participate. If those nodes are permanently lost, use `quicraft \
              snapshot restore` to start a new cluster from a backup",
-            repair.wanted_parts()
+            repair.missing_shards()
         );
-    } else if *outcome == Outcome::Wanting {
+    } else if *outcome == Outcome::Incomplete {
         tracing::warn!(
             "repair in progress: {} entries must still be fetched from other nodes before this \
              node can participate. If those nodes are permanently lost, use `quicraft log \
              salvage` to continue without these entries",
-            repair.wanted_entries()
+            repair.missing_entries()
         );
     }
 }
@@ -200,10 +204,10 @@ fn answer(repair: &Repair, inbox: &Inbox) {
     // Simulate a tick, so that gathered requests are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
-    for Request { asker, body } in input.requests {
-        asker.answer(match body {
-            RequestBody::Fetch(want) => Answer::Fetched(repair.fetch(&want)),
-            _ => Answer::Refused(Refusal::NotLeader { leader: None }),
+    for Request { responder: asker, body } in input.requests {
+        asker.respond(match body {
+            RequestBody::Fetch(want) => Response::Fetched(repair.fetch(&want)),
+            _ => Response::Refused(Refusal::NotLeader { leader: None }),
         });
     }
 }

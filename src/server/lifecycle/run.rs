@@ -151,7 +151,7 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<Ended, Error>
 
 /// Shortens the persisted lease promise once any longer promise from a previous run has expired.
 async fn outlast(promise: Promise) {
-    let Some(rest) = promise.outlasts() else { return };
+    let Some(rest) = promise.shorten_after() else { return };
     sleep(rest).await;
     let shortened = task::spawn_blocking(move || promise.shorten()).await;
     if let Ok(Err(error)) = shortened {

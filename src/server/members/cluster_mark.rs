@@ -16,14 +16,14 @@ impl Membership {
     /// The fingerprint of this node's cluster; empty until the node's member ID is bound to it.
     pub fn mark(&self) -> ClusterFingerprint {
         let admission = self.admission.borrow().clone();
-        if admission.is_seated() { mark_of(&admission) } else { ClusterFingerprint::default() }
+        if admission.is_bound() { mark_of(&admission) } else { ClusterFingerprint::default() }
     }
 }
 
 /// The fingerprint for this membership. It has no bindings until the cluster is bootstrapped.
 pub(crate) fn mark_of(admission: &Admission) -> ClusterFingerprint {
     let members = &admission.committed().membership;
-    let founding = admission.founding().map_or(0, |founding| short_digest(founding).max(1));
+    let founding = admission.bootstrap().map_or(0, |founding| short_digest(founding).max(1));
     ClusterFingerprint { bootstrap: founding, bindings: members.data.iter().map(seat).collect() }
 }
 

@@ -145,7 +145,7 @@ pub fn ask_to_join(
     let holds_data = node::holds_data(&OsDisk, &settings.data)?;
     if holds_data {
         let is_useless =
-            rejoins && (is_foreign || node::is_unseated(open_options(settings, &credentials)?)?);
+            rejoins && (is_foreign || node::is_superseded(open_options(settings, &credentials)?)?);
         if !is_useless {
             return Ok(None);
         }

@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::intake::Receiver;
 use super::streams::Frames;
 use super::{discovery, fetch, forwarded, reports};
-use crate::node::{Stranger, decode_message};
+use crate::node::{PeerRejection, decode_message};
 use crate::pki::Who;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{Frame, FrameKind};
@@ -77,7 +77,7 @@ impl Door {
         };
         let speaker = Arc::new(Speaker { hello, name });
         let mut admission = self.service.membership.admission.subscribe();
-        let judged = admission.borrow_and_update().judge(&speaker.hello, &speaker.name);
+        let judged = admission.borrow_and_update().authorize(&speaker.hello, &speaker.name);
         match judged {
             Err(stranger) => return self.refuse(&connection, &speaker, &stranger),
             Ok(PeerState::Unknown) => return self.answer_stranger(&connection).await,
@@ -90,7 +90,7 @@ impl Door {
                 if admission.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
-                let judged = admission.borrow_and_update().judge(&speaker.hello, &speaker.name);
+                let judged = admission.borrow_and_update().authorize(&speaker.hello, &speaker.name);
                 if let Err(stranger) = judged {
                     return stranger;
                 }
@@ -99,7 +99,7 @@ impl Door {
         tokio::select! {
             () = self.serve(&connection, &speaker) => {}
             stranger = changed => {
-                if stranger == Stranger::Removed {
+                if stranger == PeerRejection::Removed {
                     // The removal may have been forwarded by this peer. Let the response through.
                     sleep(FAREWELL).await;
                 }
@@ -129,10 +129,10 @@ impl Door {
         self.service.gates.peer.refusals.warn(&text.clone(), text);
     }
 
-    fn refuse(&self, connection: &Connection, speaker: &Speaker, stranger: &Stranger) {
+    fn refuse(&self, connection: &Connection, speaker: &Speaker, stranger: &PeerRejection) {
         let Speaker { hello: PeerHello { from, .. }, name } = speaker;
         let text = format!("rejected node {name}, which claims ID {}: {stranger}", from.0);
-        if *stranger == Stranger::Misdirected {
+        if *stranger == PeerRejection::Misdirected {
             // The peer has an outdated member list, and retries until it gets a newer one.
             tracing::debug!("{text}");
         } else {
@@ -154,7 +154,7 @@ impl Door {
         });
         // On timeout, the peer sends its query again.
         let _ = answered.await;
-        connection.close(code(&Stranger::Unknown).into(), b"answered");
+        connection.close(code(&PeerRejection::Unknown).into(), b"answered");
     }
 
     /// Accepts a peer's streams until its connection is closed.
@@ -316,14 +316,14 @@ async fn hear_hello(
 }
 
 /// The close code for a rejected peer's connection.
-fn code(stranger: &Stranger) -> Closing {
+fn code(stranger: &PeerRejection) -> Closing {
     match stranger {
-        Stranger::Unknown | Stranger::Fenced => Closing::Unknown,
-        Stranger::Removed => Closing::Removed,
-        Stranger::Misdirected => Closing::Misdirected,
-        Stranger::OtherData => Closing::OtherData,
-        Stranger::FoundedDifferently { .. } => Closing::BootstrapMismatch,
-        Stranger::TooOld { .. } => Closing::TooOld,
+        PeerRejection::Unknown | PeerRejection::Fenced => Closing::Unknown,
+        PeerRejection::Removed => Closing::Removed,
+        PeerRejection::Misdirected => Closing::Misdirected,
+        PeerRejection::OtherData => Closing::OtherData,
+        PeerRejection::BootstrapMismatch { .. } => Closing::BootstrapMismatch,
+        PeerRejection::TooOld { .. } => Closing::TooOld,
     }
 }
 

@@ -45,7 +45,7 @@ impl Common {
             data: self.data,
             to,
             to_data,
-            bootstrap: self.service.membership.admission.borrow().founding().cloned(),
+            bootstrap: self.service.membership.admission.borrow().bootstrap().cloned(),
             peer_address: self.advertised.peer_address.clone(),
             client_address: self.advertised.client_address.clone(),
             level: Levels::OWN.highest,

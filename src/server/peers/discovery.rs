@@ -63,7 +63,7 @@ fn take(service: &Service, name: &str, members: MembershipAt) {
     } else if membership.data.get(&own).is_some_and(|acting| *acting != data) {
         service.membership.ends(Error::OtherData { by: name.to_owned() });
     } else {
-        service.inbox.tell(|input| input.vouched.push(members));
+        service.inbox.tell(|input| input.reported.push(members));
     }
 }
 

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use super::links::Links;
 use crate::lock::Mutex;
-use crate::node::{Answer, Asker, Forward, Forwarded};
+use crate::node::{Forward, Forwarded, Responder, Response};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, HEADER_BYTES, encode_header};
 use crate::proto::limits::{FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES_MAX};
@@ -50,7 +50,7 @@ impl Road {
             }
             match &mut self.lane {
                 Some(lane) => lane.send(forward),
-                None => forward.asker.refuse(Refusal::NotLeader { leader: None }),
+                None => forward.responder.refuse(Refusal::NotLeader { leader: None }),
             }
         }
     }
@@ -69,7 +69,7 @@ struct Lane {
 
 /// Responders of the pending requests, keyed by request ID.
 #[derive(Default)]
-struct Open(Mutex<IdMap<Asker>>);
+struct Open(Mutex<IdMap<Responder>>);
 
 impl Lane {
     fn open(to: NodeId, connection: Connection) -> Lane {
@@ -80,7 +80,7 @@ impl Lane {
     }
 
     fn send(&mut self, forward: Forward) {
-        let Forward { asker, client, what, .. } = forward;
+        let Forward { responder: asker, client, what, .. } = forward;
         let (kind, body) = match what {
             Forwarded::Write(command) => (FrameKind::Forward, command),
             Forwarded::Lease(request) => (FrameKind::ForwardLease, encoded(&request)),
@@ -126,7 +126,7 @@ impl Open {
         for frame in frames.drain(..) {
             let answer = decode(&frame)?;
             let asker = open.remove(&frame.request_id);
-            asker.ok_or(Malformed("ID of a forwarded write"))?.answer(answer);
+            asker.ok_or(Malformed("ID of a forwarded write"))?.respond(answer);
         }
         Ok(())
     }
@@ -170,13 +170,15 @@ fn encoded(request: &impl Serialize) -> Bytes {
     body.into()
 }
 
-fn decode(frame: &Frame) -> Result<Answer, Malformed> {
+fn decode(frame: &Frame) -> Result<Response, Malformed> {
     let what = "response to a forwarded write";
     match proto::decode(&frame.body, what)? {
-        Reply::Outcome(outcome) if frame.kind == FrameKind::Reply => Ok(Answer::Applied(outcome)),
-        Reply::Refused(refusal) if frame.kind == FrameKind::Reply => Ok(Answer::Refused(refusal)),
-        Reply::Lease(reply) if frame.kind == FrameKind::Reply => Ok(Answer::Lease(reply)),
-        Reply::Managed { id } if frame.kind == FrameKind::Reply => Ok(Answer::Managed(NodeId(id))),
+        Reply::Outcome(outcome) if frame.kind == FrameKind::Reply => Ok(Response::Applied(outcome)),
+        Reply::Refused(refusal) if frame.kind == FrameKind::Reply => Ok(Response::Refused(refusal)),
+        Reply::Lease(reply) if frame.kind == FrameKind::Reply => Ok(Response::Lease(reply)),
+        Reply::Managed { id } if frame.kind == FrameKind::Reply => {
+            Ok(Response::Managed(NodeId(id)))
+        }
         _ => Err(Malformed(what)),
     }
 }

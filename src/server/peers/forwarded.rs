@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::streams::Frames;
 use crate::auth::{Access, Verb};
-use crate::node::{Answer, Mailbox, Request, RequestBody};
+use crate::node::{Mailbox, Request, RequestBody, Response};
 use crate::pki::Identity;
 use crate::proto::client::{Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
@@ -60,7 +60,7 @@ pub(crate) async fn receive(
         };
         tokio::select! {
             biased;
-            () = taken.mailbox.bell().notified() => taken.answer(&mut mail, &writer),
+            () = taken.mailbox.notifier().notified() => taken.answer(&mut mail, &writer),
             read = frames.next_batch(&mut batch), if is_read && has_room => {
                 is_read = read.is_ok_and(|goes_on| goes_on) && may();
                 if is_read {
@@ -112,7 +112,7 @@ impl Taken<'_> {
         self.open += frames.len();
         self.account.asked(frames.len());
         for (place, frame) in frames.drain(..).enumerate() {
-            let asker = self.mailbox.asker(frame.request_id);
+            let asker = self.mailbox.responder(frame.request_id);
             if place >= room {
                 self.service.accounts.count_busy();
                 asker.refuse(Refusal::BUSY);
@@ -129,7 +129,11 @@ impl Taken<'_> {
                 Ok((client, Handed::Manage(manage))) => {
                     let body = RequestBody::Manage { manage, client: None };
                     let accesses = [Access::all(Verb::Manage)];
-                    self.requests.add(&self.callers[client], &accesses, Request { asker, body });
+                    self.requests.add(
+                        &self.callers[client],
+                        &accesses,
+                        Request { responder: asker, body },
+                    );
                 }
                 Err(reason) => {
                     let from = self.from;
@@ -172,15 +176,15 @@ impl Taken<'_> {
     }
 
     /// Sends the node's responses back to the follower.
-    fn answer(&mut self, mail: &mut Vec<(u64, Answer)>, writer: &FrameWriter) {
+    fn answer(&mut self, mail: &mut Vec<(u64, Response)>, writer: &FrameWriter) {
         self.mailbox.take(mail);
         let told = writer.push(|buffer| {
             for (number, answer) in &*mail {
                 let reply = match answer {
-                    Answer::Applied(outcome) => Reply::Outcome(*outcome),
-                    Answer::Refused(refusal) => Reply::Refused(refusal.clone()),
-                    Answer::Lease(reply) => Reply::Lease(reply.clone()),
-                    Answer::Managed(NodeId(id)) => Reply::Managed { id: *id },
+                    Response::Applied(outcome) => Reply::Outcome(*outcome),
+                    Response::Refused(refusal) => Reply::Refused(refusal.clone()),
+                    Response::Lease(reply) => Reply::Lease(reply.clone()),
+                    Response::Managed(NodeId(id)) => Reply::Managed { id: *id },
                     other => unreachable!("unexpected response to a forwarded request: {other:?}"),
                 };
                 encode_frame(buffer, FrameKind::Reply, *number, |body| {

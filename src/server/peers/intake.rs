@@ -105,7 +105,7 @@ impl Receiver {
                     service.metrics.turns.events.snapshots_without_room.add(1);
                 }
                 service.undelivered.lost((id, Way::From), from, &error);
-                let damaged = matches!(&error, Error::NotInstalled(why) if why.is_damage());
+                let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
                 SnapshotDone { installed: false, corrupt: damaged }
             }
         };
@@ -128,7 +128,7 @@ impl Receiver {
         self.check(&header, speaker, service)?;
         let (dir, broke_off) = (self.dir.clone(), unfinished.take().map(|(transfer, _)| transfer));
         let bytes = header.bytes;
-        let begun = blocking(move || Transfer::begin(header, broke_off, &dir)).await?;
+        let begun = blocking(move || Transfer::start(header, broke_off, &dir)).await?;
         let mut transfer = begun.map_err(|error| of_disk(error, bytes))?;
         let offset = transfer.offset();
         if offset > 0 {
@@ -136,7 +136,7 @@ impl Receiver {
         }
         send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset })).await?;
         let (begin, mut came, mut is_told) = (Instant::now(), 0, false);
-        while !transfer.is_whole() {
+        while !transfer.is_complete() {
             is_told = is_told || tell_needless(&transfer, send, &speaker.name).await;
             let at_least = begin + STALL_PATIENCE + Duration::from_millis(came * 1000 / RATE_MIN);
             let next = next_pieces(frames, at_least).await;
@@ -195,7 +195,7 @@ impl Receiver {
 
 /// Sends the sender the byte ranges that already exist locally. Returns false if not yet known.
 async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
-    let Some(needless) = transfer.needless() else { return false };
+    let Some(needless) = transfer.skippable() else { return false };
     let needless = needless.iter().take(SKIP_RANGES_MAX);
     let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
     if !ranges.is_empty() {

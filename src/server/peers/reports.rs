@@ -113,7 +113,7 @@ impl Service {
             leaderless_ms: Some(self.trends.leaderless_ms(steady_ms)),
             uncommitted_ms: Some(self.trends.uncommitted_ms(steady_ms)),
             is_store_full: Some(numbers.is_store_full),
-            waits_for_room: Some(numbers.waits_for_room),
+            waits_for_room: Some(numbers.waits_for_space),
             is_corrupt: self.alarms().corrupt,
             snapshot_failure,
             peers: Some(self.peers(steady_ms)),

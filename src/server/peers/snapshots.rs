@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::streams::{self, Frames, framed};
 use crate::lock::Mutex;
-use crate::node::{self, Sent};
+use crate::node::{self, SendResult};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
 use crate::proto::peer::{NO_SPACE, SnapshotDone, SnapshotHeader, SnapshotSkip, SnapshotWanted};
@@ -43,7 +43,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Store(#[from] store::Error),
     #[error(transparent)]
-    NotInstalled(#[from] node::NotInstalled),
+    NotInstalled(#[from] node::InstallError),
     #[error("{0}")]
     Io(#[from] io::Error),
     #[error("stream failed: {0}")]
@@ -109,7 +109,7 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, order:
                 tracing::info!("sent the snapshot at index {index} to {name}");
                 service.undelivered.arrived(to, Way::To);
                 events.snapshots_sent.add(1);
-                Sent::Arrived(index)
+                SendResult::Arrived(index)
             }
             Err(error) => {
                 if !matches!(error, Error::NotConnected) {
@@ -117,7 +117,7 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, order:
                 }
                 events.snapshots_lost.add(1);
                 events.snapshots_without_room.add(matches!(error, Error::NoRoom { .. }).into());
-                if error.is_damage() { Sent::Damaged } else { Sent::Lost }
+                if error.is_damage() { SendResult::Corrupt } else { SendResult::Lost }
             }
         };
         service.inbox.tell(|input| input.snapshots_sent.push((to, sent)));

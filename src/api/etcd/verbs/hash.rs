@@ -4,7 +4,7 @@ use crc32fast::Hasher;
 
 use super::{Call, Result, errors, long_reads, pb};
 use crate::api::etcd::call::revision;
-use crate::node::Ticket;
+use crate::node::ReadView;
 use crate::proto::command::Revision;
 use crate::store::Range;
 
@@ -28,13 +28,13 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
     Ok(pb::HashResponse { header, hash: hash_at(ticket, at).await? })
 }
 
-fn ticket(call: &Call) -> Result<Ticket> {
+fn ticket(call: &Call) -> Result<ReadView> {
     call.may_copy()?;
     call.service().read_now().map_err(errors::of_read)
 }
 
 /// Computes the hash by a full scan of the store on a blocking thread.
-async fn hash_at(ticket: Ticket, at: Revision) -> Result<u32> {
+async fn hash_at(ticket: ReadView, at: Revision) -> Result<u32> {
     let work = move || {
         let mut hasher = Hasher::new();
         for row in ticket.reader.scan(Range::ALL, at) {

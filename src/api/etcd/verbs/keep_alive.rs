@@ -4,7 +4,7 @@ use tonic::Status;
 
 use super::{Answers, Call, Requests, Result, errors, lease_keys, pb};
 use crate::api::etcd::call::User;
-use crate::node::Answer;
+use crate::node::Response;
 use crate::proto::command::Outcome;
 use crate::proto::lease::{LeaseId, LeaseRequest};
 use crate::server::patiently;
@@ -38,8 +38,8 @@ pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
     let request = LeaseRequest::KeepAlive { id };
     let asked = patiently(call.until, || call.service().lease(&call.caller, request.clone()));
     match asked.await.map_err(errors::of_read)? {
-        Answer::Applied(Outcome::LeaseGranted { ttl_s }) => Ok(ttl_s as i64),
-        Answer::Applied(Outcome::LeaseUnknown) => Ok(0),
+        Response::Applied(Outcome::LeaseGranted { ttl_s }) => Ok(ttl_s as i64),
+        Response::Applied(Outcome::LeaseUnknown) => Ok(0),
         other => Err(Status::internal(format!("unexpected response: {other:?}"))),
     }
 }

@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::auth::{Access, Rights, Verb};
-use crate::node::Answer;
+use crate::node::Response;
 use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::txn::{NewLease, Step, Txn};
 use crate::server::patiently;
@@ -26,7 +26,7 @@ pub(crate) async fn ask(call: &Call, request: LeaseRequest) -> Result<LeaseReply
     call.confirm().await?;
     let asked = patiently(call.until, || call.service().lease(&call.caller, request.clone()));
     match asked.await.map_err(errors::of_read)? {
-        Answer::Lease(reply) => Ok(reply),
+        Response::Lease(reply) => Ok(reply),
         other => Err(Status::internal(format!("unexpected response: {other:?}"))),
     }
 }

@@ -12,7 +12,7 @@ use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::auth::{Access, Verb};
-use crate::node::Ticket;
+use crate::node::ReadView;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::{Select, Sort};
@@ -81,9 +81,9 @@ async fn send(
     call: &Call,
     answers: &Answers<pb::RangeStreamResponse>,
     part: pb::RangeStreamResponse,
-    ticket: Ticket,
+    ticket: ReadView,
     at: Revision,
-) -> Result<Ticket> {
+) -> Result<ReadView> {
     let (sending, sent) = oneshot::channel::<()>();
     // The timeout needs a separate task: this one is not polled while the client is stalled.
     let kept = task::spawn(async move {

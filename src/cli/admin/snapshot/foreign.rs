@@ -45,7 +45,7 @@ pub(super) fn of_directory(path: &Path) -> Result<File> {
     }
     let identity = wal::identity(&*disk, &path.join("wal")).map_err(|error| refused(&error))?;
     let found = node::salvage(&disk, path).map_err(|error| refused(&error))?;
-    match found.damage {
+    match found.corruption {
         Some(damage) => Err(refused(&damage)),
         None => snapshot_of(found.store, identity.cluster),
     }

@@ -36,7 +36,7 @@ pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) 
     }
     let whole = lines.into_inner().map_err(|error| error.into_error());
     let whole = whole.map_err(|error| target.whole_failure(Failure::Output(error)))?;
-    let Salvaged { last: (index, term), committed, damage, .. } = found;
+    let Salvaged { last: (index, term), committed, corruption: damage, .. } = found;
     let text = format!("{} at revision {at}, up to entry {index} of term {term}", keys(count));
     let json = || {
         json!({

@@ -78,11 +78,11 @@ fn client(role: Role) -> Identity {
     Identity::client(CLUSTER, "ann", role)
 }
 
-fn write(asker: Asker) -> Forward {
+fn write(asker: Responder) -> Forward {
     let mut command = Vec::new();
     proto::encode(&Command::OpenSession, &mut command);
     let client = client(Role::ReadWrite).to_string().into();
-    Forward { to: NodeId(1), asker, client, what: Forwarded::Write(command.into()) }
+    Forward { to: NodeId(1), responder: asker, client, what: Forwarded::Write(command.into()) }
 }
 
 fn frame(kind: FrameKind, number: u64, client: &str, command: &[u8]) -> Vec<u8> {
@@ -94,15 +94,15 @@ fn frame(kind: FrameKind, number: u64, client: &str, command: &[u8]) -> Vec<u8> 
     bytes
 }
 
-fn written(revision: u64) -> Answer {
-    Answer::Applied(Outcome::Written { revision, existed: false })
+fn written(revision: u64) -> Response {
+    Response::Applied(Outcome::Written { revision, existed: false })
 }
 
 /// Waits for `count` responses.
-async fn answers(mailbox: &Mailbox, count: usize) -> Vec<(u64, Answer)> {
+async fn answers(mailbox: &Mailbox, count: usize) -> Vec<(u64, Response)> {
     let (mut all, mut mail) = (Vec::new(), Vec::new());
     while all.len() < count {
-        timeout(PATIENCE, mailbox.bell().notified()).await.expect("all responses arrive");
+        timeout(PATIENCE, mailbox.notifier().notified()).await.expect("all responses arrive");
         mailbox.take(&mut mail);
         all.append(&mut mail);
     }
@@ -124,17 +124,17 @@ async fn writes_of_a_turn_arrive_together_and_each_answer_finds_who_asked() {
     let leader = Leader::start().await;
     let mut lane = Lane::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
-    (0..100).for_each(|number| lane.send(write(mailbox.asker(number))));
+    (0..100).for_each(|number| lane.send(write(mailbox.responder(number))));
     let requests = leader.turn().await;
     assert_eq!(requests.len(), 100);
     let owner = client(Role::ReadWrite).principal();
     for (revision, request) in requests.into_iter().enumerate().rev() {
         let RequestBody::Write { owner: named, .. } = request.body else { panic!("not a write") };
         assert_eq!(named, owner, "the client owns the session");
-        request.asker.answer(written(revision as u64));
+        request.responder.respond(written(revision as u64));
     }
     for (number, answer) in answers(&mailbox, 100).await {
-        let Answer::Applied(Outcome::Written { revision, .. }) = answer else { panic!("failed") };
+        let Response::Applied(Outcome::Written { revision, .. }) = answer else { panic!("failed") };
         assert_eq!(revision, number);
     }
 }
@@ -146,11 +146,11 @@ async fn what_a_lost_leader_did_not_answer_is_unknown() {
         let mut road = Road { lane: Some(Lane::open(NodeId(1), leader.connection.clone())) };
         let mailbox = Arc::<Mailbox>::default();
         (0..3).for_each(|number| {
-            road.lane.as_mut().unwrap().send(write(mailbox.asker(number)));
+            road.lane.as_mut().unwrap().send(write(mailbox.responder(number)));
         });
         let mut requests = leader.turn().await;
-        requests.remove(0).asker.answer(written(7));
-        assert!(matches!(answers(&mailbox, 1).await[..], [(0, Answer::Applied(_))]));
+        requests.remove(0).responder.respond(written(7));
+        assert!(matches!(answers(&mailbox, 1).await[..], [(0, Response::Applied(_))]));
         road.follow(Some(NodeId(1)));
         if is_lost {
             leader.connection.close(0_u32.into(), b"");
@@ -158,10 +158,10 @@ async fn what_a_lost_leader_did_not_answer_is_unknown() {
             road.follow(Some(NodeId(2)));
         }
         let open = answers(&mailbox, 2).await;
-        let is_unknown = |answer: &Answer| matches!(answer, Answer::Refused(Refusal::Unknown));
+        let is_unknown = |answer: &Response| matches!(answer, Response::Refused(Refusal::Unknown));
         assert!(open.iter().all(|(_, answer)| is_unknown(answer)), "{open:?}");
         // Late responses are discarded.
-        requests.into_iter().for_each(|request| request.asker.answer(written(8)));
+        requests.into_iter().for_each(|request| request.responder.respond(written(8)));
     }
 }
 
@@ -170,9 +170,9 @@ async fn more_writes_than_may_be_open_find_the_road_busy() {
     let leader = Leader::start().await;
     let mut lane = Lane::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
-    (0..=OPEN_MAX as u64).for_each(|number| lane.send(write(mailbox.asker(number))));
+    (0..=OPEN_MAX as u64).for_each(|number| lane.send(write(mailbox.responder(number))));
     let refused = answers(&mailbox, 1).await;
-    let [(last, Answer::Refused(Refusal::Busy { .. }))] = refused[..] else {
+    let [(last, Response::Refused(Refusal::Busy { .. }))] = refused[..] else {
         panic!("{refused:?}")
     };
     assert_eq!(last, OPEN_MAX as u64);
@@ -210,7 +210,7 @@ async fn a_node_hands_on_no_nonsense_no_write_of_its_own_and_none_without_rights
     }
     let requests = leader.turn().await;
     assert_eq!(requests.len(), 2, "only authorized requests reach the node");
-    requests.into_iter().for_each(|request| request.asker.answer(written(1)));
+    requests.into_iter().for_each(|request| request.responder.respond(written(1)));
     assert!(replies(&mut reader, 2).await.iter().all(|frame| frame.request_id == 6));
 }
 
@@ -238,9 +238,9 @@ async fn answers_that_nobody_reads_are_bounded_and_stop_no_other_stream() {
 
     let mut lane = Lane::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
-    lane.send(write(mailbox.asker(1)));
-    leader.turn().await.remove(0).asker.answer(written(1));
-    assert!(matches!(answers(&mailbox, 1).await[..], [(1, Answer::Applied(_))]));
+    lane.send(write(mailbox.responder(1)));
+    leader.turn().await.remove(0).responder.respond(written(1));
+    assert!(matches!(answers(&mailbox, 1).await[..], [(1, Response::Applied(_))]));
 }
 
 /// Generous enough for a heavily loaded machine.
