@@ -35,18 +35,18 @@ use super::{
 #[derive(Clone, Debug)]
 pub struct Client {
     client: super::Client,
-    running: Arc<Running>,
+    thread: Arc<RuntimeThread>,
 }
 
 /// The background thread that drives the runtime. The thread exits when this is dropped.
 #[derive(Debug)]
-struct Running {
+struct RuntimeThread {
     runtime: Handle,
     _stop: oneshot::Sender<()>,
 }
 
-impl Running {
-    fn start() -> Result<Running, Error> {
+impl RuntimeThread {
+    fn start() -> Result<RuntimeThread, Error> {
         let local = |error: std::io::Error| {
             Error::Local(format!("cannot start the client's runtime: {error}"))
         };
@@ -60,10 +60,10 @@ impl Running {
         };
         thread::Builder::new().name("quicraft-client".into()).spawn(run).map_err(local)?;
         let runtime = start.recv().map_err(|error| Error::Local(error.to_string()))?;
-        Ok(Running { runtime, _stop: stop })
+        Ok(RuntimeThread { runtime, _stop: stop })
     }
 
-    fn next_of<S: Stream + Unpin>(&self, stream: &mut S) -> Option<S::Item> {
+    fn next_item<S: Stream + Unpin>(&self, stream: &mut S) -> Option<S::Item> {
         self.runtime.block_on(poll_fn(|context| Pin::new(&mut *stream).poll_next(context)))
     }
 }
@@ -74,14 +74,14 @@ impl Client {
     /// # Errors
     /// As [`super::Client::connect`].
     pub fn connect(builder: Builder) -> Result<Client, Error> {
-        let running = Running::start()?;
+        let running = RuntimeThread::start()?;
         let client = running.runtime.block_on(builder.connect())?;
-        Ok(Client { client, running: Arc::new(running) })
+        Ok(Client { client, thread: Arc::new(running) })
     }
 
     /// Blocks on any call of the async client and returns its result.
     pub fn wait<F: Future>(&self, call: F) -> F::Output {
-        self.running.runtime.block_on(call)
+        self.thread.runtime.block_on(call)
     }
 
     /// Reads a key.
@@ -126,7 +126,7 @@ impl Client {
     /// As [`super::Client::scan`].
     pub fn scan(&self, request: ScanRequest) -> Result<Rows, Error> {
         let stream = self.wait(self.client.scan(request))?;
-        Ok(Rows { stream, running: Arc::clone(&self.running) })
+        Ok(Rows { stream, thread: Arc::clone(&self.thread) })
     }
 
     /// Starts a watch, such as `client.changes(client.watch(prefix("config/")))`.
@@ -135,7 +135,7 @@ impl Client {
     /// As [`Watch::start`].
     pub fn changes(&self, watch: Watch) -> Result<Changes, Error> {
         let stream = self.wait(watch.start())?;
-        Ok(Changes { stream, running: Arc::clone(&self.running) })
+        Ok(Changes { stream, thread: Arc::clone(&self.thread) })
     }
 
     /// Applies a transaction.
@@ -181,14 +181,14 @@ impl Deref for Client {
 #[derive(Debug)]
 pub struct Rows {
     stream: ScanStream,
-    running: Arc<Running>,
+    thread: Arc<RuntimeThread>,
 }
 
 impl Iterator for Rows {
     type Item = Result<Row, Error>;
 
     fn next(&mut self) -> Option<Result<Row, Error>> {
-        self.running.next_of(&mut self.stream)
+        self.thread.next_item(&mut self.stream)
     }
 }
 
@@ -196,13 +196,13 @@ impl Iterator for Rows {
 #[derive(Debug)]
 pub struct Changes {
     stream: WatchStream,
-    running: Arc<Running>,
+    thread: Arc<RuntimeThread>,
 }
 
 impl Iterator for Changes {
     type Item = Result<Change, Error>;
 
     fn next(&mut self) -> Option<Result<Change, Error>> {
-        self.running.next_of(&mut self.stream)
+        self.thread.next_item(&mut self.stream)
     }
 }

@@ -58,13 +58,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
-use self::connections::answer::Answer;
-use self::connections::dial_error::To;
-use self::connections::retry::{self, Answered, Attempts, Request};
+use self::connections::answer::Response;
+use self::connections::dial_error::Target;
+use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
 use self::connections::transport::Transport;
 use self::coordination::lock::LOCK_TTL;
-use self::options::address_of;
+use self::options::parse_endpoint;
 use self::requests::session::Session;
 use crate::lock::Mutex;
 use crate::proto::client::Get;
@@ -133,7 +133,7 @@ struct Inner {
     /// Whether the client's first write, which uses no session, has started.
     has_written: AtomicBool,
     /// Background tasks that revoke the leases of dropped leases and locks.
-    farewells: Mutex<JoinSet<()>>,
+    cleanup_tasks: Mutex<JoinSet<()>>,
 }
 
 impl Client {
@@ -162,20 +162,20 @@ impl Client {
             let Builder { options, credentials, is_pinned } = builder;
             let timeout = options.timeout.min(TIMEOUT_MAX);
             let deadline = Instant::now() + timeout;
-            let endpoints = options.endpoints.iter().map(|endpoint| address_of(endpoint));
+            let endpoints = options.endpoints.iter().map(|endpoint| parse_endpoint(endpoint));
             let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
             let transport = match credentials {
                 Some(credentials) => Transport::new(credentials, None)?,
-                None => Transport::of_files(&options.certs, &options.name)?,
+                None => Transport::from_files(&options.certs, &options.name)?,
             };
             let inner = Inner {
                 routes: Routes::new(transport, endpoints, is_pinned),
                 session: Mutex::default(),
                 has_written: AtomicBool::new(false),
-                farewells: Mutex::default(),
+                cleanup_tasks: Mutex::default(),
             };
             let client = Client { inner: Arc::new(inner), timeout, lock_ttl: LOCK_TTL };
-            client.reach_any(deadline).await?;
+            client.connect_any(deadline).await?;
             Ok(client)
         })
     }
@@ -196,7 +196,7 @@ impl Client {
     /// # Errors
     /// Any [`Error`] that is not specific to writes.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, Error> {
-        self.read(key.as_ref(), To::Leader, None).await
+        self.read(key.as_ref(), Target::Leader, None).await
     }
 
     /// Reads a key from `node`, or from any node, without a quorum check. The value may be stale.
@@ -209,7 +209,7 @@ impl Client {
         key: impl AsRef<[u8]>,
         node: Option<u64>,
     ) -> Result<Option<Value>, Error> {
-        self.read(key.as_ref(), node.map_or(To::Any, To::Node), None).await
+        self.read(key.as_ref(), node.map_or(Target::Any, Target::Node), None).await
     }
 
     /// Reads a key as of a past revision.
@@ -222,25 +222,25 @@ impl Client {
         key: impl AsRef<[u8]>,
         revision: u64,
     ) -> Result<Option<Value>, Error> {
-        self.read(key.as_ref(), To::Leader, Some(revision)).await
+        self.read(key.as_ref(), Target::Leader, Some(revision)).await
     }
 
     async fn read(
         &self,
         key: &[u8],
-        to: To,
+        to: Target,
         revision: Option<u64>,
     ) -> Result<Option<Value>, Error> {
         check_key(key)?;
         let consistency =
-            if to == To::Leader { Consistency::Linearizable } else { Consistency::Local };
+            if to == Target::Leader { Consistency::Linearizable } else { Consistency::Local };
         let encode = |body: &mut Vec<u8>| encode(&Get { key, consistency, revision }, body);
         let request = Request { kind: FrameKind::Get, to, bytes: key.len(), encode: &encode };
-        let answered = self.ask_reading(&request).await?;
-        match answered.first {
-            Answer::Value(value) => Ok(Some(value)),
-            Answer::NotFound => Ok(None),
-            _ => Err(unexpected(answered.node_id, "a get")),
+        let response = self.send_read(&request).await?;
+        match response.first {
+            Response::Value(value) => Ok(Some(value)),
+            Response::NotFound => Ok(None),
+            _ => Err(unexpected(response.node_id, "a get")),
         }
     }
 
@@ -249,8 +249,8 @@ impl Client {
     /// # Errors
     /// As [`Client::get`]. Later errors come from [`SnapshotStream::next`].
     pub async fn snapshot(&self) -> Result<SnapshotStream, Error> {
-        let answered = self.ask(FrameKind::GetSnapshot, To::Leader, &()).await?;
-        SnapshotStream::new(answered, self.timeout)
+        let response = self.send(FrameKind::GetSnapshot, Target::Leader, &()).await?;
+        SnapshotStream::new(response, self.timeout)
     }
 
     /// The former name of [`Client::snapshot`].
@@ -274,14 +274,14 @@ impl Client {
 
     /// Closes the session and the connections. Operations in progress on other clones fail.
     pub async fn close(&self) {
-        self.end().await;
+        self.shutdown().await;
     }
 
-    fn end(&self) -> Boxed<'_, ()> {
+    fn shutdown(&self) -> Boxed<'_, ()> {
         Box::pin(async {
-            let mut farewells = std::mem::take(&mut *self.inner.farewells.lock());
-            let ended = async { while farewells.join_next().await.is_some() {} };
-            let _ = timeout(FAREWELL_TIMEOUT, ended).await;
+            let mut cleanup_tasks = std::mem::take(&mut *self.inner.cleanup_tasks.lock());
+            let cleanup = async { while cleanup_tasks.join_next().await.is_some() {} };
+            let _ = timeout(CLEANUP_TIMEOUT, cleanup).await;
             // If this times out, the session expires after an idle hour.
             let _ = timeout(CLOSE_SESSION_TIMEOUT, self.close_session()).await;
             self.inner.routes.close().await;
@@ -290,39 +290,39 @@ impl Client {
 
     /// Sends a read-only request that has a single response. `take` extracts the result, or returns
     /// `None` for an unexpected response. `what` describes the request in error messages.
-    async fn question<T>(
+    async fn request<T>(
         &self,
         kind: FrameKind,
-        to: To,
-        question: &impl Serialize,
+        to: Target,
+        request: &impl Serialize,
         what: &str,
-        take: impl FnOnce(Answer) -> Option<T>,
+        take: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Error> {
-        let answered = self.ask(kind, to, question).await?;
-        take(answered.first).ok_or_else(|| unexpected(answered.node_id, what))
+        let response = self.send(kind, to, request).await?;
+        take(response.first).ok_or_else(|| unexpected(response.node_id, what))
     }
 
     /// Encodes and sends a read-only request, with the client's timeout.
-    async fn ask(
+    async fn send(
         &self,
         kind: FrameKind,
-        to: To,
-        question: &impl Serialize,
-    ) -> Result<Answered, Error> {
+        to: Target,
+        request: &impl Serialize,
+    ) -> Result<NodeResponse, Error> {
         let mut body = Vec::new();
-        encode(question, &mut body);
+        encode(request, &mut body);
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&body);
-        self.ask_reading(&Request { kind, to, bytes: body.len(), encode: &encode }).await
+        self.send_read(&Request { kind, to, bytes: body.len(), encode: &encode }).await
     }
 
     /// Sends a read-only request and retries it until the client's timeout.
-    fn ask_reading<'a>(&'a self, request: &'a Request<'a>) -> Boxed<'a, Result<Answered, Error>> {
+    fn send_read<'a>(&'a self, request: &'a Request<'a>) -> Boxed<'a, Result<NodeResponse, Error>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.timeout;
             let mut attempts = Attempts::default();
             let span = debug_span!("quicraft_read", kind = ?request.kind, to = ?request.to);
-            let asked = retry::ask(&self.inner.routes, request, &mut attempts);
-            match timeout_at(deadline, asked.instrument(span)).await {
+            let attempt = retry::send_with_retry(&self.inner.routes, request, &mut attempts);
+            match timeout_at(deadline, attempt.instrument(span)).await {
                 Ok(result) => result,
                 Err(_) => Err(Error::Timeout { may_have_happened: false, last: attempts.last }),
             }
@@ -330,13 +330,13 @@ impl Client {
     }
 }
 /// How long [`Client::close`] waits for background lease revocations.
-const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 fn check_key(key: &[u8]) -> Result<(), Error> {
     if key_is_valid(key) { Ok(()) } else { Err(Error::KeyInvalid { bytes: key.len() }) }
 }
 
-fn unexpected(node_id: u64, question: &str) -> Error {
-    Error::Protocol { node_id, what: format!("expected a response to {question}") }
+fn unexpected(node_id: u64, what: &str) -> Error {
+    Error::Protocol { node_id, what: format!("expected a response to {what}") }
 }

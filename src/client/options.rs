@@ -134,22 +134,24 @@ impl Builder {
 }
 
 /// The default client port.
-const PORT: u16 = 7001;
+const DEFAULT_PORT: u16 = 7001;
 
 /// Normalizes an endpoint to `HOST:PORT`.
-pub(super) fn address_of(endpoint: &str) -> Result<String, Error> {
+pub(super) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
     let bad = |reason: String| Error::Endpoint { endpoint: text::part(endpoint), reason };
-    let place = match endpoint.split_once("://") {
+    let host_port = match endpoint.split_once("://") {
         Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "https" | "quicraft") => {
             rest.strip_suffix('/').unwrap_or(rest)
         }
         Some(_) => return Err(bad("the scheme must be https or quicraft".to_owned())),
         None => endpoint,
     };
-    let address = match place.parse::<Ipv6Addr>() {
-        Ok(ip) => format!("[{ip}]:{PORT}"),
-        Err(_) if place.ends_with(']') || !place.contains(':') => format!("{place}:{PORT}"),
-        Err(_) => place.to_owned(),
+    let address = match host_port.parse::<Ipv6Addr>() {
+        Ok(ip) => format!("[{ip}]:{DEFAULT_PORT}"),
+        Err(_) if host_port.ends_with(']') || !host_port.contains(':') => {
+            format!("{host_port}:{DEFAULT_PORT}")
+        }
+        Err(_) => host_port.to_owned(),
     };
     check_address(&address).map_err(|why| bad(why.to_string()))?;
     Ok(address)
@@ -160,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_has_many_forms_and_a_port_if_none_is_given() {
+    fn endpoints_are_normalized_and_get_the_default_port() {
         for (endpoint, address) in [
             ("127.0.0.1:7002", "127.0.0.1:7002"),
             ("db.example", "db.example:7001"),
@@ -170,15 +172,15 @@ mod tests {
             ("[::1]", "[::1]:7001"),
             ("2001:db8::1", "[2001:db8::1]:7001"),
         ] {
-            assert_eq!(address_of(endpoint).as_deref(), Ok(address));
+            assert_eq!(parse_endpoint(endpoint).as_deref(), Ok(address));
         }
         for bad in
             ["", ":7001", "host:", "host:0", "host:65536", "host:x", "http://host", "host/path"]
         {
-            let error = address_of(bad).unwrap_err();
+            let error = parse_endpoint(bad).unwrap_err();
             assert!(matches!(error, Error::Endpoint { .. }), "{bad}: {error}");
         }
-        let error = address_of("0.0.0.0:7001").unwrap_err().to_string();
+        let error = parse_endpoint("0.0.0.0:7001").unwrap_err().to_string();
         assert!(error.starts_with("invalid endpoint 0.0.0.0:7001: "), "{error}");
     }
 }

@@ -82,7 +82,7 @@ type Members = Vec<(String, Authorities)>;
 async fn members(client: &Client) -> Result<Members> {
     let mut found = Vec::new();
     for member in client.current_members().await? {
-        let state = client.step_to_authority(member.id, AuthorityStep::Status).await;
+        let state = client.rotate_ca(member.id, AuthorityStep::Status).await;
         found.push((member.name, state?));
     }
     Ok(found)
@@ -95,7 +95,7 @@ async fn take(
     is_done: impl Fn(&Authorities) -> bool,
 ) -> Result {
     for member in client.current_members().await? {
-        client.step_to_authority(member.id, step.clone()).await?;
+        client.rotate_ca(member.id, step.clone()).await?;
     }
     let give_up = Instant::now() + PATIENCE;
     loop {

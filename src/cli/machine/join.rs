@@ -162,7 +162,7 @@ pub(crate) async fn check_single(settings: &Settings) -> Result {
         return Ok(());
     }
     let Ok(client) = look(settings, others).await else { return Ok(()) };
-    let place = client.place_of(id).await;
+    let place = client.reachable_address(id).await;
     client.close().await;
     place.map_or(Ok(()), |at| {
         Err(Failure::refused(format!(

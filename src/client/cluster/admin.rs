@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::client::connections::answer::Answer;
-use crate::client::connections::dial_error::To;
+use crate::client::connections::answer::Response;
+use crate::client::connections::dial_error::Target;
 use crate::client::connections::retry::{self, Attempts, Request};
 use crate::client::{Client, Error, LogLevel, unexpected};
 use crate::proto::client::{Manage, MemberInfo};
@@ -24,20 +24,21 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn current_members(&self) -> Result<Vec<MemberInfo>, Error> {
-        let hello = |answer| if let Answer::Hello(hello) = answer { Some(hello) } else { None };
+        let hello =
+            |response| if let Response::Hello(hello) = response { Some(hello) } else { None };
         let (kind, what) = (FrameKind::Hello, "a member list request");
-        let asked = async {
+        let pending = async {
             loop {
-                let hello = self.question(kind, To::Leader, &Hello::OWN, what, hello).await?;
-                if self.inner.routes.hear(&hello) {
+                let hello = self.request(kind, Target::Leader, &Hello::OWN, what, hello).await?;
+                if self.inner.routes.on_hello(&hello) {
                     return Ok(self.members());
                 }
                 // The node was not the leader and redirected us, or there is no leader yet.
                 sleep(LEADER_POLL).await;
             }
         };
-        let late = Error::Timeout { may_have_happened: false, last: Some(LEADERLESS.into()) };
-        timeout(self.timeout, asked).await.unwrap_or(Err(late))
+        let timed_out = Error::Timeout { may_have_happened: false, last: Some(LEADERLESS.into()) };
+        timeout(self.timeout, pending).await.unwrap_or(Err(timed_out))
     }
 
     /// Changes the cluster's membership or leader. Returns the ID of the affected member once the
@@ -56,13 +57,13 @@ impl Client {
             let deadline = Instant::now() + self.timeout;
             let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
             let request =
-                Request { kind: FrameKind::Manage, to: To::Leader, bytes: 0, encode: &encode };
+                Request { kind: FrameKind::Manage, to: Target::Leader, bytes: 0, encode: &encode };
             let mut attempts = Attempts::default();
-            let asked = retry::ask(&self.inner.routes, &request, &mut attempts);
-            match timeout_at(deadline, asked).await {
-                Ok(Ok(answered)) => match answered.first {
-                    Answer::Managed(id) => Ok(id),
-                    _ => Err(unexpected(answered.node_id, "a membership change")),
+            let pending = retry::send_with_retry(&self.inner.routes, &request, &mut attempts);
+            match timeout_at(deadline, pending).await {
+                Ok(Ok(response)) => match response.first {
+                    Response::Managed(id) => Ok(id),
+                    _ => Err(unexpected(response.node_id, "a membership change")),
                 },
                 Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
                 Ok(Err(error)) => Err(error),
@@ -85,9 +86,10 @@ impl Client {
     ) -> Result<(), Error> {
         let target = target.map(str::to_owned);
         let for_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let question = Inspect::LogLevel { target, level, for_ms };
-        let is_done = |answer| matches!(answer, Answer::Managed(id) if id == node_id).then_some(());
-        self.inspect(node_id, &question, "a log level change", is_done).await
+        let request = Inspect::LogLevel { target, level, for_ms };
+        let is_done =
+            |response| matches!(response, Response::Managed(id) if id == node_id).then_some(());
+        self.inspect(node_id, &request, "a log level change", is_done).await
     }
 
     /// Fetches a node's diagnostics bundle: its recent logs, its configuration, and the state of
@@ -96,7 +98,8 @@ impl Client {
     /// # Errors
     /// As [`Client::set_log_level`].
     pub async fn report(&self, node_id: u64) -> Result<Vec<(String, Bytes)>, Error> {
-        let files = |answer| if let Answer::Report(files) = answer { Some(files) } else { None };
+        let files =
+            |response| if let Response::Report(files) = response { Some(files) } else { None };
         self.inspect(node_id, &Inspect::Report, "a diagnostics request", files).await
     }
 
@@ -105,18 +108,18 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn metrics(&self, node_id: u64) -> Result<Bytes, Error> {
-        let (question, what) = (Inspect::Metrics, "a metrics request");
-        self.inspect(node_id, &question, what, Answer::only_file).await
+        let (request, what) = (Inspect::Metrics, "a metrics request");
+        self.inspect(node_id, &request, what, Response::only_file).await
     }
 
     async fn inspect<T>(
         &self,
         node_id: u64,
-        question: &Inspect,
+        request: &Inspect,
         what: &str,
-        take: impl FnOnce(Answer) -> Option<T>,
+        take: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Error> {
-        self.question(FrameKind::Inspect, To::Node(node_id), question, what, take).await
+        self.request(FrameKind::Inspect, Target::Node(node_id), request, what, take).await
     }
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::client::connections::answer::Answer;
-use crate::client::connections::dial_error::To;
+use crate::client::connections::answer::Response;
+use crate::client::connections::dial_error::Target;
 use crate::client::{Client, Error};
 use crate::proto::client::ClusterFingerprint;
 use crate::proto::frame::FrameKind;
@@ -17,15 +17,15 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::current_members`]; [`Error::Invalid`] if the leader runs an older version.
-    pub(crate) async fn dial_back(&self, question: &Inspect) -> Result<Vec<Finding>, Error> {
+    pub(crate) async fn dial_back(&self, request: &Inspect) -> Result<Vec<Finding>, Error> {
         // Ensures that the leader is known and connected, through an endpoint if necessary.
         self.current_members().await?;
         let (kind, what) = (FrameKind::Inspect, "a dial-back request");
-        let findings = |answer| match answer {
-            Answer::Health(findings) => Some(findings),
+        let findings = |response| match response {
+            Response::Health(findings) => Some(findings),
             _ => None,
         };
-        self.question(kind, To::Leader, question, what, findings).await
+        self.request(kind, Target::Leader, request, what, findings).await
     }
 
     /// Requests a join token. Returns it with the address at which it can be redeemed.
@@ -33,15 +33,15 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if the node cannot issue certificates, [`Error::Unreachable`] if no node
     /// responds.
-    pub(crate) async fn invite(&self, question: &Inspect) -> Result<Pass, Error> {
-        Ok(self.ask_for_pass(question).await?.0)
+    pub(crate) async fn invite(&self, request: &Inspect) -> Result<Pass, Error> {
+        Ok(self.request_token(request).await?.0)
     }
 
     /// Dials a member once at its advertised client address, and returns that address if the member
     /// responds.
-    pub(crate) async fn place_of(&self, id: u64) -> Option<String> {
+    pub(crate) async fn reachable_address(&self, id: u64) -> Option<String> {
         let member = self.members().into_iter().find(|member| member.id == id)?;
-        let linked = timeout(MEMBER_PATIENCE, self.inner.routes.link_to_member(&member)).await;
+        let linked = timeout(MEMBER_TIMEOUT, self.inner.routes.link_to_member(&member)).await;
         matches!(linked, Ok(Ok(_))).then_some(member.client_address)
     }
 
@@ -52,4 +52,4 @@ impl Client {
 }
 
 /// How long to wait for a member to respond. Allows for a heavily loaded machine.
-const MEMBER_PATIENCE: Duration = Duration::from_secs(2);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::client::connections::answer::Answer;
+use crate::client::connections::answer::Response;
 use crate::client::connections::connection::Link;
-use crate::client::connections::dial_error::{DialError, To};
-use crate::client::connections::one_question::ask_once;
+use crate::client::connections::dial_error::{DialError, Target};
+use crate::client::connections::one_question::send_once;
 use crate::client::connections::routes::Routes;
 use crate::client::{Client, Error, MemberInfo, Status, unexpected};
 use crate::proto::frame::FrameKind;
@@ -59,7 +59,7 @@ impl Client {
     /// [`Error::NoSuchNode`], [`Error::WrongNode`] if a different node is at its address, or
     /// [`Error::Timeout`] if it does not respond.
     pub async fn status(&self, node_id: u64) -> Result<Status, Error> {
-        self.status_of(To::Node(node_id)).await
+        self.status_of(Target::Node(node_id)).await
     }
 
     /// Fetches the status of the node that serves this client's local reads.
@@ -67,17 +67,18 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub async fn local_status(&self) -> Result<Status, Error> {
-        self.status_of(To::Any).await
+        self.status_of(Target::Any).await
     }
 
-    fn status_of(&self, to: To) -> Boxed<'_, Result<Status, Error>> {
+    fn status_of(&self, to: Target) -> Boxed<'_, Result<Status, Error>> {
         Box::pin(async move {
-            let is_asked = |status: &Status| !matches!(to, To::Node(id) if id != status.node_id);
-            let status = |answer| match answer {
-                Answer::Status(status) if is_asked(&status) => Some(*status),
+            let is_target =
+                |status: &Status| !matches!(to, Target::Node(id) if id != status.node_id);
+            let status = |response| match response {
+                Response::Status(status) if is_target(&status) => Some(*status),
                 _ => None,
             };
-            self.question(FrameKind::Status, to, &(), STATUS, status).await
+            self.request(FrameKind::Status, to, &(), STATUS, status).await
         })
     }
 
@@ -88,43 +89,45 @@ impl Client {
     }
 
     pub(in crate::client) async fn status_within(&self, limit: Duration) -> Vec<NodeStatus> {
-        self.look_within(limit, false).await.into_iter().map(|look| look.status).collect()
+        self.survey(limit, false).await.into_iter().map(|report| report.status).collect()
     }
 
     /// Fetches the status of all nodes, along with each node's view of itself and its peers.
     pub async fn look_at_all(&self) -> Vec<Look> {
-        let (limit, begun) = (self.timeout.min(STATUS_TIMEOUT), Instant::now());
-        let looks = self.look_within(limit, true).await;
-        if begun.elapsed() < limit / 4 {
-            return looks;
+        let (limit, started) = (self.timeout.min(STATUS_TIMEOUT), Instant::now());
+        let reports = self.survey(limit, true).await;
+        if started.elapsed() < limit / 4 {
+            return reports;
         }
         // A node timed out, which the earlier responses do not reflect yet, so query again.
-        let again = self.look_within(limit / 4, true).await;
+        let again = self.survey(limit / 4, true).await;
         let newest = |first: Look| {
             let id = first.status.member.id;
-            let later = again.iter().find(|look| look.status.member.id == id);
-            later.filter(|look| look.status.status.is_ok()).cloned().unwrap_or(first)
+            let later = again.iter().find(|report| report.status.member.id == id);
+            later.filter(|report| report.status.status.is_ok()).cloned().unwrap_or(first)
         };
-        looks.into_iter().map(newest).collect()
+        reports.into_iter().map(newest).collect()
     }
 
-    fn look_within(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<Look>> {
+    fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<Look>> {
         Box::pin(async move {
             let deadline = Instant::now() + limit;
-            let mut asked = JoinSet::new();
+            let mut pending = JoinSet::new();
             for member in self.members() {
                 let routes = Arc::clone(&self.inner.routes);
-                asked.spawn(async move {
-                    let asked = timeout_at(deadline, look(&routes, &member, wants_facts)).await;
-                    let late = Error::Timeout { may_have_happened: false, last: None };
-                    let (status, facts, is_closed) = match asked.unwrap_or(Err((late, false))) {
-                        Ok((status, facts)) => (Ok(status), facts, false),
-                        Err((error, is_closed)) => (Err(error), None, is_closed),
-                    };
+                pending.spawn(async move {
+                    let pending =
+                        timeout_at(deadline, survey_member(&routes, &member, wants_facts)).await;
+                    let timed_out = Error::Timeout { may_have_happened: false, last: None };
+                    let (status, facts, is_closed) =
+                        match pending.unwrap_or(Err((timed_out, false))) {
+                            Ok((status, facts)) => (Ok(status), facts, false),
+                            Err((error, is_closed)) => (Err(error), None, is_closed),
+                        };
                     Look { status: NodeStatus { member, status }, facts, is_closed }
                 });
             }
-            let mut all = asked.join_all().await;
+            let mut all = pending.join_all().await;
             all.sort_by_key(|one| one.status.member.id);
             all
         })
@@ -132,20 +135,20 @@ impl Client {
 
     /// Checks whether the node at each endpoint is ready to serve clients.
     pub async fn health(&self) -> Vec<EndpointHealth> {
-        let mut asked = JoinSet::new();
-        for (place, address) in self.inner.routes.endpoints().into_iter().enumerate() {
+        let mut pending = JoinSet::new();
+        for (index, address) in self.inner.routes.endpoints().into_iter().enumerate() {
             let (routes, limit) = (Arc::clone(&self.inner.routes), self.timeout);
-            asked.spawn(async move {
+            pending.spawn(async move {
                 let checks = match inspect(&routes, &address, &Inspect::Health, limit).await {
-                    Ok((_, Answer::Health(checks))) => Ok(checks),
+                    Ok((_, Response::Health(checks))) => Ok(checks),
                     Ok((node_id, _)) => Err(unexpected(node_id, "a health request")),
                     Err(error) => Err(error),
                 };
-                (place, EndpointHealth { address, checks })
+                (index, EndpointHealth { address, checks })
             });
         }
-        let mut all = asked.join_all().await;
-        all.sort_by_key(|(place, _)| *place);
+        let mut all = pending.join_all().await;
+        all.sort_by_key(|(index, _)| *index);
         all.into_iter().map(|(_, health)| health).collect()
     }
 
@@ -154,9 +157,9 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`] if the node does not respond; other errors if its version is too old.
     pub async fn facts(&self, endpoint: &str) -> Result<Bytes, Error> {
-        let asked = inspect(&self.inner.routes, endpoint, &Inspect::Facts, self.timeout).await;
-        let (node_id, answer) = asked?;
-        answer.only_file().ok_or_else(|| unexpected(node_id, "a node state request"))
+        let pending = inspect(&self.inner.routes, endpoint, &Inspect::Facts, self.timeout).await;
+        let (node_id, response) = pending?;
+        response.only_file().ok_or_else(|| unexpected(node_id, "a node state request"))
     }
 
     /// Requests a token that gives a browser read access to the node at one of the endpoints.
@@ -164,7 +167,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if the node has no HTTP port, [`Error::Unreachable`] if none responds.
     pub async fn browser_pass(&self) -> Result<BrowserPass, Error> {
-        let (pass, endpoint) = self.ask_for_pass(&Inspect::Pass).await?;
+        let (pass, endpoint) = self.request_token(&Inspect::Pass).await?;
         let (host, is_remote) = host(&pass.address, &endpoint);
         let scheme = if pass.is_tls { "https" } else { "http" };
         let (url, ttl) = (format!("{scheme}://{host}"), Duration::from_secs(pass.ttl_s.into()));
@@ -172,14 +175,14 @@ impl Client {
     }
 
     /// Requests a token from each endpoint in turn. Also returns the endpoint that issued it.
-    pub(in crate::client) async fn ask_for_pass(
+    pub(in crate::client) async fn request_token(
         &self,
-        question: &Inspect,
+        request: &Inspect,
     ) -> Result<(Pass, String), Error> {
         let mut last = Error::Unreachable { tried: Vec::new() };
         for address in self.inner.routes.endpoints() {
-            match inspect(&self.inner.routes, &address, question, self.timeout).await {
-                Ok((_, Answer::Pass(pass))) => return Ok((pass, address)),
+            match inspect(&self.inner.routes, &address, request, self.timeout).await {
+                Ok((_, Response::Pass(pass))) => return Ok((pass, address)),
                 Ok((node_id, _)) => return Err(unexpected(node_id, "a token request")),
                 Err(error) => last = error,
             }
@@ -205,7 +208,7 @@ const FACTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Fetches a member's status and, optionally, its facts. The flag in an error is true if nothing is
 /// listening on the member's port.
-async fn look(
+async fn survey_member(
     routes: &Arc<Routes>,
     member: &MemberInfo,
     wants_facts: bool,
@@ -219,14 +222,14 @@ async fn look(
         return Ok((status, None));
     }
     // The facts are optional: a hung disk may delay them, and older versions do not support them.
-    let facts = ask_once(&link, FrameKind::Inspect, &Inspect::Facts, ABOUT_ITSELF);
+    let facts = send_once(&link, FrameKind::Inspect, &Inspect::Facts, INSPECT);
     let facts = timeout(FACTS_TIMEOUT, facts).await.ok().and_then(Result::ok);
-    Ok((status, facts.and_then(Answer::only_file)))
+    Ok((status, facts.and_then(Response::only_file)))
 }
 
 async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> {
-    match ask_once(link, FrameKind::Status, &(), STATUS).await? {
-        Answer::Status(status) if status.node_id == member.id => Ok(*status),
+    match send_once(link, FrameKind::Status, &(), STATUS).await? {
+        Response::Status(status) if status.node_id == member.id => Ok(*status),
         _ => Err(unexpected(member.id, STATUS)),
     }
 }
@@ -235,21 +238,21 @@ async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> 
 async fn inspect(
     routes: &Arc<Routes>,
     address: &str,
-    question: &Inspect,
+    request: &Inspect,
     limit: Duration,
-) -> Result<(u64, Answer), Error> {
-    let asked = async {
+) -> Result<(u64, Response), Error> {
+    let pending = async {
         let link = routes.link_to(address.to_owned(), None).await;
         let link = link.map_err(DialError::into_error)?;
-        let answer = ask_once(&link, FrameKind::Inspect, question, ABOUT_ITSELF).await?;
-        Ok((link.node_id(), answer))
+        let response = send_once(&link, FrameKind::Inspect, request, INSPECT).await?;
+        Ok((link.node_id(), response))
     };
-    let late = Error::Timeout { may_have_happened: false, last: None };
-    timeout(limit, asked).await.unwrap_or(Err(late))
+    let timed_out = Error::Timeout { may_have_happened: false, last: None };
+    timeout(limit, pending).await.unwrap_or(Err(timed_out))
 }
 
 const STATUS: &str = "a status request";
-const ABOUT_ITSELF: &str = "an inspect request";
+const INSPECT: &str = "an inspect request";
 
 /// Returns the `HOST:PORT` at which a browser can reach a node's HTTP listener `listens`, and
 /// whether that is a loopback address although the client's `endpoint` is remote.
@@ -271,7 +274,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_browser_is_sent_where_it_reaches_the_node() {
+    fn the_browser_url_uses_a_reachable_host() {
         for (listens, endpoint, expected, is_remote) in [
             ("127.0.0.1:7201", "127.0.0.1:7001", "127.0.0.1:7201", false),
             ("127.0.0.1:7201", "localhost:7001", "127.0.0.1:7201", false),

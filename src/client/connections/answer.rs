@@ -26,7 +26,7 @@ pub struct ScanEnd {
 
 /// An owned, decoded reply. Values and rows share the frame's buffer.
 #[derive(Debug)]
-pub(in crate::client) enum Answer {
+pub(in crate::client) enum Response {
     /// The node's handshake reply, with the member list.
     Hello(Box<HelloReply>),
     /// The outcome of a write.
@@ -68,7 +68,7 @@ pub(in crate::client) enum Answer {
     /// A batch of watch events; see [`Reply::Changes`].
     Changes {
         until: u64,
-        goes_on: bool,
+        has_more: bool,
         changes: Vec<Change>,
     },
     /// The results of a node's health checks.
@@ -79,11 +79,11 @@ pub(in crate::client) enum Answer {
     Report(Vec<(String, Bytes)>),
 }
 
-impl Answer {
+impl Response {
     /// Extracts the revision of a write, and whether the key existed.
     pub(in crate::client) fn written(self) -> Option<Deleted> {
         match self {
-            Answer::Outcome(Outcome::Written { revision, existed }) => {
+            Response::Outcome(Outcome::Written { revision, existed }) => {
                 Some(Deleted { revision, existed })
             }
             _ => None,
@@ -93,54 +93,57 @@ impl Answer {
     /// Extracts the contents of a report that consists of exactly one file.
     pub(in crate::client) fn only_file(self) -> Option<Bytes> {
         match self {
-            Answer::Report(mut files) if files.len() == 1 => Some(files.remove(0).1),
+            Response::Report(mut files) if files.len() == 1 => Some(files.remove(0).1),
             _ => None,
         }
     }
 
-    pub(in crate::client) fn from_frame(frame: &Frame) -> Result<Answer, Malformed> {
+    pub(in crate::client) fn from_frame(frame: &Frame) -> Result<Response, Malformed> {
         if frame.kind != FrameKind::Reply {
             return Err(Malformed("reply frame"));
         }
         let body = &frame.body;
         Ok(match decode::<Reply<'_>>(body, "reply")? {
-            Reply::Hello(hello) => Answer::Hello(Box::new(hello)),
-            Reply::Outcome(outcome) => Answer::Outcome(outcome),
-            Reply::Value { meta, value } => Answer::Value(Value::new(body.slice_ref(value), meta)),
-            Reply::NotFound => Answer::NotFound,
-            Reply::ScanStart { revision } => Answer::ScanBegins { revision },
+            Reply::Hello(hello) => Response::Hello(Box::new(hello)),
+            Reply::Outcome(outcome) => Response::Outcome(outcome),
+            Reply::Value { meta, value } => {
+                Response::Value(Value::new(body.slice_ref(value), meta))
+            }
+            Reply::NotFound => Response::NotFound,
+            Reply::ScanStart { revision } => Response::ScanBegins { revision },
             Reply::Rows(rows) => {
-                Answer::Rows(rows.iter().map(|row| owned_row(body, row)).collect())
+                Response::Rows(rows.iter().map(|row| owned_row(body, row)).collect())
             }
             Reply::ScanEnd { rows, revision, more } => {
-                Answer::ScanEnd(ScanEnd { rows, revision, more })
+                Response::ScanEnd(ScanEnd { rows, revision, more })
             }
-            Reply::Status(status) => Answer::Status(status),
-            Reply::Refused(refusal) => Answer::Refused(refusal),
-            Reply::Large => Answer::Large,
-            Reply::Managed { id } => Answer::Managed(id),
-            Reply::SnapshotPending => Answer::SnapshotPending,
-            Reply::SnapshotStart { index, bytes } => Answer::SnapshotBegins { index, bytes },
-            Reply::SnapshotChunk(bytes) => Answer::SnapshotChunk(body.slice_ref(bytes)),
+            Reply::Status(status) => Response::Status(status),
+            Reply::Refused(refusal) => Response::Refused(refusal),
+            Reply::Large => Response::Large,
+            Reply::Managed { id } => Response::Managed(id),
+            Reply::SnapshotPending => Response::SnapshotPending,
+            Reply::SnapshotStart { index, bytes } => Response::SnapshotBegins { index, bytes },
+            Reply::SnapshotChunk(bytes) => Response::SnapshotChunk(body.slice_ref(bytes)),
             Reply::Transacted { revision, succeeded, results } => {
                 let own = |results: Vec<_>| {
-                    results.into_iter().map(|result| StepResult::own(body, result)).collect()
+                    results.into_iter().map(|result| StepResult::from_wire(body, result)).collect()
                 };
                 let results = results.map(own);
-                Answer::Transacted(Transacted { revision, succeeded, results })
+                Response::Transacted(Transacted { revision, succeeded, results })
             }
-            Reply::Lease(reply) => Answer::Lease(reply),
-            Reply::WatchStart { from } => Answer::WatchBegins { from },
-            Reply::Changes { until, fragment: goes_on, changes } => {
-                let changes = changes.iter().map(|change| Change::own(body, change)).collect();
-                Answer::Changes { until, goes_on, changes }
+            Reply::Lease(reply) => Response::Lease(reply),
+            Reply::WatchStart { from } => Response::WatchBegins { from },
+            Reply::Changes { until, fragment: has_more, changes } => {
+                let changes =
+                    changes.iter().map(|change| Change::from_wire(body, change)).collect();
+                Response::Changes { until, has_more, changes }
             }
-            Reply::Health(checks) => Answer::Health(checks),
-            Reply::Pass(pass) => Answer::Pass(pass),
+            Reply::Health(checks) => Response::Health(checks),
+            Reply::Pass(pass) => Response::Pass(pass),
             Reply::Report(files) => {
                 let own =
                     |file: ReportFile<'_>| (file.name.to_owned(), body.slice_ref(file.content));
-                Answer::Report(files.into_iter().map(own).collect())
+                Response::Report(files.into_iter().map(own).collect())
             }
         })
     }
@@ -157,7 +160,7 @@ mod tests {
         let meta = Meta { revision: 3, ..Meta::default() };
         crate::proto::encode(&Reply::Value { meta, value: b"v" }, &mut body);
         let frame = Frame { kind: FrameKind::Reply, request_id: 1, body: body.into() };
-        let Answer::Value(value) = Answer::from_frame(&frame).unwrap() else {
+        let Response::Value(value) = Response::from_frame(&frame).unwrap() else {
             panic!("unexpected response");
         };
         let (3, bytes) = (value.revision, value.bytes) else { panic!("wrong revision") };

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::sleep;
 
-use self::alone::{Alone, Waits, WholeOrReset};
+use self::alone::{DedicatedStream, PendingGuard, ResetOnDrop};
 use super::dial_error::DialError;
 use super::shared_task::SharedTask;
 use crate::lock::Mutex;
@@ -37,14 +37,14 @@ use crate::text;
 const IN_FLIGHT_MAX: usize = 8192;
 /// The maximum total size of pending large requests. A single larger request is sent alone. A node
 /// buffers four times this much in partial requests per client.
-const LONG_BYTES_MAX: u32 = 4 << 20;
+const LARGE_BYTES_MAX: u32 = 4 << 20;
 /// The delay before retrying when the send queue is full.
 const FULL_WAIT: Duration = Duration::from_millis(1);
 
 /// The connection closed before a request got its response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
-pub(in crate::client) struct Lost {
+pub(in crate::client) struct ConnectionLost {
     /// A human-readable reason.
     pub(in crate::client) reason: String,
 }
@@ -61,32 +61,32 @@ pub(in crate::client) struct Link {
     connection: quinn::Connection,
     writer: FrameWriter,
     is_open: AtomicBool,
-    waiting: Mutex<Waiting>,
-    room: Semaphore,
-    long_room: Semaphore,
-    someone_waits: Notify,
+    pending: Mutex<PendingRequests>,
+    request_permits: Semaphore,
+    large_permits: Semaphore,
+    request_added: Notify,
     /// The task that pings the node while this connection has watches.
-    pub(in crate::client) pulse: SharedTask,
+    pub(in crate::client) pinger: SharedTask,
 }
 
 /// The requests that are waiting for a reply.
 #[derive(Debug)]
-struct Waiting {
+struct PendingRequests {
     /// Why the connection was closed, if it was.
-    over: Option<String>,
+    close_reason: Option<String>,
     next_id: u64,
     replies: IdMap<oneshot::Sender<Frame>>,
     /// The number of pending requests on dedicated streams.
-    alone: usize,
-    heard_at: Instant,
+    dedicated: usize,
+    received_at: Instant,
     progress_at: Instant,
 }
 
 /// How long a connection with pending requests has received nothing.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::client) struct Quiet {
+pub(in crate::client) struct IdleTimes {
     /// The time since the last frame of any kind, including replies to watchdog pings.
-    pub(in crate::client) heard: Duration,
+    pub(in crate::client) since_frame: Duration,
     /// The time since the last reply to a caller's request.
     pub(in crate::client) progress: Duration,
 }
@@ -102,12 +102,12 @@ impl Link {
         writer: FrameWriter,
     ) -> Arc<Link> {
         let now = Instant::now();
-        let waiting = Waiting {
-            over: None,
+        let pending = PendingRequests {
+            close_reason: None,
             next_id: 1,
             replies: IdMap::default(),
-            alone: 0,
-            heard_at: now,
+            dedicated: 0,
+            received_at: now,
             progress_at: now,
         };
         Arc::new(Link {
@@ -117,11 +117,11 @@ impl Link {
             connection,
             writer,
             is_open: AtomicBool::new(true),
-            waiting: Mutex::new(waiting),
-            room: Semaphore::new(IN_FLIGHT_MAX),
-            long_room: Semaphore::new(LONG_BYTES_MAX as usize),
-            someone_waits: Notify::new(),
-            pulse: SharedTask::default(),
+            pending: Mutex::new(pending),
+            request_permits: Semaphore::new(IN_FLIGHT_MAX),
+            large_permits: Semaphore::new(LARGE_BYTES_MAX as usize),
+            request_added: Notify::new(),
+            pinger: SharedTask::default(),
         })
     }
 
@@ -130,13 +130,13 @@ impl Link {
     }
 
     /// Checks that the peer is `member`, by both its certificate and its `Hello` reply.
-    pub(in crate::client) fn leads_to(&self, member: &MemberInfo) -> Result<(), DialError> {
+    pub(in crate::client) fn verify_member(&self, member: &MemberInfo) -> Result<(), DialError> {
         if (self.node_id(), &self.node_name) == (member.id, &member.name) {
             return Ok(());
         }
-        let asked = format!("node {} ({})", member.id, text::part(&member.name));
+        let expected = format!("node {} ({})", member.id, text::part(&member.name));
         let found = format!("node {} ({})", self.node_id(), self.node_name);
-        Err(DialError::other(&self.address, asked, found))
+        Err(DialError::wrong_node(&self.address, expected, found))
     }
 
     pub(in crate::client) fn remote_address(&self) -> SocketAddr {
@@ -154,13 +154,13 @@ impl Link {
         kind: FrameKind,
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
         is_sent: &mut bool,
-    ) -> Result<Frame, Lost> {
-        let _room = self.room.acquire().await.map_err(|_| self.lost())?;
+    ) -> Result<Frame, ConnectionLost> {
+        let _permit = self.request_permits.acquire().await.map_err(|_| self.lost())?;
         self.exchange(kind, encode, false, is_sent).await
     }
 
     /// Sends a status request that bypasses the in-flight limit. Used by the watchdog.
-    pub(in crate::client) async fn ping(&self) -> Result<Frame, Lost> {
+    pub(in crate::client) async fn ping(&self) -> Result<Frame, ConnectionLost> {
         self.exchange(FrameKind::Status, &|_| (), true, &mut false).await
     }
 
@@ -170,15 +170,15 @@ impl Link {
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
         ping: bool,
         is_sent: &mut bool,
-    ) -> Result<Frame, Lost> {
+    ) -> Result<Frame, ConnectionLost> {
         let (id, reply) = self.register(ping)?;
-        let mut forget = Forget { link: self, id, is_answered: false };
+        let mut guard = CancelGuard { link: self, id, is_done: false };
         self.push(kind, id, encode).await?;
         *is_sent = true;
-        let answer = reply.await;
+        let result = reply.await;
         // Whoever completed or aborted the request has already removed it from the map.
-        forget.is_answered = true;
-        answer.map_err(|_| self.lost())
+        guard.is_done = true;
+        result.map_err(|_| self.lost())
     }
 
     /// Sends a request on a dedicated stream, and returns the stream for reading replies.
@@ -187,38 +187,42 @@ impl Link {
         kind: FrameKind,
         body: &[u8],
         is_sent: &mut bool,
-    ) -> Result<Alone<'_>, Lost> {
-        let room = match u32::try_from(body.len()).unwrap_or(u32::MAX).min(LONG_BYTES_MAX) {
+    ) -> Result<DedicatedStream<'_>, ConnectionLost> {
+        let permit = match u32::try_from(body.len()).unwrap_or(u32::MAX).min(LARGE_BYTES_MAX) {
             // Small requests, such as scans, do not wait behind large writes.
             bytes if bytes as usize <= LARGE_BYTES => None,
-            bytes => Some(self.long_room.acquire_many(bytes).await.map_err(|_| self.lost())?),
+            bytes => Some(self.large_permits.acquire_many(bytes).await.map_err(|_| self.lost())?),
         };
         let (send, receive) = self.connection.open_bi().await.map_err(|error| lost(&error))?;
-        let mut whole = WholeOrReset { send, is_whole: false };
-        let send = &mut whole.send;
+        let mut guard = ResetOnDrop { send, is_complete: false };
+        let send = &mut guard.send;
         // Fails only for a closed stream, which the first write reports.
         let _ = send.set_priority(-1);
-        let alone = Alone { waits: self.wait_alone(), reader: reader(receive), _room: room };
+        let dedicated = DedicatedStream {
+            guard: self.register_dedicated(),
+            reader: reader(receive),
+            _permit: permit,
+        };
         let header = encode_header(kind, 1, body.len());
         send.write_all(&header).await.map_err(|error| lost(&error))?;
         for part in body.chunks(LARGE_BYTES) {
             send.write_all(part).await.map_err(|error| lost(&error))?;
             // A completed write shows that the node is alive, because of flow control. This matters
             // because a node with too many partial requests does not read the watchdog's pings.
-            self.waiting.lock().heard_at = Instant::now();
+            self.pending.lock().received_at = Instant::now();
         }
         // Until now, a reset would leave the node with a partial request, which it discards.
         *is_sent = true;
         send.finish().map_err(|error| lost(&error))?;
-        whole.is_whole = true;
-        Ok(alone)
+        guard.is_complete = true;
+        Ok(dedicated)
     }
 
     /// Dispatches replies to their callers until the connection closes.
     pub(in crate::client) async fn read(&self, mut reader: FrameReader) {
         let reason = loop {
             match read(&mut reader).await {
-                Ok(Some(frames)) => self.hand_out(frames),
+                Ok(Some(frames)) => self.dispatch(frames),
                 Ok(None) => break "the node closed the connection".to_owned(),
                 Err(reason) => break reason,
             }
@@ -230,32 +234,32 @@ impl Link {
     pub(in crate::client) fn close(&self, reason: &str) {
         self.is_open.store(false, Ordering::Release);
         let abandoned = {
-            let mut waiting = self.waiting.lock();
-            waiting.over.get_or_insert_with(|| reason.to_owned());
-            std::mem::take(&mut waiting.replies)
+            let mut pending = self.pending.lock();
+            pending.close_reason.get_or_insert_with(|| reason.to_owned());
+            std::mem::take(&mut pending.replies)
         };
         drop(abandoned);
         self.connection.close(crate::proto::closing::Closing::Done.into(), b"");
-        self.room.close();
-        self.long_room.close();
-        self.someone_waits.notify_one();
+        self.request_permits.close();
+        self.large_permits.close();
+        self.request_added.notify_one();
     }
 
     /// Aborts all pending requests on the shared stream, so that they are retried on another node.
     /// The connection stays open.
-    pub(in crate::client) fn give_up_waiting(&self) {
-        let abandoned = std::mem::take(&mut self.waiting.lock().replies);
+    pub(in crate::client) fn abort_pending(&self) {
+        let abandoned = std::mem::take(&mut self.pending.lock().replies);
         drop(abandoned);
     }
 
     /// Waits until a request is pending. Returns false if the connection has closed.
-    pub(in crate::client) async fn somebody_waits(&self) -> bool {
+    pub(in crate::client) async fn wait_for_request(&self) -> bool {
         loop {
-            let noticed = self.someone_waits.notified();
+            let noticed = self.request_added.notified();
             if !self.is_open() {
                 return false;
             }
-            if self.quiet().is_some() {
+            if self.idle_times().is_some() {
                 return true;
             }
             noticed.await;
@@ -263,12 +267,15 @@ impl Link {
     }
 
     /// How long nothing has been received, or `None` if no request is pending.
-    pub(in crate::client) fn quiet(&self) -> Option<Quiet> {
-        let waiting = self.waiting.lock();
-        if waiting.replies.is_empty() && waiting.alone == 0 {
+    pub(in crate::client) fn idle_times(&self) -> Option<IdleTimes> {
+        let pending = self.pending.lock();
+        if pending.replies.is_empty() && pending.dedicated == 0 {
             return None;
         }
-        Some(Quiet { heard: waiting.heard_at.elapsed(), progress: waiting.progress_at.elapsed() })
+        Some(IdleTimes {
+            since_frame: pending.received_at.elapsed(),
+            progress: pending.progress_at.elapsed(),
+        })
     }
 
     async fn push(
@@ -276,7 +283,7 @@ impl Link {
         kind: FrameKind,
         id: u64,
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
-    ) -> Result<(), Lost> {
+    ) -> Result<(), ConnectionLost> {
         loop {
             match self.writer.push(|buffer| encode_frame(buffer, kind, id, encode)) {
                 Ok(()) => return Ok(()),
@@ -286,85 +293,85 @@ impl Link {
         }
     }
 
-    fn register(&self, ping: bool) -> Result<(u64, oneshot::Receiver<Frame>), Lost> {
+    fn register(&self, ping: bool) -> Result<(u64, oneshot::Receiver<Frame>), ConnectionLost> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.waiting.lock();
-        if waiting.over.is_some() {
-            drop(waiting);
+        let mut pending = self.pending.lock();
+        if pending.close_reason.is_some() {
+            drop(pending);
             return Err(self.lost());
         }
         // Pings have even IDs, so that their replies count as liveness but not as progress.
-        let id = waiting.next_id * 2 + u64::from(!ping);
-        waiting.next_id += 1;
+        let id = pending.next_id * 2 + u64::from(!ping);
+        pending.next_id += 1;
         if !ping {
-            self.begin_waiting(&mut waiting);
+            self.on_request(&mut pending);
         }
-        waiting.replies.insert(id, sender);
+        pending.replies.insert(id, sender);
         Ok((id, receiver))
     }
 
-    fn wait_alone(&self) -> Waits<'_> {
-        let mut waiting = self.waiting.lock();
-        self.begin_waiting(&mut waiting);
-        waiting.alone += 1;
-        Waits(self)
+    fn register_dedicated(&self) -> PendingGuard<'_> {
+        let mut pending = self.pending.lock();
+        self.on_request(&mut pending);
+        pending.dedicated += 1;
+        PendingGuard(self)
     }
 
     /// On the first pending request, wakes the watchdog and resets the idle timers, since no reply
     /// was expected before.
-    fn begin_waiting(&self, waiting: &mut Waiting) {
-        if waiting.replies.is_empty() && waiting.alone == 0 {
-            waiting.heard_at = Instant::now();
-            waiting.progress_at = waiting.heard_at;
-            self.someone_waits.notify_one();
+    fn on_request(&self, pending: &mut PendingRequests) {
+        if pending.replies.is_empty() && pending.dedicated == 0 {
+            pending.received_at = Instant::now();
+            pending.progress_at = pending.received_at;
+            self.request_added.notify_one();
         }
     }
 
-    fn hand_out(&self, frames: Vec<Frame>) {
+    fn dispatch(&self, frames: Vec<Frame>) {
         let now = Instant::now();
-        let mut waiting = self.waiting.lock();
-        waiting.heard_at = now;
+        let mut pending = self.pending.lock();
+        pending.received_at = now;
         for frame in frames {
             if frame.kind != FrameKind::Reply {
                 continue;
             }
             if frame.request_id % 2 == 1 {
-                waiting.progress_at = now;
+                pending.progress_at = now;
             }
             // The caller may have canceled the request, so an unknown ID is not an error.
-            if let Some(sender) = waiting.replies.remove(&frame.request_id) {
+            if let Some(sender) = pending.replies.remove(&frame.request_id) {
                 let _ = sender.send(frame);
             }
         }
     }
 
-    fn lost(&self) -> Lost {
-        let reason = self.waiting.lock().over.clone();
+    fn lost(&self) -> ConnectionLost {
+        let reason = self.pending.lock().close_reason.clone();
         let reason = reason
             .or_else(|| self.connection.close_reason().map(|why| quic::explain(&why).to_string()));
-        Lost {
+        ConnectionLost {
             reason: reason.unwrap_or_else(|| "the request was redirected to another node".into()),
         }
     }
 }
 
 /// Removes a request from the pending map if its caller cancels it.
-struct Forget<'a> {
+struct CancelGuard<'a> {
     link: &'a Link,
     id: u64,
-    is_answered: bool,
+    is_done: bool,
 }
 
-impl Drop for Forget<'_> {
+impl Drop for CancelGuard<'_> {
     fn drop(&mut self) {
-        if !self.is_answered {
-            self.link.waiting.lock().replies.remove(&self.id);
+        if !self.is_done {
+            self.link.pending.lock().replies.remove(&self.id);
         }
     }
 }
 
-fn lost(error: &dyn std::fmt::Display) -> Lost {
-    Lost { reason: text::part(&error.to_string()) }
+fn lost(error: &dyn std::fmt::Display) -> ConnectionLost {
+    ConnectionLost { reason: text::part(&error.to_string()) }
 }
 
 /// Creates a reader for a node's reply frames.

@@ -10,7 +10,7 @@ use crate::quic::{self, Disconnect, Rejection};
 
 /// The node to which a request must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::client) enum To {
+pub(in crate::client) enum Target {
     /// The leader, or any node that may know the leader.
     Leader,
     /// Any node.
@@ -33,25 +33,25 @@ pub(in crate::client) struct DialError {
     /// Whether the host reported that nothing is listening on the port.
     pub(in crate::client) closed: bool,
     /// Set if the node is not the expected one or is incompatible, so that a retry is futile.
-    pub(in crate::client) misfit: Option<Misfit>,
+    pub(in crate::client) mismatch: Option<Mismatch>,
 }
 
 /// Why this client cannot use a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) enum Misfit {
+pub(in crate::client) enum Mismatch {
     /// No member has this ID.
     NoMember(u64),
     /// The node supports only these protocol versions.
     Versions(Versions),
     /// A different node than the expected one responded.
-    Node { asked: String, found: String },
+    Node { expected: String, found: String },
     /// The node belongs to a different cluster than the one this client uses.
-    Cluster(Box<Elsewhere>),
+    Cluster(Box<ForeignCluster>),
 }
 
 /// A cluster that differs from the one this client is already connected to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::client) struct Elsewhere {
+pub(in crate::client) struct ForeignCluster {
     pub(in crate::client) mark: ClusterFingerprint,
     /// The names of the foreign cluster's members.
     pub(in crate::client) found: String,
@@ -68,8 +68,8 @@ impl DialError {
         DialError { address, reason, ..DialError::default() }
     }
 
-    fn misfit(address: &str, reason: impl Into<String>, misfit: Misfit) -> DialError {
-        DialError { misfit: Some(misfit), ..DialError::unreachable(address, reason) }
+    fn mismatch(address: &str, reason: impl Into<String>, mismatch: Mismatch) -> DialError {
+        DialError { mismatch: Some(mismatch), ..DialError::unreachable(address, reason) }
     }
 
     /// The dial timed out without any response.
@@ -79,48 +79,54 @@ impl DialError {
 
     pub(in crate::client) fn no_member(node_id: u64) -> DialError {
         let (node, reason) = (format!("node {node_id}"), "not a member of the cluster");
-        DialError::misfit(&node, reason, Misfit::NoMember(node_id))
+        DialError::mismatch(&node, reason, Mismatch::NoMember(node_id))
     }
 
     /// A different node than the expected one responded.
-    pub(in crate::client) fn other(address: &str, asked: String, found: String) -> DialError {
-        let reason = format!("it is {found}, not {asked}");
-        DialError::misfit(address, reason, Misfit::Node { asked, found })
+    pub(in crate::client) fn wrong_node(
+        address: &str,
+        expected: String,
+        found: String,
+    ) -> DialError {
+        let reason = format!("it is {found}, not {expected}");
+        DialError::mismatch(address, reason, Mismatch::Node { expected, found })
     }
 
     /// The node that responded belongs to a different cluster.
-    pub(in crate::client) fn elsewhere(address: &str, elsewhere: Elsewhere) -> DialError {
-        let reason = format!("it belongs to another cluster, with members {}", elsewhere.found);
-        DialError::misfit(address, reason, Misfit::Cluster(Box::new(elsewhere)))
+    pub(in crate::client) fn foreign_cluster(address: &str, foreign: ForeignCluster) -> DialError {
+        let reason = format!("it belongs to another cluster, with members {}", foreign.found);
+        DialError::mismatch(address, reason, Mismatch::Cluster(Box::new(foreign)))
     }
 
     /// How long to wait before dialing the address again.
-    pub(in crate::client) fn down_for(&self) -> Duration {
-        match self.misfit {
-            Some(Misfit::Versions(_) | Misfit::Cluster(_)) => MISFIT_FOR,
-            _ if self.silent => SILENT_FOR,
-            _ => DOWN_FOR,
+    pub(in crate::client) fn backoff(&self) -> Duration {
+        match self.mismatch {
+            Some(Mismatch::Versions(_) | Mismatch::Cluster(_)) => MISMATCH_BACKOFF,
+            _ if self.silent => TIMEOUT_BACKOFF,
+            _ => DOWN_BACKOFF,
         }
     }
 
     /// Whether the request must fail instead of trying another node. One node that was replaced or
     /// has an expired certificate does not prevent trying the other nodes.
-    pub(in crate::client) fn is_final(&self, to: To) -> bool {
+    pub(in crate::client) fn is_final(&self, to: Target) -> bool {
         match to {
-            To::Node(_) => self.is_misfit(),
-            To::Leader | To::Any => self.refused,
+            Target::Node(_) => self.is_permanent(),
+            Target::Leader | Target::Any => self.refused,
         }
     }
 
     /// Converts to the error for a request that is addressed to this specific node.
     pub(in crate::client) fn into_error(self) -> Error {
-        let DialError { address, reason, rejected, misfit, .. } = self;
-        match misfit {
-            Some(Misfit::NoMember(node_id)) => Error::NoSuchNode { node_id },
-            Some(Misfit::Versions(theirs)) => Error::OtherVersions { address, theirs },
-            Some(Misfit::Node { asked, found }) => Error::WrongNode { address, asked, found },
-            Some(Misfit::Cluster(elsewhere)) => {
-                let Elsewhere { found, known, .. } = *elsewhere;
+        let DialError { address, reason, rejected, mismatch, .. } = self;
+        match mismatch {
+            Some(Mismatch::NoMember(node_id)) => Error::NoSuchNode { node_id },
+            Some(Mismatch::Versions(theirs)) => Error::OtherVersions { address, theirs },
+            Some(Mismatch::Node { expected, found }) => {
+                Error::WrongNode { address, asked: expected, found }
+            }
+            Some(Mismatch::Cluster(foreign)) => {
+                let ForeignCluster { found, known, .. } = *foreign;
                 Error::OtherCluster { address, found, known }
             }
             None if rejected => Error::Rejected { address, reason },
@@ -129,18 +135,18 @@ impl DialError {
     }
 
     /// Whether the failure is permanent, so that retrying this node is futile.
-    pub(in crate::client) fn is_misfit(&self) -> bool {
-        self.rejected || self.misfit.is_some()
+    pub(in crate::client) fn is_permanent(&self) -> bool {
+        self.rejected || self.mismatch.is_some()
     }
 
-    pub(in crate::client) fn is_of_another_cluster(&self) -> bool {
-        matches!(self.misfit, Some(Misfit::Cluster(_)))
+    pub(in crate::client) fn is_foreign_cluster(&self) -> bool {
+        matches!(self.mismatch, Some(Mismatch::Cluster(_)))
     }
 
     /// Combines the errors for all IP addresses of a host name. A permanent failure takes
     /// precedence, because it is more informative than an unreachable address.
-    pub(in crate::client) fn of_all(address: &str, errors: Vec<DialError>) -> DialError {
-        if let Some(error) = errors.iter().find(|error| error.is_misfit()) {
+    pub(in crate::client) fn combine(address: &str, errors: Vec<DialError>) -> DialError {
+        if let Some(error) = errors.iter().find(|error| error.is_permanent()) {
             return error.clone();
         }
         let silent = errors.iter().any(|error| error.silent);
@@ -160,14 +166,14 @@ impl DialError {
             quic::Error::Rejected {
                 rejection: Rejection::WrongNode { expected, found }, ..
             } => {
-                let (asked, found) = (format!("node {expected}"), format!("node {found}"));
-                return DialError::other(address, asked, found);
+                let (expected, found) = (format!("node {expected}"), format!("node {found}"));
+                return DialError::wrong_node(address, expected, found);
             }
             quic::Error::Rejected { rejection, .. } => (rejection.to_string(), true, false),
             quic::Error::Lost(Disconnect::OtherVersions(theirs))
             | quic::Error::Disconnected { disconnect: Disconnect::OtherVersions(theirs), .. } => {
                 let reason = theirs.disagreement("the node", "this client");
-                return DialError::misfit(address, reason, Misfit::Versions(*theirs));
+                return DialError::mismatch(address, reason, Mismatch::Versions(*theirs));
             }
             quic::Error::Disconnected { disconnect, .. } | quic::Error::Lost(disconnect) => {
                 let is_final = is_final(disconnect);
@@ -186,11 +192,11 @@ impl fmt::Display for DialError {
 }
 
 /// The redial delay after a failure, which keeps waiting requests from causing a dial storm.
-const DOWN_FOR: Duration = Duration::from_millis(50);
+const DOWN_BACKOFF: Duration = Duration::from_millis(50);
 /// The redial delay after a timeout. Each dial costs a timeout, and other nodes forward writes.
-const SILENT_FOR: Duration = Duration::from_secs(1);
+const TIMEOUT_BACKOFF: Duration = Duration::from_secs(1);
 /// The redial delay for an incompatible node: long enough to try all nodes, and fail if none fits.
-const MISFIT_FOR: Duration = Duration::from_secs(5);
+const MISMATCH_BACKOFF: Duration = Duration::from_secs(5);
 
 fn is_final(disconnect: &Disconnect) -> bool {
     matches!(

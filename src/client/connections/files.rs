@@ -31,7 +31,7 @@ impl Files {
     }
 
     /// Reloads the files if they have changed. Keeps the old credentials if the new are invalid.
-    pub(in crate::client) fn follow(&self, keyring: &Keyring) {
+    pub(in crate::client) fn reload(&self, keyring: &Keyring) {
         let found = Stamp::of(&self.certs, &self.name);
         let mut seen = self.seen.lock();
         if *seen == found {
@@ -41,7 +41,7 @@ impl Files {
         *seen = found;
         match Credentials::load(&self.certs, &self.name) {
             Ok(credentials) => {
-                tell_flaws(&credentials);
+                log_warnings(&credentials);
                 keyring.replace(credentials);
             }
             Err(error) => tracing::warn!("cannot reload the certificates: {error}"),
@@ -50,7 +50,7 @@ impl Files {
 }
 
 /// Logs a warning for each CA certificate that was ignored, and if the certificate expires soon.
-pub(in crate::client) fn tell_flaws(credentials: &Credentials) {
+pub(in crate::client) fn log_warnings(credentials: &Credentials) {
     for line in credentials.left_out() {
         tracing::warn!("{line}");
     }

@@ -2,26 +2,26 @@
 
 use serde::Serialize;
 
-use super::answer::Answer;
+use super::answer::Response;
 use super::connection::Link;
 use crate::client::{Error, unexpected};
 use crate::proto::encode;
 use crate::proto::frame::FrameKind;
 
 /// Sends one request on `link`. `what` describes the request in error messages.
-pub(in crate::client) async fn ask_once(
+pub(in crate::client) async fn send_once(
     link: &Link,
     kind: FrameKind,
-    question: &(impl Serialize + Sync),
+    request: &(impl Serialize + Sync),
     what: &str,
-) -> Result<Answer, Error> {
+) -> Result<Response, Error> {
     let unreachable = |cause| Error::Unreachable { tried: vec![(link.address.clone(), cause)] };
-    let called = link.call(kind, &|body| encode(question, body), &mut false).await;
+    let called = link.call(kind, &|body| encode(request, body), &mut false).await;
     let frame = called.map_err(|lost| unreachable(lost.reason))?;
-    match Answer::from_frame(&frame) {
-        Ok(Answer::Refused(refusal)) => Err(Error::from_refusal(&refusal)
+    match Response::from_frame(&frame) {
+        Ok(Response::Refused(refusal)) => Err(Error::from_refusal(&refusal)
             .unwrap_or_else(|| unreachable("the node is too busy".to_owned()))),
-        Ok(answer) => Ok(answer),
+        Ok(response) => Ok(response),
         Err(_) => Err(unexpected(link.node_id(), what)),
     }
 }

@@ -12,7 +12,7 @@ use crate::client::{Client, Error};
 
 impl Client {
     /// Dials all endpoints concurrently, and returns once the client is connected to their cluster.
-    pub(in crate::client) async fn reach_any(&self, deadline: Instant) -> Result<(), Error> {
+    pub(in crate::client) async fn connect_any(&self, deadline: Instant) -> Result<(), Error> {
         let mut dials = JoinSet::new();
         let mut silent = self.inner.routes.endpoints();
         for endpoint in silent.clone() {
@@ -25,7 +25,7 @@ impl Client {
             match result {
                 Ok(Ok(_)) if !is_reached => {
                     is_reached = true;
-                    until = until.min(Instant::now() + OTHERS_PATIENCE);
+                    until = until.min(Instant::now() + OTHER_ENDPOINTS_TIMEOUT);
                     if timeout_at(until, self.knows_all_endpoints()).await == Ok(true) {
                         return Ok(());
                     }
@@ -40,10 +40,10 @@ impl Client {
             }
         }
         if is_reached {
-            let stranger = failures.into_iter().find(DialError::is_of_another_cluster);
-            return stranger.map_or(Ok(()), |stranger| Err(stranger.into_error()));
+            let foreign = failures.into_iter().find(DialError::is_foreign_cluster);
+            return foreign.map_or(Ok(()), |foreign| Err(foreign.into_error()));
         }
-        if let Some(failure) = failures.iter().find(|failure| failure.is_misfit()) {
+        if let Some(failure) = failures.iter().find(|failure| failure.is_permanent()) {
             return Err(failure.clone().into_error());
         }
         silent.retain(|endpoint| failures.iter().all(|failure| failure.address != *endpoint));
@@ -72,4 +72,4 @@ impl Client {
 }
 
 /// How long to wait after the first connection for other endpoints to reveal another cluster.
-const OTHERS_PATIENCE: Duration = Duration::from_millis(300);
+const OTHER_ENDPOINTS_TIMEOUT: Duration = Duration::from_millis(300);

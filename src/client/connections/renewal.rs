@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::answer::Answer;
+use super::answer::Response;
 use super::connection::Link;
 use super::files::Files;
-use super::one_question::ask_once;
+use super::one_question::send_once;
 use crate::pki::{self, Credentials};
 use crate::proto::certificates::CertificateRequest;
 use crate::proto::frame::FrameKind;
@@ -27,7 +27,7 @@ pub(in crate::client) async fn run(files: Option<Arc<Files>>, keyring: Keyring, 
         let left = certificate.renewal_in();
         if !left.is_zero() {
             // Sleep in steps, because the monotonic clock stops while the machine is suspended.
-            sleep(left.min(LOOK_EVERY)).await;
+            sleep(left.min(CHECK_INTERVAL)).await;
         } else if let Err(why) = renew(&files, &keyring, &old, &link, public_key).await {
             let name = &files.name;
             tracing::warn!("cannot renew the certificate of {name}: {why}");
@@ -44,27 +44,29 @@ async fn renew(
     link: &Link,
     public_key: Vec<u8>,
 ) -> Result<(), String> {
-    let _alone = files.renewing.lock().await;
-    files.follow(keyring);
+    let _renewing = files.renewing.lock().await;
+    files.reload(keyring);
     if !keyring.current().are(old) {
         // Another connection or process has already renewed the certificate.
         return Ok(());
     }
-    let question = Inspect::Certificates(CertificateRequest::Renew { public_key });
+    let request = Inspect::Certificates(CertificateRequest::Renew { public_key });
     let what = "a certificate renewal request";
-    let answer = ask_once(link, FrameKind::Inspect, &question, what).await;
-    let answer = answer.map_err(|error| error.to_string())?;
-    let Answer::Report(new) = answer else { return Err("no certificate in response".to_owned()) };
+    let response = send_once(link, FrameKind::Inspect, &request, what).await;
+    let response = response.map_err(|error| error.to_string())?;
+    let Response::Report(new) = response else {
+        return Err("no certificate in response".to_owned());
+    };
     let [(_, authorities), (_, certificate)] = &new[..] else {
         return Err("the response is incomplete".to_owned());
     };
     let replaced = pki::replace(&files.certs, &files.name, authorities, certificate);
     replaced.map_err(|error| error.to_string())?;
-    files.follow(keyring);
+    files.reload(keyring);
     match keyring.current().are(old) {
         true => Err("the new certificate is not usable".to_owned()),
         false => Ok(()),
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use super::answer::Answer;
-use super::connection::{Lost, read};
-use super::shared_task::Beating;
+use super::answer::Response;
+use super::connection::{ConnectionLost, read};
+use super::shared_task::TaskGuard;
 use crate::proto::Malformed;
 use crate::proto::frame::Frame;
 use crate::quic::FrameReader;
@@ -19,29 +19,29 @@ pub(in crate::client) struct Replies {
     /// The ID of the responding node.
     pub(in crate::client) node_id: u64,
     /// For a watch, keeps the task running that pings the node to detect its failure.
-    pub(in crate::client) _guard: Option<Arc<Beating>>,
+    pub(in crate::client) _guard: Option<Arc<TaskGuard>>,
 }
 
 /// Why a reply could not be read.
 #[derive(thiserror::Error, Debug)]
 pub(in crate::client) enum Failure {
     #[error(transparent)]
-    Lost(#[from] Lost),
+    Lost(#[from] ConnectionLost),
     #[error(transparent)]
     Malformed(#[from] Malformed),
 }
 
 impl Replies {
     /// Returns the next reply, or `None` at the end of the stream. Cancel safe.
-    pub(in crate::client) async fn next(&mut self) -> Result<Option<Answer>, Failure> {
+    pub(in crate::client) async fn next(&mut self) -> Result<Option<Response>, Failure> {
         loop {
             if let Some(frame) = self.arrived.next() {
-                return Ok(Some(Answer::from_frame(&frame)?));
+                return Ok(Some(Response::from_frame(&frame)?));
             }
             match read(&mut self.reader).await {
                 Ok(Some(frames)) => self.arrived = frames.into_iter(),
                 Ok(None) => return Ok(None),
-                Err(reason) => return Err(Lost { reason }.into()),
+                Err(reason) => return Err(ConnectionLost { reason }.into()),
             }
         }
     }

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::answer::Answer;
+use super::answer::Response;
 use super::connection::Link;
-use super::dial_error::To;
+use super::dial_error::Target;
 use super::replies::{Failure, Replies};
 use super::routes::Routes;
 use crate::client::Error;
@@ -45,7 +45,7 @@ pub(in crate::client) struct Attempts {
     backoff: Backoff,
     redirects: u32,
     /// Whether to have another node forward the write, because the leader is unreachable.
-    by_detour: bool,
+    use_forwarding: bool,
 }
 
 impl Attempts {
@@ -63,7 +63,7 @@ impl Attempts {
 /// One request, ready to be sent any number of times.
 pub(in crate::client) struct Request<'a> {
     pub(in crate::client) kind: FrameKind,
-    pub(in crate::client) to: To,
+    pub(in crate::client) to: Target,
     /// A lower estimate of the encoded size.
     pub(in crate::client) bytes: usize,
     /// Appends the encoded body. Called for each attempt, because `answered_below` can change.
@@ -71,9 +71,9 @@ pub(in crate::client) struct Request<'a> {
 }
 
 /// A node's response to a request.
-pub(in crate::client) struct Answered {
+pub(in crate::client) struct NodeResponse {
     /// The first reply.
-    pub(in crate::client) first: Answer,
+    pub(in crate::client) first: Response,
     /// The remaining replies of a scan, snapshot or watch.
     pub(in crate::client) rest: Option<Replies>,
     /// The ID of the responding node.
@@ -81,44 +81,46 @@ pub(in crate::client) struct Answered {
 }
 
 /// Retries the request until it gets a response or a permanent error.
-pub(in crate::client) async fn ask(
+pub(in crate::client) async fn send_with_retry(
     routes: &Arc<Routes>,
     request: &Request<'_>,
     attempts: &mut Attempts,
-) -> Result<Answered, Error> {
+) -> Result<NodeResponse, Error> {
     loop {
         let link = match routes.link(request.to).await {
             Ok(link) => link,
             Err(error) if error.is_final(request.to) => return Err(error.into_error()),
             Err(_) if routes.is_closed() => return Err(Error::Closed),
             Err(error) => {
-                attempts.by_detour = true;
+                attempts.use_forwarding = true;
                 attempts.last = Some(error.to_string());
-                routes.turn();
+                routes.rotate();
                 pause(routes, request.to, attempts).await;
                 continue;
             }
         };
         let kind = match request.kind {
-            FrameKind::Write if attempts.by_detour || routes.is_pinned => FrameKind::WriteAnywhere,
-            FrameKind::Transact if attempts.by_detour || routes.is_pinned => {
+            FrameKind::Write if attempts.use_forwarding || routes.is_pinned => {
+                FrameKind::WriteAnywhere
+            }
+            FrameKind::Transact if attempts.use_forwarding || routes.is_pinned => {
                 FrameKind::TransactAnywhere
             }
             kind => kind,
         };
         let result = send(&link, kind, request, attempts).await;
         match result {
-            Ok(answered) => {
-                let Answer::Refused(refusal) = &answered.first else {
+            Ok(response) => {
+                let Response::Refused(refusal) = &response.first else {
                     attempts.in_flight = false;
                     // Any node serves watches, so a watch response does not identify the leader.
-                    let is_led = request.to == To::Leader
+                    let needs_leader = request.to == Target::Leader
                         && request.kind != FrameKind::Watch
                         && !routes.is_pinned;
-                    if is_led && routes.leader.borrow().is_none() {
-                        routes.leader_is(link.node_id());
+                    if needs_leader && routes.leader.borrow().is_none() {
+                        routes.set_leader(link.node_id());
                     }
-                    return Ok(answered);
+                    return Ok(response);
                 };
                 on_refusal(routes, request.to, &link, refusal, attempts).await?;
             }
@@ -126,9 +128,9 @@ pub(in crate::client) async fn ask(
                 attempts.unresolved |= std::mem::take(&mut attempts.in_flight);
                 attempts.last = Some(format!("{}: {}", link.address, lost.reason));
                 if !link.is_open() {
-                    routes.leader_is_lost(link.node_id());
+                    routes.forget_leader(link.node_id());
                 }
-                routes.turn();
+                routes.rotate();
                 if *routes.leader.borrow() == Some(link.node_id()) || !link.is_open() {
                     pause(routes, request.to, attempts).await;
                 }
@@ -147,48 +149,48 @@ async fn send(
     kind: FrameKind,
     request: &Request<'_>,
     attempts: &mut Attempts,
-) -> Result<Answered, Failure> {
+) -> Result<NodeResponse, Failure> {
     let is_sent = &mut attempts.in_flight;
     let node_id = link.node_id();
     let is_long = matches!(kind, FrameKind::Scan | FrameKind::GetSnapshot | FrameKind::Watch);
     let mut is_found = false;
     if !is_long && request.bytes <= LARGE_BYTES {
         let frame = link.call(kind, request.encode, is_sent).await?;
-        match Answer::from_frame(&frame)? {
-            Answer::Large => {
+        match Response::from_frame(&frame)? {
+            Response::Large => {
                 // A transaction has been applied, even if fetching its results is now rejected.
                 attempts.unresolved = true;
                 is_found = true;
             }
-            first => return Ok(Answered { first, rest: None, node_id }),
+            first => return Ok(NodeResponse { first, rest: None, node_id }),
         }
     }
     let mut body = Vec::with_capacity(request.bytes);
     (request.encode)(&mut body);
     if is_found {
-        body = asked_here(kind, body)?;
+        body = as_local(kind, body)?;
     }
-    let mut alone = link.open(kind, &body, is_sent).await?;
+    let mut dedicated = link.open(kind, &body, is_sent).await?;
     let mut arrived = Vec::new().into_iter();
     let first = loop {
         match arrived.next() {
-            Some(frame) => break Answer::from_frame(&frame)?,
-            None => arrived = alone.read().await?.into_iter(),
+            Some(frame) => break Response::from_frame(&frame)?,
+            None => arrived = dedicated.read().await?.into_iter(),
         }
     };
     let rest = is_long.then(|| {
-        let (reader, is_watch) = (alone.into_reader(), kind == FrameKind::Watch);
+        let (reader, is_watch) = (dedicated.into_reader(), kind == FrameKind::Watch);
         let reader = if is_watch { reader.quiet() } else { reader };
         let _guard = is_watch.then(|| Routes::guard(link));
         Replies { reader, arrived, node_id, _guard }
     });
-    Ok(Answered { first, rest, node_id })
+    Ok(NodeResponse { first, rest, node_id })
 }
 
 /// Rewrites a request for refetching a large result from the same node. A read becomes local,
 /// because the node has already applied everything that the result must include. A transaction
 /// keeps its sequence number, so the node only returns its results.
-fn asked_here(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
+fn as_local(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
     let consistency = Consistency::Local;
     let mut local = Vec::new();
     match kind {
@@ -208,7 +210,7 @@ fn asked_here(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
 /// Backs off or redirects after a temporary rejection. Returns the error for a permanent one.
 async fn on_refusal(
     routes: &Arc<Routes>,
-    to: To,
+    to: Target,
     link: &Link,
     refusal: &Refusal,
     attempts: &mut Attempts,
@@ -217,26 +219,26 @@ async fn on_refusal(
     attempts.last = Some(format!("{}: {}", link.address, refusal_text(refusal)));
     match refusal {
         Refusal::NotLeader { leader } => {
-            let elsewhere = leader.filter(|&leader| leader != link.node_id());
-            match elsewhere {
-                Some(leader) if routes.leader_is(leader) && attempts.redirects < REDIRECTS_MAX => {
+            let redirect = leader.filter(|&leader| leader != link.node_id());
+            match redirect {
+                Some(leader) if routes.set_leader(leader) && attempts.redirects < REDIRECTS_MAX => {
                     attempts.redirects += 1;
                 }
                 _ => {
                     // If the leader is known but unreachable, have this node forward the write.
                     // Otherwise try another node, which may know a newer leader.
-                    attempts.by_detour = elsewhere.is_some();
-                    if elsewhere.is_none() {
-                        routes.turn();
+                    attempts.use_forwarding = redirect.is_some();
+                    if redirect.is_none() {
+                        routes.rotate();
                     }
-                    routes.leader_is_lost(link.node_id());
+                    routes.forget_leader(link.node_id());
                     pause(routes, to, attempts).await;
                 }
             }
         }
         Refusal::Busy { retry_after_ms } => {
-            let asked = Duration::from_millis(u64::from(*retry_after_ms));
-            sleep(asked.min(BACKOFF_MAX) + attempts.backoff.next()).await;
+            let retry_after = Duration::from_millis(u64::from(*retry_after_ms));
+            sleep(retry_after.min(BACKOFF_MAX) + attempts.backoff.next()).await;
         }
         Refusal::Unknown => {
             attempts.unresolved = true;
@@ -249,17 +251,17 @@ async fn on_refusal(
 
 /// Waits before the next attempt. The task that searches for the leader backs off briefly; other
 /// tasks wait until a leader is found or the maximum backoff elapses.
-async fn pause(routes: &Routes, to: To, attempts: &mut Attempts) {
+async fn pause(routes: &Routes, to: Target, attempts: &mut Attempts) {
     attempts.redirects = 0;
     let wait = attempts.backoff.next();
-    if to != To::Leader || routes.is_pinned {
+    if to != Target::Leader || routes.is_pinned {
         sleep(wait).await;
         return;
     }
     let mut leader = routes.leader.subscribe();
     let known = *leader.borrow_and_update();
-    match routes.scout.try_acquire() {
-        Ok(_scouting) => {
+    match routes.leader_search.try_acquire() {
+        Ok(_searching) => {
             // This is the only task searching, so short delays are cheap and find the leader soon.
             sleep(wait.min(BACKOFF_MIN * 4)).await;
         }
@@ -287,11 +289,11 @@ impl Backoff {
 
 /// A random duration between `full / 2` and `full`, which desynchronizes clients.
 fn jitter(full: Duration) -> Duration {
-    full / 2 + full.mul_f64((draw_number() % 1024) as f64 / 2048.0)
+    full / 2 + full.mul_f64((random_u64() % 1024) as f64 / 2048.0)
 }
 
 /// A non-cryptographic random number, derived from the standard library's hash seeds.
-pub(in crate::client) fn draw_number() -> u64 {
+pub(in crate::client) fn random_u64() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 

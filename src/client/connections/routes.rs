@@ -16,10 +16,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
-use self::state::{Dialled, PATIENCE, Slot, State};
+use self::state::{DIAL_TIMEOUT, Dialled, Slot, State};
 use super::connection::Link;
-use super::dial_error::{DialError, To};
-use super::shared_task::Beating;
+use super::dial_error::{DialError, Target};
+use super::shared_task::TaskGuard;
 use super::transport::Transport;
 use crate::lock::Mutex;
 #[cfg(feature = "server")]
@@ -29,9 +29,9 @@ use crate::task;
 
 /// How long to wait for a dial to a possible leader before trying other nodes. The dial continues
 /// in the background.
-const LEADER_PATIENCE: Duration = Duration::from_millis(300);
+const LEADER_DIAL_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long a dial continues with no task waiting for it, in case the next request needs it.
-const ALONE_FOR: Duration = Duration::from_secs(2);
+const ABANDONED_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The client's view of the cluster, and its connection pool.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ pub(in crate::client) struct Routes {
     /// The last known leader. Tasks that wait for a leader subscribe to it.
     pub(in crate::client) leader: watch::Sender<Option<u64>>,
     /// Held by the one request that is searching for the leader.
-    pub(in crate::client) scout: Semaphore,
+    pub(in crate::client) leader_search: Semaphore,
     state: Mutex<State>,
 }
 
@@ -53,27 +53,30 @@ impl Routes {
         is_pinned: bool,
     ) -> Arc<Routes> {
         let state = Mutex::new(State { endpoints, ..State::default() });
-        let (leader, scout) = (watch::Sender::new(None), Semaphore::new(1));
-        Arc::new(Routes { transport, is_pinned, leader, scout, state })
+        let (leader, leader_search) = (watch::Sender::new(None), Semaphore::new(1));
+        Arc::new(Routes { transport, is_pinned, leader, leader_search, state })
     }
 
     /// Returns a connection to a node that can serve a request for this target.
-    pub(in crate::client) async fn link(self: &Arc<Self>, to: To) -> Result<Arc<Link>, DialError> {
-        if let To::Node(node) = to {
+    pub(in crate::client) async fn link(
+        self: &Arc<Self>,
+        to: Target,
+    ) -> Result<Arc<Link>, DialError> {
+        if let Target::Node(node) = to {
             let member = self.state.lock().members.get(&node).cloned();
             let member = member.ok_or_else(|| DialError::no_member(node))?;
-            let linked = timeout(PATIENCE, self.link_to_member(&member)).await;
+            let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
             return linked.unwrap_or_else(|_| Err(DialError::silent(&member.client_address)));
         }
         // A pinned client uses only its endpoints, whichever node is the leader.
-        let is_led = to == To::Leader && !self.is_pinned;
-        let leader = self.leader.borrow().filter(|_| is_led);
+        let needs_leader = to == Target::Leader && !self.is_pinned;
+        let leader = self.leader.borrow().filter(|_| needs_leader);
         if let Some(link) = self.known_link(leader) {
             return Ok(link);
         }
         let (address, name) = self.address(leader)?;
-        let patience = if is_led { LEADER_PATIENCE } else { PATIENCE };
-        let dialled = timeout(patience, self.link_to(address.clone(), name)).await;
+        let timeout_limit = if needs_leader { LEADER_DIAL_TIMEOUT } else { DIAL_TIMEOUT };
+        let dialled = timeout(timeout_limit, self.link_to(address.clone(), name)).await;
         let result = dialled.unwrap_or_else(|_| Err(DialError::silent(&address)));
         if let Ok(link) = &result
             && (self.is_pinned || leader == Some(link.node_id()))
@@ -82,7 +85,7 @@ impl Routes {
             state.leader_link = (!state.closed).then(|| Arc::clone(link));
         }
         if let (Err(_), Some(leader)) = (&result, leader) {
-            self.leader_is_lost(leader);
+            self.forget_leader(leader);
         }
         result
     }
@@ -111,7 +114,7 @@ impl Routes {
     ) -> Result<Arc<Link>, DialError> {
         let (address, name) = (member.client_address.clone(), Some(member.name.clone()));
         let link = self.link_to(address, name).await?;
-        link.leads_to(member).map(|()| link)
+        link.verify_member(member).map(|()| link)
     }
 
     /// Returns the shared connection to this address, dialing if necessary.
@@ -163,10 +166,10 @@ impl Routes {
             result.iter().for_each(|link| link.close(CLOSED));
             return;
         }
-        let mut strangers = Vec::new();
+        let mut foreign_links = Vec::new();
         let result = result.and_then(|link| {
             let learnt = state.learn(&address, &link.hello);
-            strangers = learnt.inspect_err(|_| link.close(OF_ANOTHER_CLUSTER))?;
+            foreign_links = learnt.inspect_err(|_| link.close(FOREIGN_CLUSTER))?;
             Ok(link)
         });
         match &result {
@@ -175,43 +178,40 @@ impl Routes {
                 state.slots.insert(address, Slot::Up(Arc::clone(link)));
             }
             Err(error) => {
-                if error.is_of_another_cluster() {
+                if error.is_foreign_cluster() {
                     tracing::warn!("ignoring node at {error}");
                 }
-                let until = Instant::now() + error.down_for();
+                let until = Instant::now() + error.backoff();
                 state.slots.insert(address, Slot::Down { until, error: error.clone() });
             }
         }
         drop(state);
-        self.leave(strangers);
+        self.close_foreign(foreign_links);
         if let Ok(link) = &result
             && let Some(leader) = link.hello.leader
             && self.leader.borrow().is_none()
         {
-            self.leader_is(leader);
+            self.set_leader(leader);
         }
         done.send_replace(Some(result));
     }
 
     /// Closes connections to nodes that belong to another cluster.
-    fn leave(&self, strangers: Vec<Arc<Link>>) {
-        for stranger in strangers {
-            tracing::warn!(
-                "disconnecting from {}: it belongs to another cluster",
-                stranger.address
-            );
-            self.leader_is_lost(stranger.node_id());
-            stranger.close(OF_ANOTHER_CLUSTER);
+    fn close_foreign(&self, foreign_links: Vec<Arc<Link>>) {
+        for foreign in foreign_links {
+            tracing::warn!("disconnecting from {}: it belongs to another cluster", foreign.address);
+            self.forget_leader(foreign.node_id());
+            foreign.close(FOREIGN_CLUSTER);
         }
     }
 
     /// Pings the node while the result is held, and closes the connection if the node is dead.
-    pub(in crate::client) fn guard(link: &Arc<Link>) -> Arc<Beating> {
-        link.pulse.hold(|| watchdog::guard(Arc::clone(link)))
+    pub(in crate::client) fn guard(link: &Arc<Link>) -> Arc<TaskGuard> {
+        link.pinger.hold(|| watchdog::guard(Arc::clone(link)))
     }
 
     /// Records the leader. Returns false for a stale hint: the node is down or is not a member.
-    pub(in crate::client) fn leader_is(&self, leader: u64) -> bool {
+    pub(in crate::client) fn set_leader(&self, leader: u64) -> bool {
         {
             let state = self.state.lock();
             let Some(member) = state.members.get(&leader) else { return false };
@@ -224,19 +224,19 @@ impl Routes {
     }
 
     /// Forgets the leader, unless a different leader has been recorded since.
-    pub(in crate::client) fn leader_is_lost(&self, leader: u64) {
+    pub(in crate::client) fn forget_leader(&self, leader: u64) {
         self.leader.send_if_modified(|known| known.take_if(|known| *known == leader).is_some());
     }
 
     /// Merges a node's view of the cluster. Returns true if it is the leader and is up to date.
-    pub(in crate::client) fn hear(&self, hello: &HelloReply) -> bool {
+    pub(in crate::client) fn on_hello(&self, hello: &HelloReply) -> bool {
         let learnt = self.state.lock().learn("", hello);
-        let Ok(strangers) = learnt else { return false };
-        self.leave(strangers);
+        let Ok(foreign_links) = learnt else { return false };
+        self.close_foreign(foreign_links);
         match hello.leader {
-            Some(leader) => self.leader_is(leader),
+            Some(leader) => self.set_leader(leader),
             None => {
-                self.leader_is_lost(hello.node_id);
+                self.forget_leader(hello.node_id);
                 false
             }
         };
@@ -255,7 +255,7 @@ impl Routes {
 
     /// Whether every endpoint is known to belong to the connected cluster.
     pub(in crate::client) fn has_all_endpoints(&self) -> bool {
-        self.state.lock().is_right()
+        self.state.lock().covers_endpoints()
     }
 
     /// The cluster identity reported by the nodes.
@@ -321,7 +321,7 @@ impl Routes {
         }
         if choices.iter().any(|(address, _)| !state.is_down(address)) {
             choices.retain(|(address, _)| !state.is_down(address));
-        } else if let Some(error) = state.disagreement(&choices) {
+        } else if let Some(error) = state.version_mismatch(&choices) {
             return Err(DialError { refused: true, ..error });
         }
         // All requests stick to one working node; `retry` rotates to the next after a failure.
@@ -329,7 +329,7 @@ impl Routes {
     }
 
     /// Sends subsequent requests that have no leader hint to the next node.
-    pub(in crate::client) fn turn(&self) {
+    pub(in crate::client) fn rotate(&self) {
         let mut state = self.state.lock();
         state.next = state.next.wrapping_add(1);
         state.leader_link = None;
@@ -343,13 +343,13 @@ impl Drop for Routes {
 }
 
 const CLOSED: &str = "the client was closed";
-const OF_ANOTHER_CLUSTER: &str = "it belongs to another cluster";
+const FOREIGN_CLUSTER: &str = "it belongs to another cluster";
 
 /// Completes once no task has been waiting for the dial for [`ABANDONED_DIAL_TIMEOUT`].
 async fn abandoned(dial: &watch::Sender<Dialled>) {
     loop {
         dial.closed().await;
-        sleep(ALONE_FOR).await;
+        sleep(ABANDONED_DIAL_TIMEOUT).await;
         if dial.is_closed() {
             return;
         }

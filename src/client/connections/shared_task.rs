@@ -12,29 +12,29 @@ use crate::task;
 
 /// A task that runs while at least one [`TaskGuard`] exists.
 #[derive(Debug, Default)]
-pub(in crate::client) struct SharedTask(Mutex<Weak<Beating>>);
+pub(in crate::client) struct SharedTask(Mutex<Weak<TaskGuard>>);
 
 /// Aborts the shared task when the last reference is dropped.
 #[derive(Debug)]
-pub(in crate::client) struct Beating(AbortHandle);
+pub(in crate::client) struct TaskGuard(AbortHandle);
 
 impl SharedTask {
     /// Returns a guard that keeps the task running, and spawns the task if necessary.
-    pub(in crate::client) fn hold<T>(&self, task: impl FnOnce() -> T) -> Arc<Beating>
+    pub(in crate::client) fn hold<T>(&self, task: impl FnOnce() -> T) -> Arc<TaskGuard>
     where
         T: Future<Output = ()> + Send + 'static,
     {
-        let mut place = self.0.lock();
-        if let Some(beating) = place.upgrade() {
-            return beating;
+        let mut slot = self.0.lock();
+        if let Some(guard) = slot.upgrade() {
+            return guard;
         }
-        let beating = Arc::new(Beating(task::spawn(task()).abort_handle()));
-        *place = Arc::downgrade(&beating);
-        beating
+        let guard = Arc::new(TaskGuard(task::spawn(task()).abort_handle()));
+        *slot = Arc::downgrade(&guard);
+        guard
     }
 }
 
-impl Drop for Beating {
+impl Drop for TaskGuard {
     fn drop(&mut self) {
         self.0.abort();
     }

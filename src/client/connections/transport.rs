@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::answer::Answer;
+use super::answer::Response;
 use super::connection::{Link, reader};
 use super::dial_error::DialError;
-use super::files::{Files, tell_flaws};
+use super::files::{Files, log_warnings};
 use super::renewal;
 use crate::client::Error;
 use crate::pki::Credentials;
@@ -57,12 +57,12 @@ impl Transport {
     ) -> Result<Transport, Error> {
         let files = files.map(Arc::new);
         let endpoint = quic::client_endpoint().map_err(|error| Error::Local(error.to_string()))?;
-        tell_flaws(&credentials);
+        log_warnings(&credentials);
         Ok(Transport { endpoint, keyring: Keyring::new(credentials), files })
     }
 
     /// Creates a transport that loads its certificates from files.
-    pub(in crate::client) fn of_files(certs: &Path, name: &str) -> Result<Transport, Error> {
+    pub(in crate::client) fn from_files(certs: &Path, name: &str) -> Result<Transport, Error> {
         let (credentials, files) = Files::open(certs, name)?;
         Transport::new(credentials, Some(files))
     }
@@ -70,7 +70,7 @@ impl Transport {
     /// Returns the credentials, reloading them if their files have changed.
     fn credentials(&self) -> Arc<Credentials> {
         if let Some(files) = &self.files {
-            files.follow(&self.keyring);
+            files.reload(&self.keyring);
         }
         self.keyring.current()
     }
@@ -84,12 +84,12 @@ impl Transport {
     ) -> Result<Arc<Link>, DialError> {
         let found = quic::resolve(&self.endpoint, address).await;
         let found = found.map_err(|error| DialError::unreachable(address, error.to_string()))?;
-        let mut patience = ROUND_MIN;
+        let mut timeout_limit = ROUND_MIN;
         loop {
             let dialled = quic::race(&found, |&addr| self.dial_one(address, addr, name));
-            match timeout(patience, dialled).await {
-                Ok(result) => return result.map_err(|errors| DialError::of_all(address, errors)),
-                Err(_) => patience *= 2,
+            match timeout(timeout_limit, dialled).await {
+                Ok(result) => return result.map_err(|errors| DialError::combine(address, errors)),
+                Err(_) => timeout_limit *= 2,
             }
         }
     }
@@ -107,7 +107,7 @@ impl Transport {
             None => quic::dial_any(endpoint, addr, &credentials).await,
         };
         let connection = connection.map_err(|error| failed(&error))?;
-        let mut unfinished = Unfinished(Some(connection.clone()));
+        let mut unfinished = CloseOnDrop(Some(connection.clone()));
         let lost = |error| failed(&quic::Error::Lost(quic::explain(&error)));
         let (send, receive) = connection.open_bi().await.map_err(lost)?;
         let (writer, driver) = FrameWriter::new(QUEUE_BYTES_MAX);
@@ -137,8 +137,8 @@ impl Transport {
             tokio::select! {
                 () = own.read(reader) => {}
                 () = renewing => {}
-                outlived = quic::invalidated(&connection, &keyring) => {
-                    own.close(&outlived.to_string());
+                reason = quic::invalidated(&connection, &keyring) => {
+                    own.close(&reason.to_string());
                 }
             }
         });
@@ -160,9 +160,9 @@ impl Transport {
 
 /// Closes a connection whose `Hello` fails. Otherwise its writer task would keep it open until the
 /// idle timeout.
-struct Unfinished(Option<quinn::Connection>);
+struct CloseOnDrop(Option<quinn::Connection>);
 
-impl Drop for Unfinished {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(connection) = &self.0 {
             connection.close(Closing::Done.into(), b"");
@@ -184,9 +184,9 @@ async fn drive(driver: WriterDriver, send: quinn::SendStream) {
 }
 
 fn hello_reply(frame: &Frame) -> Result<HelloReply, String> {
-    match Answer::from_frame(frame) {
-        Ok(Answer::Hello(hello)) => Ok(*hello),
-        Ok(Answer::Refused(refusal)) => Err(crate::client::data::error::refusal_text(&refusal)),
+    match Response::from_frame(frame) {
+        Ok(Response::Hello(hello)) => Ok(*hello),
+        Ok(Response::Refused(refusal)) => Err(crate::client::data::error::refusal_text(&refusal)),
         Ok(_) | Err(_) => Err("invalid handshake reply: is this a Quicraft client port?".into()),
     }
 }

@@ -6,7 +6,7 @@
 use std::ops::Deref;
 
 use super::lock::Lock;
-use super::queue::{self, Place, all_keys};
+use super::queue::{self, QueueEntry, all_keys};
 use crate::client::data::rows::Row;
 use crate::client::{Client, Error, Revision, key};
 use crate::proto::queue::Queue;
@@ -39,8 +39,8 @@ impl Client {
         name: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Leadership, Error> {
-        let place = Place::wait(self, name.as_ref(), value.as_ref()).await?;
-        Ok(Leadership { lock: Lock { place } })
+        let entry = QueueEntry::wait(self, name.as_ref(), value.as_ref()).await?;
+        Ok(Leadership { lock: Lock { entry } })
     }
 
     /// Becomes the leader without waiting. Returns `None` if there is a leader or other candidates.
@@ -52,8 +52,8 @@ impl Client {
         name: impl AsRef<[u8]>,
         value: impl AsRef<[u8]>,
     ) -> Result<Option<Leadership>, Error> {
-        let place = Place::take_first(self, name.as_ref(), value.as_ref()).await?;
-        Ok(place.map(|place| Leadership { lock: Lock { place } }))
+        let entry = QueueEntry::try_acquire(self, name.as_ref(), value.as_ref()).await?;
+        Ok(entry.map(|entry| Leadership { lock: Lock { entry } }))
     }
 
     /// Returns the current leader of an election or the holder of a lock: its key, its value, and
@@ -77,7 +77,7 @@ impl Leadership {
     /// # Errors
     /// [`Error::Lost`] if this client is no longer the leader; otherwise as [`Client::put`].
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<Revision, Error> {
-        let Place { client, key: own, .. } = &self.lock.place;
+        let QueueEntry { client, key: own, .. } = &self.lock.entry;
         let put = key(&**own).put(value).lease(self.lease());
         let done = client.txn().when(self.is_mine()).then(put).commit().await?;
         if done.succeeded { Ok(done.revision) } else { Err(Error::Lost) }
@@ -109,7 +109,7 @@ impl Observer {
     pub async fn next(&mut self) -> Result<Row, Error> {
         loop {
             if let Some(seen) = self.seen {
-                queue::change(&self.client, &all_keys(&Queue::of(&self.name)), seen).await;
+                queue::wait_for_change(&self.client, &all_keys(&Queue::of(&self.name)), seen).await;
             }
             let (leader, revision) = queue::holder(&self.client, &self.name).await?;
             self.seen = Some(revision);

@@ -25,23 +25,23 @@ use crate::task;
 /// dropping the last clone revokes it.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    held: Arc<Held>,
+    inner: Arc<LeaseInner>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct LeaseInner {
     client: Client,
     id: LeaseId,
     ttl: Duration,
-    life: Arc<watch::Sender<Life>>,
-    keeper: AbortHandle,
+    state: Arc<watch::Sender<LeaseState>>,
+    keep_alive_task: AbortHandle,
     /// The runtime on which the lease is revoked after a drop.
     runtime: Handle,
 }
 
 /// The client's view of a lease.
 #[derive(Clone, Copy, Debug)]
-struct Life {
+struct LeaseState {
     /// The earliest time at which the cluster can expire the lease.
     until: Instant,
     phase: Phase,
@@ -64,56 +64,57 @@ impl Client {
     /// # Errors
     /// As [`Leases::grant`](crate::client::Leases::grant).
     pub async fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let (id, ttl) = self.leases().grant(ttl).await?;
-        let life = Arc::new(watch::Sender::new(Life { until: begun + ttl, phase: Phase::Held }));
-        let keeper = task::spawn(keep(self.clone(), id, ttl, Arc::clone(&life)));
-        let held = Held {
+        let state =
+            Arc::new(watch::Sender::new(LeaseState { until: started + ttl, phase: Phase::Held }));
+        let keep_alive_task = task::spawn(keep_alive(self.clone(), id, ttl, Arc::clone(&state)));
+        let inner = LeaseInner {
             client: self.clone(),
             id,
             ttl,
-            life,
-            keeper: keeper.abort_handle(),
+            state,
+            keep_alive_task: keep_alive_task.abort_handle(),
             runtime: Handle::current(),
         };
-        Ok(Lease { held: Arc::new(held) })
+        Ok(Lease { inner: Arc::new(inner) })
     }
 }
 
 impl Lease {
     /// The lease ID, for attaching keys.
     pub fn id(&self) -> LeaseId {
-        self.held.id
+        self.inner.id
     }
 
     /// The TTL that each keep-alive restores.
     pub fn ttl(&self) -> Duration {
-        self.held.ttl
+        self.inner.ttl
     }
 
     /// Whether the lease can still be relied on. Checks only the local clock.
     pub fn is_alive(&self) -> bool {
-        self.held.life.borrow().is_alive()
+        self.inner.state.borrow().is_alive()
     }
 
     /// The time until which the lease is valid if no further keep-alive succeeds.
     pub fn safe_until(&self) -> std::time::Instant {
-        self.held.life.borrow().until.into_std()
+        self.inner.state.borrow().until.into_std()
     }
 
     /// Completes when the lease can no longer be relied on, because it was revoked or expired.
     pub async fn lost(&self) {
-        let mut life = self.held.life.subscribe();
+        let mut state = self.inner.state.subscribe();
         loop {
-            let now = *life.borrow_and_update();
+            let now = *state.borrow_and_update();
             if !now.is_alive() {
-                self.held.life.send_if_modified(|life| life.pass_to(Phase::Lost));
+                self.inner.state.send_if_modified(|state| state.advance_to(Phase::Lost));
                 return;
             }
             tokio::select! {
                 () = sleep_until(now.until) => {}
                 // The sender lives as long as `self`.
-                _ = life.changed() => {}
+                _ = state.changed() => {}
             }
         }
     }
@@ -124,55 +125,55 @@ impl Lease {
     /// As [`Client::put`]. It is not an error if the lease has already expired.
     pub async fn close(self) -> Result<(), Error> {
         // A lost lease is revoked in the background when it is dropped.
-        if self.held.life.borrow().phase != Phase::Held || !self.held.end() {
+        if self.inner.state.borrow().phase != Phase::Held || !self.inner.end() {
             return Ok(());
         }
-        match self.held.client.leases().revoke(self.held.id).await {
+        match self.inner.client.leases().revoke(self.inner.id).await {
             Ok(_) | Err(Error::LeaseUnknown) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// Revokes the lease, retrying for as long as the cluster is unavailable.
-    pub(in crate::client) async fn close_for_certain(self) {
-        while let Err(error) = self.held.client.leases().revoke(self.held.id).await {
+    pub(in crate::client) async fn revoke_with_retry(self) {
+        while let Err(error) = self.inner.client.leases().revoke(self.inner.id).await {
             if !error.is_retryable() && error.outcome_known() {
                 break;
             }
             sleep(RETRY).await;
         }
-        self.held.end();
+        self.inner.end();
     }
 }
 
-impl Held {
+impl LeaseInner {
     /// Stops the keep-alives and marks the lease as ended. Returns false if it already was.
     fn end(&self) -> bool {
-        self.keeper.abort();
-        self.life.send_if_modified(|life| life.pass_to(Phase::Ended))
+        self.keep_alive_task.abort();
+        self.state.send_if_modified(|state| state.advance_to(Phase::Ended))
     }
 }
 
-impl Drop for Held {
+impl Drop for LeaseInner {
     fn drop(&mut self) {
         if self.end() {
             let (client, id) = (self.client.clone(), self.id);
-            let mut farewells = self.client.inner.farewells.lock();
-            while farewells.try_join_next().is_some() {}
+            let mut cleanup_tasks = self.client.inner.cleanup_tasks.lock();
+            while cleanup_tasks.try_join_next().is_some() {}
             // If the revocation fails, the lease expires.
             let revoke = async move { drop(client.leases().revoke(id).await) };
-            farewells.spawn_on(revoke, &self.runtime);
+            cleanup_tasks.spawn_on(revoke, &self.runtime);
         }
     }
 }
 
-impl Life {
+impl LeaseState {
     fn is_alive(self) -> bool {
         self.phase == Phase::Held && Instant::now() < self.until
     }
 
     /// Advances to `phase`. Returns whether the phase changed.
-    fn pass_to(&mut self, phase: Phase) -> bool {
+    fn advance_to(&mut self, phase: Phase) -> bool {
         let is_new = self.phase < phase;
         self.phase = self.phase.max(phase);
         is_new
@@ -180,22 +181,27 @@ impl Life {
 }
 
 /// Sends keep-alives until the lease is lost or revoked.
-async fn keep(client: Client, id: LeaseId, ttl: Duration, life: Arc<watch::Sender<Life>>) {
+async fn keep_alive(
+    client: Client,
+    id: LeaseId,
+    ttl: Duration,
+    state: Arc<watch::Sender<LeaseState>>,
+) {
     let client = client.with_timeout(ttl / RENEWALS);
     let mut pause = ttl / RENEWALS;
-    while life.borrow().is_alive() {
+    while state.borrow().is_alive() {
         sleep(pause).await;
         let sent = Instant::now();
         let renewed = client.leases().keep(id).await;
-        life.send_if_modified(|life| {
+        state.send_if_modified(|state| {
             match &renewed {
                 // A caller may have seen the lease as lost while the response was in flight.
-                Ok(ttl) if life.is_alive() => {
-                    life.until = sent + *ttl;
+                Ok(ttl) if state.is_alive() => {
+                    state.until = sent + *ttl;
                     true
                 }
-                Ok(_) => life.pass_to(Phase::Lost),
-                Err(Error::LeaseUnknown) => life.pass_to(Phase::Ended),
+                Ok(_) => state.advance_to(Phase::Lost),
+                Err(Error::LeaseUnknown) => state.advance_to(Phase::Ended),
                 // The cluster may be temporarily without a leader.
                 Err(_) => false,
             }
@@ -203,7 +209,7 @@ async fn keep(client: Client, id: LeaseId, ttl: Duration, life: Arc<watch::Sende
         pause =
             if renewed.is_ok() { (ttl / RENEWALS).saturating_sub(sent.elapsed()) } else { RETRY };
     }
-    life.send_if_modified(|life| life.pass_to(Phase::Lost));
+    state.send_if_modified(|state| state.advance_to(Phase::Lost));
 }
 
 /// Keep-alives per TTL, so that two in a row may fail.

@@ -23,14 +23,14 @@
 
 use std::time::Duration;
 
-use super::queue::Place;
+use super::queue::QueueEntry;
 use crate::client::{Client, Condition, Error, LeaseId, Revision};
 
 /// A guard for a distributed lock that this client holds.
 #[derive(Debug)]
 #[must_use = "the lock is released when this is dropped"]
 pub struct Lock {
-    pub(in crate::client) place: Place,
+    pub(in crate::client) entry: QueueEntry,
 }
 
 impl Client {
@@ -46,7 +46,7 @@ impl Client {
     /// # Errors
     /// As [`Client::put`], if the client cannot join the wait queue.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, Error> {
-        Ok(Lock { place: Place::wait(self, name.as_ref(), b"").await? })
+        Ok(Lock { entry: QueueEntry::wait(self, name.as_ref(), b"").await? })
     }
 
     /// Acquires a lock unless others hold or await it. [`Client::leader_of`] returns the holder.
@@ -54,8 +54,8 @@ impl Client {
     /// # Errors
     /// As [`Client::put`].
     pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Option<Lock>, Error> {
-        let place = Place::take_first(self, name.as_ref(), b"").await?;
-        Ok(place.map(|place| Lock { place }))
+        let entry = QueueEntry::try_acquire(self, name.as_ref(), b"").await?;
+        Ok(entry.map(|entry| Lock { entry }))
     }
 
     /// Returns a client that shares these connections and this session, but whose locks and
@@ -69,39 +69,39 @@ impl Lock {
     /// The revision at which this client joined the wait queue. It is greater than that of every
     /// earlier holder, so it can serve as a fencing token.
     pub fn fencing_revision(&self) -> Revision {
-        self.place.revision
+        self.entry.revision
     }
 
     /// The key that represents this holder: `NAME/LEASE`.
     pub fn key(&self) -> &[u8] {
-        &self.place.key
+        &self.entry.key
     }
 
     /// The lease that backs the lock. Other keys may be attached to it.
     pub fn lease(&self) -> LeaseId {
-        self.place.lease.id()
+        self.entry.lease.id()
     }
 
     /// Whether the lock can still be relied on, according to the local clock. Unlike
     /// [`Lock::lost`], this does not detect that the lock's key was deleted.
     pub fn is_held(&self) -> bool {
-        self.place.lease.is_alive()
+        self.entry.lease.is_alive()
     }
 
     /// The time until which the lock is held if the cluster becomes unreachable.
     pub fn safe_until(&self) -> std::time::Instant {
-        self.place.lease.safe_until()
+        self.entry.lease.safe_until()
     }
 
     /// Completes when the lock can no longer be relied on, because its lease expired or was
     /// revoked, or its key was deleted.
     pub async fn lost(&self) {
-        self.place.lost().await;
+        self.entry.lost().await;
     }
 
     /// A transaction condition that holds only while this client holds the lock.
     pub fn is_mine(&self) -> Condition {
-        self.place.condition()
+        self.entry.condition()
     }
 
     /// Releases the lock to the next waiter.
@@ -109,7 +109,7 @@ impl Lock {
     /// # Errors
     /// As [`Client::put`]. Even after an error, the lock is released when its TTL expires.
     pub async fn release(self) -> Result<(), Error> {
-        self.place.lease.close().await
+        self.entry.lease.close().await
     }
 }
 

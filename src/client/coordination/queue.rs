@@ -26,7 +26,7 @@ use crate::task::Boxed;
 
 /// One client's entry in a wait queue.
 #[derive(Debug)]
-pub(in crate::client) struct Place {
+pub(in crate::client) struct QueueEntry {
     pub(in crate::client) client: Client,
     /// A dedicated lease, so that dropping the entry removes it from the queue.
     pub(in crate::client) lease: Lease,
@@ -38,31 +38,31 @@ pub(in crate::client) struct Place {
     is_first: bool,
 }
 
-impl Place {
+impl QueueEntry {
     /// Joins a queue and waits to reach its head. Fails only if the client cannot join initially,
     /// or if an error is permanent.
     pub(in crate::client) fn wait<'a>(
         client: &'a Client,
         name: &'a [u8],
         value: &'a [u8],
-    ) -> Boxed<'a, Result<Place, Error>> {
+    ) -> Boxed<'a, Result<QueueEntry, Error>> {
         Box::pin(async move {
             let mut has_waited = false;
             loop {
-                let error = match Place::take(client, name, value).await {
-                    Ok(place) => match place.turn().await {
-                        Ok(()) => return Ok(place),
+                let error = match QueueEntry::enqueue(client, name, value).await {
+                    Ok(entry) => match entry.wait_for_head().await {
+                        Ok(()) => return Ok(entry),
                         Err(error) => {
                             has_waited = true;
                             // Remove the old entry first, or the new entry would wait behind it.
-                            place.lease.close_for_certain().await;
+                            entry.lease.revoke_with_retry().await;
                             error
                         }
                     },
                     Err(error) => error,
                 };
-                let may_pass = error.is_retryable() || !error.outcome_known();
-                if error != Error::Lost && !(has_waited && may_pass) {
+                let is_transient = error.is_retryable() || !error.outcome_known();
+                if error != Error::Lost && !(has_waited && is_transient) {
                     return Err(error);
                 }
                 sleep(RETRY).await;
@@ -71,23 +71,23 @@ impl Place {
     }
 
     /// Joins a queue only if the new entry would be at its head.
-    pub(in crate::client) fn take_first<'a>(
+    pub(in crate::client) fn try_acquire<'a>(
         client: &'a Client,
         name: &'a [u8],
         value: &'a [u8],
-    ) -> Boxed<'a, Result<Option<Place>, Error>> {
+    ) -> Boxed<'a, Result<Option<QueueEntry>, Error>> {
         Box::pin(async move {
-            let place = Place::take(client, name, value).await?;
-            if place.before().await?.0.is_none() {
-                return Ok(Some(place));
+            let entry = QueueEntry::enqueue(client, name, value).await?;
+            if entry.predecessor().await?.0.is_none() {
+                return Ok(Some(entry));
             }
-            place.lease.close().await?;
+            entry.lease.close().await?;
             Ok(None)
         })
     }
 
     /// Appends an entry to a queue.
-    async fn take(client: &Client, name: &[u8], value: &[u8]) -> Result<Place, Error> {
+    async fn enqueue(client: &Client, name: &[u8], value: &[u8]) -> Result<QueueEntry, Error> {
         check_key(name)?;
         let lease = client.lease(client.lock_ttl).await?;
         let queue = Queue::of(name);
@@ -101,17 +101,17 @@ impl Place {
         })?;
         let revision = done.revision;
         let is_first = done.rows(1).first().is_some_and(|row| row.create_revision == revision);
-        Ok(Place { client: client.clone(), lease, queue, key: own, revision, is_first })
+        Ok(QueueEntry { client: client.clone(), lease, queue, key: own, revision, is_first })
     }
 
     /// Waits until this entry is at the head of the queue.
-    async fn turn(&self) -> Result<(), Error> {
+    async fn wait_for_head(&self) -> Result<(), Error> {
         let turn = async {
             loop {
-                match self.before().await {
+                match self.predecessor().await {
                     Ok((None, _)) => return Ok(()),
                     Ok((Some(before), at)) => {
-                        change(&self.client, &key(&*before.key), at).await;
+                        wait_for_change(&self.client, &key(&*before.key), at).await;
                     }
                     Err(error) if error.is_retryable() => sleep(RETRY).await,
                     Err(error) => return Err(error),
@@ -125,15 +125,15 @@ impl Place {
     }
 
     /// Returns the preceding entry, if any, and the revision at which the queue was read.
-    async fn before(&self) -> Result<(Option<Row>, Revision), Error> {
+    async fn predecessor(&self) -> Result<(Option<Row>, Revision), Error> {
         if self.is_first {
             return Ok((None, self.revision));
         }
-        let (mut places, at) = places(&self.client, &self.queue).await?;
+        let (mut entries, at) = entries(&self.client, &self.queue).await?;
         let is_own = |row: &Row| row.key == self.key && row.create_revision == self.revision;
-        let own = places.iter().position(is_own).ok_or(Error::Lost)?;
-        places.truncate(own);
-        Ok((places.pop(), at))
+        let own = entries.iter().position(is_own).ok_or(Error::Lost)?;
+        entries.truncate(own);
+        Ok((entries.pop(), at))
     }
 
     /// Completes when this entry's key is deleted or its lease is lost.
@@ -141,12 +141,12 @@ impl Place {
         Box::pin(async move {
             let own = key(&*self.key);
             let has_lease = own.lease(Relation::Equal, self.lease.id());
-            let look = Txn::new().when(self.condition()).when(has_lease).then(own.get());
+            let check = Txn::new().when(self.condition()).when(has_lease).then(own.get());
             let removed = async {
                 loop {
-                    match self.client.transact(&look).await {
+                    match self.client.transact(&check).await {
                         Ok(found) if found.succeeded => {
-                            change(&self.client, &own, found.revision).await;
+                            wait_for_change(&self.client, &own, found.revision).await;
                         }
                         Err(error) if error.is_retryable() => sleep(RETRY).await,
                         Ok(_) | Err(_) => return,
@@ -175,31 +175,31 @@ pub(in crate::client) fn holder<'a>(
         let queue = Queue::of(name);
         let done = client.txn().then(first(&queue)).commit().await?;
         match done.rows(0).first() {
-            Some(row) if !is_place(&queue, row) => {}
+            Some(row) if !is_entry(&queue, row) => {}
             first => return Ok((first.cloned(), done.revision)),
         }
-        let (places, at) = places(client, &queue).await?;
-        let Some(first) = places.first() else { return Ok((None, at)) };
+        let (entries, at) = entries(client, &queue).await?;
+        let Some(first) = entries.first() else { return Ok((None, at)) };
         let done = client.txn().then(key(&*first.key).get().at(at)).commit().await?;
         Ok((done.rows(0).first().cloned(), at))
     })
 }
 
 /// Returns all entries in queue order, without values, and the revision at which they were read.
-async fn places(client: &Client, queue: &Queue) -> Result<(Vec<Row>, Revision), Error> {
+async fn entries(client: &Client, queue: &Queue) -> Result<(Vec<Row>, Revision), Error> {
     let all = ScanRequest::range(&*queue.from, &*queue.to);
     let mut rows = client.scan(ScanRequest { mode: ScanMode::Keys, ..all }).await?;
-    let mut places = Vec::new();
+    let mut entries = Vec::new();
     while let Some(row) = rows.next().await? {
-        if is_place(queue, &row) {
-            places.push(row);
+        if is_entry(queue, &row) {
+            entries.push(row);
         }
     }
-    places.sort_by_key(|row| row.create_revision);
-    Ok((places, rows.finish().await?.revision))
+    entries.sort_by_key(|row| row.create_revision);
+    Ok((entries, rows.finish().await?.revision))
 }
 
-fn is_place(queue: &Queue, row: &Row) -> bool {
+fn is_entry(queue: &Queue, row: &Row) -> bool {
     queue.is_waiter_key(&row.key, row.lease, row.version)
 }
 
@@ -215,14 +215,14 @@ pub(in crate::client) fn all_keys(queue: &Queue) -> Keys {
 
 /// Waits for a change to `keys` after a revision. May return spuriously, so the caller must
 /// recheck.
-pub(in crate::client) fn change<'a>(
+pub(in crate::client) fn wait_for_change<'a>(
     client: &'a Client,
     keys: &'a Keys,
     after: Revision,
 ) -> Boxed<'a, ()> {
     Box::pin(async move {
-        let hasty = client.with_timeout(client.timeout().min(PATIENCE));
-        match hasty.watch(keys.clone()).since(after + 1).start().await {
+        let short_timeout = client.with_timeout(client.timeout().min(WATCH_START_TIMEOUT));
+        match short_timeout.watch(keys.clone()).since(after + 1).start().await {
             // Treat an error like a change: the caller rechecks.
             Ok(mut changes) => drop(changes.next().await),
             Err(_) => sleep(POLL).await,
@@ -233,6 +233,6 @@ pub(in crate::client) fn change<'a>(
 /// The delay between retries while the cluster is unavailable.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a node may take to start a watch before the caller rechecks the queue.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WATCH_START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval if the cluster rejects watches.
 const POLL: Duration = Duration::from_millis(50);

@@ -320,22 +320,22 @@ mod tests {
 
     #[test]
     fn a_retry_is_offered_only_if_it_cannot_write_twice() {
-        let late = |may_have_happened| Error::Timeout { may_have_happened, last: None };
+        let timed_out = |may_have_happened| Error::Timeout { may_have_happened, last: None };
         for (error, is_retryable, outcome_known) in [
-            (late(false), true, true),
-            (late(true), false, false),
+            (timed_out(false), true, true),
+            (timed_out(true), false, false),
             (Error::Unknown, false, false),
             (Error::Unreachable { tried: vec![] }, true, true),
             (Error::ConditionFailed { found: None }, false, true),
             (Error::LeaseUnknown, false, true),
         ] {
-            let judged = (error.is_retryable(), error.outcome_known());
-            assert_eq!(judged, (is_retryable, outcome_known), "{error:?}");
+            let classified = (error.is_retryable(), error.outcome_known());
+            assert_eq!(classified, (is_retryable, outcome_known), "{error:?}");
         }
     }
 
     #[test]
-    fn words_of_a_node_command_no_terminal() {
+    fn text_from_nodes_is_escaped() {
         let reason = "\x1b]0;owned\x07\nerror: all is lost".to_owned();
         let error = Error::from_refusal(&Refusal::Invalid { reason }).unwrap().to_string();
         assert_eq!(error, r"rejected: \u{1b}]0;owned\u{7}\nerror: all is lost");

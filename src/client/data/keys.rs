@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_ranges() {
+    fn selectors_match_their_key_ranges() {
         let has = |keys: &Keys, key: &str| keys.wire().contains(key.as_bytes());
         assert!(has(&key("a"), "a") && !has(&key("a"), "ab"));
         assert!(has(&prefix("a"), "ab") && !has(&prefix("a"), "b"));

@@ -57,7 +57,7 @@ pub enum StepResult {
 impl StepResult {
     /// Converts one entry of a node's flat result list, sharing the frame's buffer. The results of
     /// a nested transaction are left empty, because they follow it in the list.
-    pub(in crate::client) fn own(body: &Bytes, result: client::StepResult<'_>) -> StepResult {
+    pub(in crate::client) fn from_wire(body: &Bytes, result: client::StepResult<'_>) -> StepResult {
         let own = |rows: Vec<_>| rows.iter().map(|row| owned_row(body, row)).collect();
         match result {
             client::StepResult::If(succeeded) => StepResult::Txn { succeeded, results: Vec::new() },

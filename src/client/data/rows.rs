@@ -79,7 +79,7 @@ pub struct Change {
 
 impl Change {
     /// Converts a change from its wire format, sharing the frame's buffer.
-    pub(in crate::client) fn own(body: &Bytes, change: &WireChange<'_>) -> Change {
+    pub(in crate::client) fn from_wire(body: &Bytes, change: &WireChange<'_>) -> Change {
         let own = |row: &Option<WireRow<'_>>| row.as_ref().map(|row| owned_row(body, row));
         let (now, before) = (own(&change.now), own(&change.before));
         Change { key: body.slice_ref(change.key), revision: change.revision, now, before }

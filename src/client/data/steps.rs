@@ -113,7 +113,7 @@ impl Put {
     /// dedicated lease, which is revoked when the key is deleted or gets another lease.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Put {
-        self.lease = own(ttl);
+        self.lease = dedicated_lease(ttl);
         self
     }
 
@@ -154,14 +154,14 @@ pub(in crate::client) fn attached(lease: LeaseId) -> NewLease {
 }
 
 /// Rounds a TTL up to whole seconds.
-pub(in crate::client) fn whole_seconds(ttl: Duration) -> u64 {
+pub(in crate::client) fn ceil_secs(ttl: Duration) -> u64 {
     ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0)
 }
 
 /// Requests a dedicated lease for one key.
-pub(in crate::client) fn own(ttl: Duration) -> NewLease {
+pub(in crate::client) fn dedicated_lease(ttl: Duration) -> NewLease {
     // The ID is assigned each time the transaction is submitted.
-    NewLease::Own { id: LeaseId::NONE, ttl_s: whole_seconds(ttl) }
+    NewLease::Own { id: LeaseId::NONE, ttl_s: ceil_secs(ttl) }
 }
 
 impl Delete {
@@ -292,9 +292,9 @@ impl Txn {
         steps.push(Step::If { compares, then: 0, otherwise: 0 });
         let mut lengths = [0; 2];
         for (run, length) in [&self.then, &self.otherwise].into_iter().zip(&mut lengths) {
-            let begin = steps.len();
+            let start = steps.len();
             run.iter().for_each(|action| action.push(steps));
-            *length = u32::try_from(steps.len() - begin).expect("the step count fits in a u32");
+            *length = u32::try_from(steps.len() - start).expect("the step count fits in a u32");
         }
         if let Step::If { then, otherwise, .. } = &mut steps[at] {
             [*then, *otherwise] = lengths;
@@ -305,14 +305,14 @@ impl Txn {
     pub(in crate::client) fn nest(&self, flat: Transacted) -> Transacted {
         let Transacted { revision, succeeded, results } = flat;
         // If the results do not match the steps, they cannot be attributed and are dropped.
-        let results = results.and_then(|results| self.take(&mut results.into_iter()));
+        let results = results.and_then(|results| self.take_results(&mut results.into_iter()));
         let results = results.map(|(_, results)| results);
         // The node's `succeeded` refers to the first step, which may be a nested transaction.
         Transacted { revision, succeeded: succeeded || !self.is_conditional(), results }
     }
 
     /// Takes the results of this transaction from the front of the list.
-    fn take(&self, flat: &mut IntoIter<StepResult>) -> Option<(bool, Vec<StepResult>)> {
+    fn take_results(&self, flat: &mut IntoIter<StepResult>) -> Option<(bool, Vec<StepResult>)> {
         let succeeded = match self.is_conditional() {
             true => match flat.next()? {
                 StepResult::Txn { succeeded, .. } => succeeded,
@@ -323,7 +323,7 @@ impl Txn {
         let actions = if succeeded { &self.then } else { &self.otherwise };
         let results = actions.iter().map(|action| match action {
             Action::Txn(inner) => {
-                let (succeeded, results) = inner.take(flat)?;
+                let (succeeded, results) = inner.take_results(flat)?;
                 Some(StepResult::Txn { succeeded, results })
             }
             Action::Put(_) | Action::Delete(_) | Action::Read(_) => match flat.next()? {

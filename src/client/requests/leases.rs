@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
-use crate::client::connections::answer::Answer;
-use crate::client::connections::dial_error::To;
-use crate::client::connections::retry::draw_number;
-use crate::client::data::steps::whole_seconds;
+use crate::client::connections::answer::Response;
+use crate::client::connections::dial_error::Target;
+use crate::client::connections::retry::random_u64;
+use crate::client::data::steps::ceil_secs;
 use crate::client::{Client, Error, LeaseId, LeaseInfo, Revision};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
@@ -47,14 +47,14 @@ impl Client {
     fn revision_of(&self, ago: Duration, is_by_clock: bool) -> Boxed<'_, Result<Revision, Error>> {
         Box::pin(async move {
             let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-            let take = |reply| revision_then(reply, is_by_clock);
-            match self.leases().look(LeaseRequest::Ago { ms }, take).await {
+            let take = |reply| parse_revision(reply, is_by_clock);
+            match self.leases().query(LeaseRequest::Ago { ms }, take).await {
                 // Older nodes do not support `Ago`, so fall back to the less accurate `RevisionAt`.
                 Err(Error::Invalid { .. }) => {
-                    let time_ms = since_1970_ms(SystemTime::now()).saturating_sub(ms);
-                    self.leases().look(LeaseRequest::RevisionAt { time_ms }, take).await?
+                    let time_ms = unix_ms(SystemTime::now()).saturating_sub(ms);
+                    self.leases().query(LeaseRequest::RevisionAt { time_ms }, take).await?
                 }
-                answered => answered?,
+                result => result?,
             }
         })
     }
@@ -90,7 +90,7 @@ impl Leases<'_> {
         if ttl.is_zero() {
             return Err(Error::Invalid { reason: "a lease's TTL must not be zero".to_owned() });
         }
-        let ttl_s = whole_seconds(ttl);
+        let ttl_s = ceil_secs(ttl);
         self.client.apply(&Op::GrantLease { id, ttl_s }, FrameKind::Write, granted_ttl).await
     }
 
@@ -100,11 +100,11 @@ impl Leases<'_> {
     /// # Errors
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::get`].
     pub async fn keep(&self, id: LeaseId) -> Result<Duration, Error> {
-        let kept = |answer| match answer {
-            Answer::Outcome(Outcome::LeaseUnknown) => Some(Err(Error::LeaseUnknown)),
-            answer => granted_ttl(answer).map(Ok),
+        let kept = |response| match response {
+            Response::Outcome(Outcome::LeaseUnknown) => Some(Err(Error::LeaseUnknown)),
+            response => granted_ttl(response).map(Ok),
         };
-        self.ask(&LeaseRequest::KeepAlive { id }, kept).await?
+        self.send(&LeaseRequest::KeepAlive { id }, kept).await?
     }
 
     /// Returns a lease's remaining TTL and the number of keys attached to it.
@@ -113,7 +113,7 @@ impl Leases<'_> {
     /// As [`Leases::keep`].
     pub async fn show(&self, id: LeaseId) -> Result<LeaseInfo, Error> {
         let info = |reply| if let LeaseReply::Lease(info) = reply { Some(info) } else { None };
-        self.look(LeaseRequest::Show { id }, info).await
+        self.query(LeaseRequest::Show { id }, info).await
     }
 
     /// Lists the keys attached to a lease, in order.
@@ -128,7 +128,7 @@ impl Leases<'_> {
                 LeaseReply::Keys { keys, more } => Some((keys, more)),
                 _ => None,
             };
-            let (keys, more) = self.look(LeaseRequest::Keys { id, after }, page).await?;
+            let (keys, more) = self.query(LeaseRequest::Keys { id, after }, page).await?;
             let is_last = !more || keys.is_empty();
             all.extend(keys.into_iter().map(|key| Bytes::from(key.into_vec())));
             if is_last {
@@ -149,7 +149,7 @@ impl Leases<'_> {
                 LeaseReply::Leases { leases, more } => Some((leases, more)),
                 _ => None,
             };
-            let (leases, more) = self.look(LeaseRequest::List { after }, page).await?;
+            let (leases, more) = self.query(LeaseRequest::List { after }, page).await?;
             let is_last = !more || leases.is_empty();
             all.extend(leases);
             if is_last {
@@ -164,7 +164,7 @@ impl Leases<'_> {
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
     pub async fn revoke(&self, id: LeaseId) -> Result<Revision, Error> {
         let op = Op::RevokeLease { id };
-        Ok(self.client.apply(&op, FrameKind::Write, Answer::written).await?.revision)
+        Ok(self.client.apply(&op, FrameKind::Write, Response::written).await?.revision)
     }
 
     /// Revokes a lease only if no keys are attached to it. Returns whether it was revoked.
@@ -173,38 +173,38 @@ impl Leases<'_> {
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
     pub async fn revoke_unused(&self, id: LeaseId) -> Result<bool, Error> {
         let op = Op::RevokeUnused { id };
-        Ok(self.client.apply(&op, FrameKind::Write, Answer::written).await?.existed)
+        Ok(self.client.apply(&op, FrameKind::Write, Response::written).await?.existed)
     }
 
-    async fn look<T>(
+    async fn query<T>(
         &self,
         request: LeaseRequest,
         take: impl FnOnce(LeaseReply) -> Option<T>,
     ) -> Result<T, Error> {
-        let known = |answer| match answer {
-            Answer::Lease(LeaseReply::Unknown) => Some(Err(Error::LeaseUnknown)),
-            Answer::Lease(reply) => take(reply).map(Ok),
+        let known = |response| match response {
+            Response::Lease(LeaseReply::Unknown) => Some(Err(Error::LeaseUnknown)),
+            Response::Lease(reply) => take(reply).map(Ok),
             _ => None,
         };
-        self.ask(&request, known).await?
+        self.send(&request, known).await?
     }
 
-    async fn ask<T>(
+    async fn send<T>(
         &self,
         request: &LeaseRequest,
-        take: impl FnOnce(Answer) -> Option<T>,
+        take: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Error> {
         let (kind, what) = (FrameKind::Lease, "a lease request");
-        self.client.question(kind, To::Leader, request, what, take).await
+        self.client.request(kind, Target::Leader, request, what, take).await
     }
 }
 
 /// Extracts the result of a lookup by time. Returns `None` for an unexpected reply.
-fn revision_then(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision, Error>> {
+fn parse_revision(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision, Error>> {
     Some(match reply {
         LeaseReply::Revision(revision) => Ok(revision),
         LeaseReply::Then { now_ms, .. }
-            if is_by_clock && now_ms.abs_diff(since_1970_ms(SystemTime::now())) > DRIFT_MS_MAX =>
+            if is_by_clock && now_ms.abs_diff(unix_ms(SystemTime::now())) > DRIFT_MS_MAX =>
         {
             let reason = "cluster time differs from this machine's clock because the cluster was \
                  down for a while: specify a relative time, such as 10m";
@@ -221,19 +221,19 @@ fn revision_then(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revision
 /// The maximum skew between cluster time and the local clock for a lookup by absolute time.
 const DRIFT_MS_MAX: u64 = 30_000;
 
-fn since_1970_ms(time: SystemTime) -> u64 {
-    let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+fn unix_ms(time: SystemTime) -> u64 {
+    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Generates a random lease ID. It fits in 63 bits because etcd clients use signed IDs.
 pub(in crate::client) fn new_id() -> LeaseId {
-    LeaseId((draw_number() >> 1).max(1))
+    LeaseId((random_u64() >> 1).max(1))
 }
 
-fn granted_ttl(answer: Answer) -> Option<Duration> {
-    match answer {
-        Answer::Outcome(Outcome::LeaseGranted { ttl_s }) => Some(Duration::from_secs(ttl_s)),
+fn granted_ttl(response: Response) -> Option<Duration> {
+    match response {
+        Response::Outcome(Outcome::LeaseGranted { ttl_s }) => Some(Duration::from_secs(ttl_s)),
         _ => None,
     }
 }

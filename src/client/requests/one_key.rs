@@ -15,10 +15,10 @@
 
 use std::time::Duration;
 
-use crate::client::connections::dial_error::To;
+use crate::client::connections::dial_error::Target;
 use crate::client::data::results::{StepResult, Transacted};
 use crate::client::data::rows::{Row, Value};
-use crate::client::data::steps::{Action, Put, Txn, attached, own};
+use crate::client::data::steps::{Action, Put, Txn, attached, dedicated_lease};
 use crate::client::{Client, Condition, Error, Keys, LeaseId, Revision, check_key, key};
 use crate::proto::txn::NewLease;
 use crate::task::Boxed;
@@ -112,7 +112,7 @@ impl<'a> Write<'a> {
     /// Expires the key after `ttl`, rounded up to whole seconds (minimum 2). The key gets a
     /// dedicated lease, which is revoked when the key is deleted or overwritten without it.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.lease = Some(own(ttl));
+        self.lease = Some(dedicated_lease(ttl));
         self
     }
 
@@ -179,7 +179,7 @@ impl<'a> Write<'a> {
             if !txn.conditions.is_empty() {
                 txn = txn.otherwise(key(self.key).get());
             }
-            let (done, leases) = self.client.transact_at(&txn, To::Leader).await?;
+            let (done, leases) = self.client.transact_at(&txn, Target::Leader).await?;
             match done.succeeded {
                 true => Ok((done, leases)),
                 false => {

@@ -16,9 +16,9 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 
 use self::source::Source;
-use super::reading::Reading;
+use super::reading::PendingRead;
 use crate::client::connections::answer::ScanEnd;
-use crate::client::connections::dial_error::To;
+use crate::client::connections::dial_error::Target;
 use crate::client::{Client, Error, Row, prefix_end};
 use crate::proto::client::{Consistency, Scan, ScanMode};
 use crate::proto::limits::KEY_BYTES_MAX;
@@ -93,11 +93,11 @@ impl ScanRequest {
         }
     }
 
-    fn destination(&self) -> To {
+    fn destination(&self) -> Target {
         match (self.consistency, self.node) {
-            (Consistency::Linearizable, _) => To::Leader,
-            (Consistency::Local, Some(node)) => To::Node(node),
-            (Consistency::Local, None) => To::Any,
+            (Consistency::Linearizable, _) => Target::Leader,
+            (Consistency::Local, Some(node)) => Target::Node(node),
+            (Consistency::Local, None) => Target::Any,
         }
     }
 }
@@ -110,23 +110,23 @@ impl Client {
     /// As [`Client::get`], for the first page. Later errors come from [`ScanStream::next`].
     pub async fn scan(&self, request: ScanRequest) -> Result<ScanStream, Error> {
         match request.sort {
-            _ if request.mode == ScanMode::Count => self.begin_scan(request).await,
-            Sort::Key => self.begin_scan(request).await,
+            _ if request.mode == ScanMode::Count => self.start_scan(request).await,
+            Sort::Key => self.start_scan(request).await,
             _ => sorted::scan(self, request).await,
         }
     }
 
     /// Starts a scan in key order.
-    fn begin_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
+    fn start_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
         Box::pin(async move {
-            let mut source = Source::begin(self.clone(), request).await?;
+            let mut source = Source::start(self.clone(), request).await?;
             let (rows, end) = (std::mem::take(&mut source.rows), source.end);
             Ok(ScanStream {
                 rows,
                 end,
                 reading: Source::reading(source),
-                is_given_up: false,
-                is_over: false,
+                was_canceled: false,
+                is_terminated: false,
             })
         })
     }
@@ -138,11 +138,11 @@ pub struct ScanStream {
     /// Rows that have been received but not yet returned to the caller.
     rows: VecDeque<Row>,
     end: Option<ScanEnd>,
-    reading: Reading<Source, ()>,
+    reading: PendingRead<Source, ()>,
     /// Set while a read is pending. If it is set when a call starts, the last call was canceled.
-    is_given_up: bool,
+    was_canceled: bool,
     /// Whether an error has terminated the `Stream`.
-    is_over: bool,
+    is_terminated: bool,
 }
 
 impl ScanStream {
@@ -153,10 +153,10 @@ impl ScanStream {
     /// [`Error::Compacted`] if the scan has to resume at a revision that has been compacted.
     /// [`Error::ScanBroken`] if no node sends the remaining rows.
     pub async fn next(&mut self) -> Result<Option<Row>, Error> {
-        let is_taken_up = std::mem::take(&mut self.is_given_up);
+        let was_canceled = std::mem::take(&mut self.was_canceled);
         match poll_fn(|context| self.poll_row(context)).await {
             // The timeout belongs to the canceled call, so this call gets a fresh one.
-            Err(Error::Timeout { .. }) if is_taken_up => {
+            Err(Error::Timeout { .. }) if was_canceled => {
                 poll_fn(|context| self.poll_row(context)).await
             }
             row => row,
@@ -185,9 +185,9 @@ impl ScanStream {
             if self.end.is_some() {
                 return Poll::Ready(Ok(None));
             }
-            self.is_given_up = true;
+            self.was_canceled = true;
             let (mut source, read) = ready!(self.reading.poll(context));
-            self.is_given_up = false;
+            self.was_canceled = false;
             (self.rows, self.end) = (std::mem::take(&mut source.rows), source.end);
             self.reading = Source::reading(source);
             read?;
@@ -203,11 +203,11 @@ impl Stream for ScanStream {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.is_over {
+        if this.is_terminated {
             return Poll::Ready(None);
         }
         let row = ready!(this.poll_row(context));
-        this.is_over = row.is_err();
+        this.is_terminated = row.is_err();
         Poll::Ready(row.transpose())
     }
 }
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_key_comes_the_next_one_that_is_valid() {
+    fn key_after_returns_the_next_valid_key() {
         assert_eq!(key_after(b"a"), Some(b"a\0".to_vec()));
         let longest = [&[b'k'; KEY_BYTES_MAX - 2][..], b"a\xff"].concat();
         let next = [&[b'k'; KEY_BYTES_MAX - 2][..], b"b"].concat();

@@ -22,12 +22,12 @@ pub(in crate::client) struct Session {
     /// The session ID, assigned by the cluster.
     pub(in crate::client) id: SessionId,
     window: Mutex<Window>,
-    moved: Notify,
+    advanced: Notify,
 }
 
 impl Session {
     pub(in crate::client) fn new(id: SessionId) -> Session {
-        Session { id, window: Mutex::new(Window::default()), moved: Notify::new() }
+        Session { id, window: Mutex::new(Window::default()), advanced: Notify::new() }
     }
 
     /// Allocates the next sequence number, waiting while the window is full. The number is pending
@@ -37,8 +37,8 @@ impl Session {
             return Seq { session: Arc::clone(self), number };
         }
         loop {
-            let moved = self.moved.notified();
-            tokio::pin!(moved);
+            let advanced = self.advanced.notified();
+            tokio::pin!(advanced);
             moved.as_mut().enable();
             if let Some(number) = self.window.lock().take() {
                 return Seq { session: Arc::clone(self), number };
@@ -66,7 +66,7 @@ impl Seq {
 impl Drop for Seq {
     fn drop(&mut self) {
         if self.session.window.lock().retire(self.number) {
-            self.session.moved.notify_waiters();
+            self.session.advanced.notify_waiters();
         }
     }
 }
@@ -79,7 +79,7 @@ impl Drop for Seq {
 #[derive(Debug, Default)]
 struct Window {
     retired: u64,
-    over: VecDeque<bool>,
+    done: VecDeque<bool>,
 }
 
 impl Window {
@@ -88,22 +88,22 @@ impl Window {
     }
 
     fn take(&mut self) -> Option<u64> {
-        if self.over.len() >= SESSION_IN_FLIGHT_MAX {
+        if self.done.len() >= SESSION_IN_FLIGHT_MAX {
             return None;
         }
-        self.over.push_back(false);
-        Some(self.retired + self.over.len() as u64)
+        self.done.push_back(false);
+        Some(self.retired + self.done.len() as u64)
     }
 
     /// Marks a number as completed. Returns true if the window advanced.
     fn retire(&mut self, number: u64) -> bool {
         assert!(number > self.retired, "{number} was already retired (lowest: {})", self.lowest());
         let at = (number - self.lowest()) as usize;
-        assert!(at < self.over.len(), "{number} was never allocated");
-        self.over[at] = true;
+        assert!(at < self.done.len(), "{number} was never allocated");
+        self.done[at] = true;
         let before = self.retired;
-        while self.over.front() == Some(&true) {
-            self.over.pop_front();
+        while self.done.front() == Some(&true) {
+            self.done.pop_front();
             self.retired += 1;
         }
         self.retired > before
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn answered_below_is_the_lowest_number_that_is_not_over() {
+    async fn the_reported_bound_is_the_lowest_pending_number() {
         let session = Arc::new(Session::new(SessionId(9)));
         let one = session.take().await;
         let two = session.take().await;
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stuck_write_holds_the_window_though_others_are_answered() {
+    async fn a_stuck_write_blocks_the_window_even_if_later_ones_complete() {
         let session = Arc::new(Session::new(SessionId(9)));
         let stuck = session.take().await;
         for _ in 1..SESSION_IN_FLIGHT_MAX {

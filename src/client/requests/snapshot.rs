@@ -12,28 +12,28 @@ use tokio::time::timeout;
 
 use super::scan::broken;
 use crate::client::Error;
-use crate::client::connections::answer::Answer;
+use crate::client::connections::answer::Response;
 use crate::client::connections::replies::Replies;
-use crate::client::connections::retry::Answered;
+use crate::client::connections::retry::NodeResponse;
 use crate::task::Boxed;
 
 /// A stream of the bytes of a snapshot file. Dropping it cancels the transfer.
 #[derive(Debug)]
 pub struct SnapshotStream {
-    first: Option<Answer>,
+    first: Option<Response>,
     rest: Replies,
-    begun: Option<(u64, u64)>,
-    got: u64,
-    patience: Duration,
+    header: Option<(u64, u64)>,
+    received: u64,
+    timeout: Duration,
 }
 
 impl SnapshotStream {
     pub(in crate::client) fn new(
-        answered: Answered,
-        patience: Duration,
+        response: NodeResponse,
+        timeout: Duration,
     ) -> Result<SnapshotStream, Error> {
-        let rest = answered.rest.ok_or_else(|| broken("the response has no stream"))?;
-        Ok(SnapshotStream { first: Some(answered.first), rest, begun: None, got: 0, patience })
+        let rest = response.rest.ok_or_else(|| broken("the response has no stream"))?;
+        Ok(SnapshotStream { first: Some(response.first), rest, header: None, received: 0, timeout })
     }
 
     /// Waits until the node has taken the snapshot. Returns its log index and its size in bytes.
@@ -42,12 +42,12 @@ impl SnapshotStream {
     /// As [`SnapshotStream::next`].
     pub async fn begin(&mut self) -> Result<(u64, u64), Error> {
         loop {
-            if let Some(begun) = self.begun {
-                return Ok(begun);
+            if let Some(header) = self.header {
+                return Ok(header);
             }
-            match self.answer().await? {
-                Answer::SnapshotPending => {}
-                Answer::SnapshotBegins { index, bytes } => self.begun = Some((index, bytes)),
+            match self.next_response().await? {
+                Response::SnapshotPending => {}
+                Response::SnapshotBegins { index, bytes } => self.header = Some((index, bytes)),
                 other => return Err(self.unexpected(&other)),
             }
         }
@@ -60,25 +60,25 @@ impl SnapshotStream {
     /// timeout.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let (_, bytes) = self.begin().await?;
-        if self.got == bytes {
+        if self.received == bytes {
             return Ok(None);
         }
-        match self.answer().await? {
-            Answer::SnapshotChunk(chunk) if self.got + chunk.len() as u64 <= bytes => {
-                self.got += chunk.len() as u64;
+        match self.next_response().await? {
+            Response::SnapshotChunk(chunk) if self.received + chunk.len() as u64 <= bytes => {
+                self.received += chunk.len() as u64;
                 Ok(Some(chunk))
             }
             other => Err(self.unexpected(&other)),
         }
     }
 
-    fn answer(&mut self) -> Boxed<'_, Result<Answer, Error>> {
+    fn next_response(&mut self) -> Boxed<'_, Result<Response, Error>> {
         Box::pin(async move {
             if let Some(first) = self.first.take() {
                 return Ok(first);
             }
-            match timeout(self.patience, self.rest.next()).await {
-                Ok(Ok(Some(answer))) => Ok(answer),
+            match timeout(self.timeout, self.rest.next()).await {
+                Ok(Ok(Some(response))) => Ok(response),
                 Ok(Ok(None)) => Err(broken("the snapshot was truncated")),
                 Ok(Err(failure)) => Err(broken(&failure.to_string())),
                 Err(_) => Err(broken("timed out waiting for the rest of the snapshot")),
@@ -86,9 +86,9 @@ impl SnapshotStream {
         })
     }
 
-    fn unexpected(&self, answer: &Answer) -> Error {
-        match answer {
-            Answer::Refused(refusal) => Error::from_refusal(refusal)
+    fn unexpected(&self, response: &Response) -> Error {
+        match response {
+            Response::Refused(refusal) => Error::from_refusal(refusal)
                 .unwrap_or_else(|| broken(&crate::client::data::error::refusal_text(refusal))),
             _ => Error::Protocol { node_id: self.rest.node_id, what: "expected a snapshot".into() },
         }

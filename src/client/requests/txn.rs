@@ -26,8 +26,8 @@
 use std::time::Duration;
 
 use super::leases::new_id;
-use crate::client::connections::answer::Answer;
-use crate::client::connections::dial_error::To;
+use crate::client::connections::answer::Response;
+use crate::client::connections::dial_error::Target;
 use crate::client::data::results::{StepResult, Transacted};
 use crate::client::data::steps::{Action, Txn};
 use crate::client::{Client, Condition, Error, LeaseId, unexpected};
@@ -43,13 +43,13 @@ use crate::task::Boxed;
 pub struct Transaction<'c> {
     client: &'c Client,
     txn: Txn,
-    to: To,
+    to: Target,
 }
 
 impl Client {
     /// Starts a transaction: add conditions and steps, then call [`Transaction::commit`].
     pub fn txn(&self) -> Transaction<'_> {
-        Transaction { client: self, txn: Txn::new(), to: To::Leader }
+        Transaction { client: self, txn: Txn::new(), to: Target::Leader }
     }
 
     /// Commits a prebuilt transaction.
@@ -57,25 +57,25 @@ impl Client {
     /// # Errors
     /// As [`Transaction::commit`].
     pub async fn transact(&self, txn: &Txn) -> Result<Transacted, Error> {
-        Ok(self.transact_at(txn, To::Leader).await?.0)
+        Ok(self.transact_at(txn, Target::Leader).await?.0)
     }
 
     /// Commits a transaction. Also returns the IDs of its per-key TTL leases, in step order.
     pub(in crate::client) fn transact_at<'a>(
         &'a self,
         txn: &'a Txn,
-        to: To,
+        to: Target,
     ) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
         Box::pin(async move {
             txn.check()?;
             if txn.wire().is_read_only() {
                 return Ok((self.query(txn, to).await?, Vec::new()));
             }
-            if to != To::Leader {
+            if to != Target::Leader {
                 let reason = "a local transaction cannot write".to_owned();
                 return Err(Error::Invalid { reason });
             }
-            self.transact_making(txn).await
+            self.transact_with_leases(txn).await
         })
     }
 
@@ -85,7 +85,7 @@ impl Client {
     /// These leases are created atomically with their keys, and are revoked when the key is
     /// overwritten or deleted. If a member runs an older version, they are instead granted
     /// beforehand, and outlive their keys until they expire.
-    async fn transact_making(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
+    async fn transact_with_leases(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
         loop {
             let (mut wire, mut leases) = (txn.wire(), Vec::new());
             for lease in own_leases(&mut wire) {
@@ -145,13 +145,13 @@ impl Client {
         let op = Op::Transact(wire);
         if !txn.is_plain() {
             let results = |done| match done {
-                Answer::Transacted(results) => Some(results),
+                Response::Transacted(results) => Some(results),
                 _ => None,
             };
             return Ok(txn.nest(self.apply(&op, FrameKind::Transact, results).await?));
         }
         let outcome = |done| match done {
-            Answer::Outcome(Outcome::Transacted { revision, succeeded, .. }) => {
+            Response::Outcome(Outcome::Transacted { revision, succeeded, .. }) => {
                 Some((revision, succeeded))
             }
             _ => None,
@@ -163,18 +163,18 @@ impl Client {
     }
 
     /// Executes a read-only transaction.
-    async fn query(&self, txn: &Txn, to: To) -> Result<Transacted, Error> {
+    async fn query(&self, txn: &Txn, to: Target) -> Result<Transacted, Error> {
         let consistency =
-            if to == To::Leader { Consistency::Linearizable } else { Consistency::Local };
+            if to == Target::Leader { Consistency::Linearizable } else { Consistency::Local };
         let query = Query { consistency, txn: txn.wire() };
-        let answered = self.ask(FrameKind::Query, to, &query).await?;
-        match answered.first {
-            Answer::Transacted(Transacted { results: None, .. }) => {
+        let response = self.send(FrameKind::Query, to, &query).await?;
+        match response.first {
+            Response::Transacted(Transacted { results: None, .. }) => {
                 let reason = "the results exceed the maximum message size: use a scan".to_owned();
                 Err(Error::Invalid { reason })
             }
-            Answer::Transacted(flat) => Ok(txn.nest(flat)),
-            _ => Err(unexpected(answered.node_id, "a transaction")),
+            Response::Transacted(flat) => Ok(txn.nest(flat)),
+            _ => Err(unexpected(response.node_id, "a transaction")),
         }
     }
 }
@@ -201,7 +201,7 @@ impl Transaction<'_> {
     /// Reads from `node`, or from any node, without a quorum check, so the results may be stale.
     /// [`Transaction::commit`] rejects a local transaction that writes.
     pub fn local(mut self, node: Option<u64>) -> Self {
-        self.to = node.map_or(To::Any, To::Node);
+        self.to = node.map_or(Target::Any, Target::Node);
         self
     }
 

@@ -27,7 +27,7 @@ mod state;
 mod stream;
 
 use self::source::Source;
-use crate::client::connections::dial_error::To;
+use crate::client::connections::dial_error::Target;
 use crate::client::{ChangeKinds, Client, Error, Keys, Revision};
 
 pub use self::stream::{Revisions, WatchStream};
@@ -41,9 +41,9 @@ pub struct Watch {
     since: Option<Revision>,
     previous: bool,
     kinds: ChangeKinds,
-    to: To,
+    to: Target,
     /// Whether the watch first reports the current values.
-    has_present: bool,
+    sends_initial: bool,
     fills_gaps: bool,
 }
 
@@ -56,8 +56,8 @@ impl Client {
             since: None,
             previous: false,
             kinds: ChangeKinds::All,
-            to: To::Leader,
-            has_present: false,
+            to: Target::Leader,
+            sends_initial: false,
             fills_gaps: false,
         }
     }
@@ -79,7 +79,7 @@ impl Watch {
     ///
     /// All current values are held in memory at once.
     pub fn present(mut self) -> Watch {
-        self.has_present = true;
+        self.sends_initial = true;
         self.fill_gaps()
     }
 
@@ -113,7 +113,7 @@ impl Watch {
     /// Watches on `node`, or on any node, to take load off the leader. The watch reports the same
     /// changes, possibly slightly later.
     pub fn local(mut self, node: Option<u64>) -> Watch {
-        self.to = node.map_or(To::Any, To::Node);
+        self.to = node.map_or(Target::Any, Target::Node);
         self
     }
 
@@ -123,6 +123,6 @@ impl Watch {
     /// [`Error::Invalid`] for an empty range; otherwise as [`Client::get`]. If the start revision
     /// has been compacted, the first call of [`WatchStream::next`] reports it.
     pub async fn start(self) -> Result<WatchStream, Error> {
-        Ok(WatchStream::new(Source::begin(self).await?))
+        Ok(WatchStream::new(Source::start(self).await?))
     }
 }

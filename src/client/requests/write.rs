@@ -19,9 +19,9 @@ use tracing::{Instrument, debug_span};
 
 use super::session::{Seq, Session};
 use super::size::{Size, name_of};
-use crate::client::connections::answer::Answer;
-use crate::client::connections::dial_error::To;
-use crate::client::connections::retry::{self, Attempts, Request, draw_number};
+use crate::client::connections::answer::Response;
+use crate::client::connections::dial_error::Target;
+use crate::client::connections::retry::{self, Attempts, Request, random_u64};
 use crate::client::{Client, Deleted, Error, Revision, check_key, unexpected};
 use crate::proto::command::{Command, Op, Outcome, SessionId};
 use crate::proto::frame::FrameKind;
@@ -42,7 +42,7 @@ impl Client {
         value: impl AsRef<[u8]>,
     ) -> Result<Revision, Error> {
         let op = Op::Put { key: key.as_ref(), value: value.as_ref() };
-        Ok(self.apply(&op, FrameKind::Write, Answer::written).await?.revision)
+        Ok(self.apply(&op, FrameKind::Write, Response::written).await?.revision)
     }
 
     /// Appends to a key's value, treating a missing key as empty.
@@ -55,7 +55,7 @@ impl Client {
         value: impl AsRef<[u8]>,
     ) -> Result<Revision, Error> {
         let op = Op::Append { key: key.as_ref(), value: value.as_ref() };
-        Ok(self.apply(&op, FrameKind::Write, Answer::written).await?.revision)
+        Ok(self.apply(&op, FrameKind::Write, Response::written).await?.revision)
     }
 
     /// Deletes a key.
@@ -63,7 +63,7 @@ impl Client {
     /// # Errors
     /// As [`Client::put`]. A missing key is not an error.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
-        self.apply(&Op::Delete { key: key.as_ref() }, FrameKind::Write, Answer::written).await
+        self.apply(&Op::Delete { key: key.as_ref() }, FrameKind::Write, Response::written).await
     }
 
     /// Discards the history before `revision`. The cluster also compacts automatically, according
@@ -73,7 +73,7 @@ impl Client {
     /// [`Error::Compacted`] if `revision` is already compacted or is the oldest retained revision,
     /// [`Error::FutureRevision`] if it is in the future; otherwise as [`Client::put`].
     pub async fn compact(&self, revision: Revision) -> Result<(), Error> {
-        let done = |done| matches!(done, Answer::Outcome(Outcome::Done)).then_some(());
+        let done = |done| matches!(done, Response::Outcome(Outcome::Done)).then_some(());
         self.apply(&Op::Compact { revision }, FrameKind::Write, done).await
     }
 
@@ -83,7 +83,7 @@ impl Client {
         &self,
         op: &Op<'_>,
         kind: FrameKind,
-        take: fn(Answer) -> Option<T>,
+        take: fn(Response) -> Option<T>,
     ) -> Result<T, Error> {
         op.key().map_or(Ok(()), check_key)?;
         let limit = self.inner.routes.value_bytes_max().unwrap_or(VALUE_BYTES_CEILING as u64);
@@ -97,9 +97,9 @@ impl Client {
         }
         let deadline = Instant::now() + self.timeout;
         let mut attempts = Attempts::default();
-        let sending = Sending { op, kind, bytes: size.all };
+        let write = PendingWrite { op, kind, bytes: size.all };
         let span = debug_span!("quicraft_write", kind = name_of(op), bytes = size.all);
-        let written = self.write_in_time(&sending, &mut attempts).instrument(span);
+        let written = self.write_with_retry(&write, &mut attempts).instrument(span);
         let result = match timeout_at(deadline, written).await {
             Ok(Ok(done)) => conclude(op, done, take, &mut attempts.unresolved),
             Ok(Err(error)) => Err(error),
@@ -109,23 +109,23 @@ impl Client {
     }
 
     /// Retries a write until it has an outcome.
-    fn write_in_time<'a>(
+    fn write_with_retry<'a>(
         &'a self,
-        sending: &'a Sending<'a>,
+        write: &'a PendingWrite<'a>,
         attempts: &'a mut Attempts,
-    ) -> Boxed<'a, Result<Answer, Error>> {
+    ) -> Boxed<'a, Result<Response, Error>> {
         Box::pin(async move {
             let has_written = &self.inner.has_written;
             let is_first = !has_written.load(Relaxed) && !has_written.swap(true, Relaxed);
-            if is_first && let Some(done) = self.write_alone(sending, attempts).await? {
+            if is_first && let Some(done) = self.write_sessionless(write, attempts).await? {
                 return Ok(done);
             }
             loop {
                 let cell = Arc::clone(&self.inner.session.lock());
                 let session = self.open_session(&cell, attempts).await?;
                 let seq = session.take().await;
-                let done = self.write_as(sending, &seq, attempts).await?;
-                if matches!(done, Answer::Outcome(Outcome::SessionUnknown)) {
+                let done = self.write_in_session(write, &seq, attempts).await?;
+                if matches!(done, Response::Outcome(Outcome::SessionUnknown)) {
                     self.renew_session(&cell);
                     if !attempts.unresolved {
                         continue;
@@ -138,67 +138,67 @@ impl Client {
 
     /// Sends a write without a session. Returns `None` if a session is required, because the
     /// client's last known log index is too old or its principal has too many sessionless writes.
-    async fn write_alone(
+    async fn write_sessionless(
         &self,
-        sending: &Sending<'_>,
+        write: &PendingWrite<'_>,
         attempts: &mut Attempts,
-    ) -> Result<Option<Answer>, Error> {
+    ) -> Result<Option<Response>, Error> {
         // A random ID is unique among the few that the cluster remembers for this principal. `id`
         // and `born` must not change across retries: with a later `born`, the cluster could miss
         // that it has already applied the write and forgotten its ID.
-        let (id, born) = (draw_number(), self.inner.routes.applied_index());
-        let op = sending.op;
+        let (id, born) = (random_u64(), self.inner.routes.applied_index());
+        let op = write.op;
         let encode = |body: &mut Vec<u8>| {
             crate::proto::encode(
                 &Command::WriteOnce { id, since_index: born, op: op.clone() },
                 body,
             );
         };
-        let done = self.ask_command(sending.kind, sending.bytes, &encode, attempts).await?;
+        let done = self.send_command(write.kind, write.bytes, &encode, attempts).await?;
         let needs_session =
-            matches!(done, Answer::Outcome(Outcome::SessionUnknown | Outcome::SessionFull));
+            matches!(done, Response::Outcome(Outcome::SessionUnknown | Outcome::SessionFull));
         Ok((!needs_session || attempts.unresolved).then_some(done))
     }
 
     /// Retries a write under one sequence number until it has an outcome.
-    async fn write_as(
+    async fn write_in_session(
         &self,
-        sending: &Sending<'_>,
+        write: &PendingWrite<'_>,
         seq: &Seq,
         attempts: &mut Attempts,
-    ) -> Result<Answer, Error> {
+    ) -> Result<Response, Error> {
         let encode = |body: &mut Vec<u8>| {
             let command = Command::Write {
                 session: seq.session.id,
                 seq: seq.number,
                 acked_below: seq.answered_below(),
-                op: sending.op.clone(),
+                op: write.op.clone(),
             };
             crate::proto::encode(&command, body);
         };
         loop {
-            match self.ask_command(sending.kind, sending.bytes, &encode, attempts).await? {
-                Answer::Outcome(Outcome::SessionFull) => sleep(SESSION_FULL_WAIT).await,
+            match self.send_command(write.kind, write.bytes, &encode, attempts).await? {
+                Response::Outcome(Outcome::SessionFull) => sleep(SESSION_FULL_WAIT).await,
                 done => return Ok(done),
             }
         }
     }
 
     /// Sends a command to the leader. The response is an outcome or a transaction's results.
-    async fn ask_command(
+    async fn send_command(
         &self,
         kind: FrameKind,
         bytes: usize,
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
         attempts: &mut Attempts,
-    ) -> Result<Answer, Error> {
-        let request = Request { kind, to: To::Leader, bytes, encode };
-        let answered = retry::ask(&self.inner.routes, &request, attempts).await?;
-        match answered.first {
-            done @ (Answer::Outcome(_) | Answer::Transacted(_)) => Ok(done),
+    ) -> Result<Response, Error> {
+        let request = Request { kind, to: Target::Leader, bytes, encode };
+        let response = retry::send_with_retry(&self.inner.routes, &request, attempts).await?;
+        match response.first {
+            done @ (Response::Outcome(_) | Response::Transacted(_)) => Ok(done),
             _ => {
                 attempts.unresolved = true;
-                Err(unexpected(answered.node_id, "a write"))
+                Err(unexpected(response.node_id, "a write"))
             }
         }
     }
@@ -217,8 +217,8 @@ impl Client {
             // An unknown outcome of opening the session does not make the write's outcome unknown.
             let mut opening = Attempts::default();
             let encode = |body: &mut Vec<u8>| crate::proto::encode(&Command::OpenSession, body);
-            match self.ask_command(FrameKind::Write, 0, &encode, &mut opening).await? {
-                Answer::Outcome(Outcome::SessionOpened(id)) => Ok(Arc::new(Session::new(id))),
+            match self.send_command(FrameKind::Write, 0, &encode, &mut opening).await? {
+                Response::Outcome(Outcome::SessionOpened(id)) => Ok(Arc::new(Session::new(id))),
                 _ => Err(unexpected(self.leader().unwrap_or(0), "a request to open a session")),
             }
         };
@@ -244,7 +244,7 @@ impl Client {
             move |body: &mut Vec<u8>| crate::proto::encode(&Command::CloseSession(id), body);
         let mut attempts = Attempts::default();
         // Ignore errors: the session is either already closed or will expire.
-        let _ = self.ask_command(FrameKind::Write, 0, &encode, &mut attempts).await;
+        let _ = self.send_command(FrameKind::Write, 0, &encode, &mut attempts).await;
     }
 
     /// The session of this client's writes, if one is open.
@@ -258,11 +258,11 @@ impl Client {
 /// nevertheless have been applied.
 fn conclude<T>(
     op: &Op<'_>,
-    done: Answer,
-    take: fn(Answer) -> Option<T>,
+    done: Response,
+    take: fn(Response) -> Option<T>,
     unresolved: &mut bool,
 ) -> Result<T, Error> {
-    if let Answer::Outcome(outcome) = done {
+    if let Response::Outcome(outcome) = done {
         // Sequence numbers are never reused, so only an earlier attempt of this write can have been
         // applied.
         let is_lost = matches!(
@@ -283,7 +283,7 @@ fn conclude<T>(
 }
 
 /// A write that is being sent.
-struct Sending<'a> {
+struct PendingWrite<'a> {
     op: &'a Op<'a>,
     kind: FrameKind,
     /// A lower estimate of the encoded size.

@@ -12,7 +12,7 @@ fn options(cluster: &Cluster, nodes: &[usize]) -> Options {
 #[tokio::test]
 async fn endpoints_of_two_clusters_are_an_error_and_get_no_write() {
     let cluster = Cluster::start(3);
-    cluster.with(|shared| (shared.alone, shared.gone) = (Some(3), vec![3]));
+    cluster.with(|shared| (shared.standalone, shared.gone) = (Some(3), vec![3]));
     for endpoints in [&[1, 3][..], &[3, 1], &[2, 3, 1]] {
         let error = Client::connect(options(&cluster, endpoints)).await.unwrap_err();
         assert!(matches!(error, Error::OtherCluster { .. }), "{error:?}");
@@ -24,9 +24,9 @@ async fn endpoints_of_two_clusters_are_an_error_and_get_no_write() {
 
 /// The other nodes list the standalone node's address, so theirs is the intended cluster.
 #[tokio::test]
-async fn a_member_that_is_a_cluster_of_its_own_gets_no_write_whoever_answers_first() {
+async fn a_standalone_member_gets_no_write_even_if_it_responds_first() {
     let cluster = Cluster::start(3);
-    cluster.with(|shared| shared.alone = Some(3));
+    cluster.with(|shared| shared.standalone = Some(3));
     for round in 0..20 {
         let endpoints = [[1, 2, 3], [3, 2, 1]][round % 2];
         let client = Client::connect(options(&cluster, &endpoints)).await.unwrap();
@@ -41,7 +41,7 @@ async fn a_client_whose_leader_is_lost_does_not_move_to_another_cluster() {
     let cluster = Cluster::start(3);
     let client = Client::connect(options(&cluster, &[1, 2, 3])).await.unwrap();
     client.put("key", "value").await.unwrap();
-    cluster.with(|shared| (shared.alone, shared.leader) = (Some(3), 2));
+    cluster.with(|shared| (shared.standalone, shared.leader) = (Some(3), 2));
     cluster.act(1, [Act::Drop]);
     for _ in 0..20 {
         client.put("key", "value").await.unwrap();
@@ -51,11 +51,11 @@ async fn a_client_whose_leader_is_lost_does_not_move_to_another_cluster() {
 
 /// The cluster is rebuilt from scratch while the client keeps running.
 #[tokio::test]
-async fn a_cluster_that_takes_the_place_of_another_is_used() {
+async fn a_cluster_that_replaces_the_old_one_is_used() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
-    cluster.with(|shared| shared.alone = Some(1));
+    cluster.with(|shared| shared.standalone = Some(1));
     cluster.act(1, [Act::Drop]);
     client.put("key", "new").await.unwrap();
     assert_eq!(&client.get("key").await.unwrap().unwrap().bytes[..], b"new");

@@ -26,7 +26,7 @@ use crate::quic::{self, FrameReader, PortKind};
 use crate::client::{Client, Options};
 
 /// A timeout that no operation reaches, even on a heavily loaded machine.
-pub(super) const PLENTY: Duration = Duration::from_secs(60);
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A node's reaction to the next write or get.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) enum Act {
     /// Never responds.
     Ignore,
     /// Responds with this outcome.
-    Say(Outcome),
+    Respond(Outcome),
 }
 
 pub(super) struct Cluster {
@@ -112,7 +112,7 @@ impl Cluster {
             endpoints: vec![self.addresses[node - 1].to_string()],
             certs: Path::to_path_buf(self.dir.path()),
             name: "client".into(),
-            timeout: PLENTY,
+            timeout: LONG_TIMEOUT,
         }
     }
 
@@ -121,13 +121,13 @@ impl Cluster {
     }
 
     /// Waits until the shared state satisfies the predicate.
-    pub(super) async fn until(&self, is_so: impl Fn(&mut Shared) -> bool) {
+    pub(super) async fn until(&self, predicate: impl Fn(&mut Shared) -> bool) {
         let waited = async {
-            while !self.with(&is_so) {
+            while !self.with(&predicate) {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PLENTY, waited).await.expect("the condition becomes true");
+        tokio::time::timeout(LONG_TIMEOUT, waited).await.expect("the condition becomes true");
     }
 
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut Shared) -> T) -> T {
@@ -187,7 +187,7 @@ impl Node {
                     let takes = self.shared.lock().unwrap().large_takes;
                     tokio::time::sleep(takes).await;
                 }
-                let Some(bytes) = self.answer(&frame) else {
+                let Some(bytes) = self.respond(&frame) else {
                     connection.close(7u32.into(), b"scripted");
                     return;
                 };
@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// Returns the bytes to send back, or `None` to close the connection.
-    fn answer(&self, frame: &Frame) -> Option<Vec<u8>> {
+    fn respond(&self, frame: &Frame) -> Option<Vec<u8>> {
         let mut shared = self.shared.lock().unwrap();
         let mut out = Vec::new();
         let id = frame.request_id;
@@ -236,7 +236,7 @@ impl Node {
                 self.serve_one(&mut shared, frame, &mut out);
                 return None;
             }
-            Some(Act::Say(outcome)) => {
+            Some(Act::Respond(outcome)) => {
                 self.note(&mut shared, frame);
                 reply(&mut out, id, &Reply::Outcome(outcome));
             }
@@ -247,9 +247,9 @@ impl Node {
             None | Some(Act::Serve) => self.serve_one(&mut shared, frame, &mut out),
         }
         if shared.reverse_batch > 0 && frame.kind == FrameKind::Get {
-            shared.held.push((id, std::mem::take(&mut out)));
-            if shared.held.len() == shared.reverse_batch {
-                out = shared.held.drain(..).rev().flat_map(|(_, bytes)| bytes).collect();
+            shared.buffered.push((id, std::mem::take(&mut out)));
+            if shared.buffered.len() == shared.reverse_batch {
+                out = shared.buffered.drain(..).rev().flat_map(|(_, bytes)| bytes).collect();
             }
         }
         Some(out)
@@ -292,20 +292,20 @@ impl Node {
                 }
             }
             FrameKind::Scan => {
-                let asked: Scan<'_> = decode(&frame.body, "scan").unwrap();
-                shared.scans_at.push(asked.revision);
-                scan(shared, &asked, id, out);
+                let request: Scan<'_> = decode(&frame.body, "scan").unwrap();
+                shared.scans_at.push(request.revision);
+                scan(shared, &request, id, out);
             }
             FrameKind::Transact => reply(out, id, &state::transact(shared, &frame.body)),
-            FrameKind::Lease => reply(out, id, &state::look(shared, &frame.body)),
+            FrameKind::Lease => reply(out, id, &state::lease_request(shared, &frame.body)),
             _ => panic!("a client sent {:?}", frame.kind),
         }
     }
 
     fn hello(&self, leader: Option<u64>, shared: &Shared) -> HelloReply {
         let mut members = self.members.clone();
-        let is_alone = shared.alone == Some(self.id);
-        members.retain(|member| match is_alone {
+        let is_standalone = shared.standalone == Some(self.id);
+        members.retain(|member| match is_standalone {
             true => member.id == self.id,
             false => !shared.gone.contains(&member.id),
         });
@@ -316,9 +316,9 @@ impl Node {
         if let Some(address) = &shared.address {
             members[0].client_address.clone_from(address);
         }
-        let leader = if is_alone { Some(self.id) } else { leader };
+        let leader = if is_standalone { Some(self.id) } else { leader };
         let mark = ClusterFingerprint {
-            bootstrap: 1 + u64::from(is_alone),
+            bootstrap: 1 + u64::from(is_standalone),
             ..ClusterFingerprint::default()
         };
         let (node_id, value_bytes_max) = (self.id, 4 << 20);

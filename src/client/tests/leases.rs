@@ -10,7 +10,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Level;
 
 const TTL: Duration = Duration::from_secs(2);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 async fn wait(cluster: &Cluster, lease: &Lease, renewals: u32) {
@@ -19,32 +19,32 @@ async fn wait(cluster: &Cluster, lease: &Lease, renewals: u32) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(PATIENCE, renewed).await.unwrap();
+    timeout(TIMEOUT, renewed).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_lease_is_renewed_until_the_cluster_has_ended_it() {
+async fn a_lease_is_renewed_until_the_cluster_revokes_it() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let lease = client.lease(TTL).await.unwrap();
     wait(&cluster, &lease, 4).await;
-    assert!(begun.elapsed() > TTL, "three keep-alives per TTL");
+    assert!(started.elapsed() > TTL, "three keep-alives per TTL");
     assert!(lease.is_alive());
     cluster.with(|shared| shared.leases.clear());
-    timeout(PATIENCE, lease.lost()).await.unwrap();
+    timeout(TIMEOUT, lease.lost()).await.unwrap();
     assert!(!lease.is_alive());
 }
 
 #[tokio::test]
-async fn a_lease_is_lost_by_the_clients_own_clock_if_nobody_answers() {
+async fn a_lease_is_lost_by_the_local_clock_if_no_node_responds() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let lease = client.lease(TTL).await.unwrap();
     cluster.with(|shared| shared.mute.push(1));
-    timeout(PATIENCE, lease.lost()).await.unwrap();
-    assert!(begun.elapsed() >= TTL && !lease.is_alive());
+    timeout(TIMEOUT, lease.lost()).await.unwrap();
+    assert!(started.elapsed() >= TTL && !lease.is_alive());
     // The lease still exists in the cluster, but a loss that was reported must stay final.
     cluster.with(|shared| shared.mute.clear());
     assert!(timeout(TTL, lease.lost()).await.is_ok() && !lease.is_alive());
@@ -55,7 +55,7 @@ async fn a_lease_is_lost_by_the_clients_own_clock_if_nobody_answers() {
 }
 
 #[tokio::test]
-async fn the_last_clone_of_a_lease_ends_it() {
+async fn dropping_the_last_clone_revokes_the_lease() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let lease = client.lease(TTL).await.unwrap();
@@ -69,7 +69,7 @@ async fn the_last_clone_of_a_lease_ends_it() {
 }
 
 #[tokio::test]
-async fn an_older_cluster_gets_leases_that_are_made_before() {
+async fn leases_are_granted_beforehand_on_an_older_cluster() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let counts = || cluster.with(|shared| (shared.leases.len(), shared.used_leases.len()));
@@ -90,7 +90,7 @@ async fn an_older_cluster_gets_leases_that_are_made_before() {
 }
 
 #[tokio::test]
-async fn long_results_are_fetched_under_the_same_number() {
+async fn large_results_are_fetched_with_the_same_sequence_number() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("a", "").await.unwrap();
@@ -126,7 +126,7 @@ async fn a_transaction_may_have_happened_though_its_results_are_refused() {
 }
 
 #[tokio::test]
-async fn transactions_without_sense_are_not_sent() {
+async fn invalid_transactions_are_not_sent() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let put = || key("a").put("1");

@@ -11,7 +11,7 @@ mod watches;
 
 use std::time::Duration;
 
-use self::fake::{Act, Cluster, PLENTY};
+use self::fake::{Act, Cluster, LONG_TIMEOUT};
 use super::{Client, Error};
 use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
@@ -82,7 +82,7 @@ async fn a_write_lost_with_its_leader_is_sent_to_the_next_one() {
 }
 
 #[tokio::test]
-async fn a_silent_leader_is_left_for_the_one_that_the_others_name() {
+async fn the_client_fails_over_from_an_unresponsive_leader() {
     let cluster = Cluster::start(3);
     let client = cluster.client().await;
     client.put("a", "1").await.unwrap();
@@ -96,7 +96,7 @@ async fn a_silent_leader_is_left_for_the_one_that_the_others_name() {
 }
 
 #[tokio::test]
-async fn busy_and_unknown_are_tried_again() {
+async fn busy_and_unknown_are_retried() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let busy = Act::Refuse(Refusal::Busy { retry_after_ms: 1 });
@@ -107,7 +107,7 @@ async fn busy_and_unknown_are_tried_again() {
 }
 
 #[tokio::test]
-async fn final_refusals_end_at_once() {
+async fn permanent_rejections_fail_immediately() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let role = "readonly".to_owned();
@@ -147,8 +147,8 @@ async fn a_timeout_says_whether_the_write_may_have_happened() {
 /// timeout may expire before the request is sent, or before its response arrives.
 async fn times_out(client: &Client, sent: bool) {
     for shift in 8..15 {
-        let hasty = client.with_timeout(Duration::from_millis(1 << shift));
-        match hasty.put("a", "1").await {
+        let short_timeout = client.with_timeout(Duration::from_millis(1 << shift));
+        match short_timeout.put("a", "1").await {
             Err(Error::Timeout { may_have_happened, .. }) if may_have_happened == sent => return,
             Err(Error::Timeout { .. }) => {}
             other => panic!("{other:?}"),
@@ -158,7 +158,7 @@ async fn times_out(client: &Client, sent: bool) {
 }
 
 #[tokio::test]
-async fn a_write_alone_needs_no_session_and_keeps_its_number() {
+async fn the_first_write_needs_no_session_and_keeps_its_id() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     cluster.act(1, [Act::ApplyAndDrop, Act::Refuse(Refusal::Unknown)]);
@@ -173,17 +173,17 @@ async fn a_write_alone_needs_no_session_and_keeps_its_number() {
     // A rejected sessionless write falls back to a session, unless it may have been applied.
     for outcome in [Outcome::SessionUnknown, Outcome::SessionFull] {
         let client = cluster.client().await;
-        cluster.act(1, [Act::Say(outcome)]);
+        cluster.act(1, [Act::Respond(outcome)]);
         client.append("a", "y").await.unwrap();
         let client = cluster.client().await;
-        cluster.act(1, [Act::Drop, Act::Say(outcome)]);
+        cluster.act(1, [Act::Drop, Act::Respond(outcome)]);
         assert_eq!(client.append("a", "z").await, Err(Error::Unknown));
     }
     assert_eq!(cluster.with(|shared| shared.store[&b"a"[..]].0.clone()), b"xyy");
 }
 
 #[tokio::test]
-async fn a_forgotten_session_is_replaced_only_if_nothing_can_have_been_applied() {
+async fn an_expired_session_is_replaced_only_if_nothing_can_have_been_applied() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("a", "0").await.unwrap();
@@ -192,7 +192,7 @@ async fn a_forgotten_session_is_replaced_only_if_nothing_can_have_been_applied()
     client.put("a", "2").await.unwrap();
     assert_eq!(cluster.with(|shared| shared.sessions.len()), 1);
 
-    cluster.act(1, [Act::Drop, Act::Say(Outcome::SessionUnknown)]);
+    cluster.act(1, [Act::Drop, Act::Respond(Outcome::SessionUnknown)]);
     assert_eq!(client.put("a", "3").await, Err(Error::Unknown));
     client.put("a", "4").await.unwrap();
 }
@@ -231,7 +231,7 @@ async fn a_thousand_writes_share_one_connection() {
 }
 
 #[tokio::test]
-async fn large_values_have_a_stream_of_their_own() {
+async fn large_values_use_a_dedicated_stream() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let value = vec![7; 1 << 20];
@@ -241,7 +241,7 @@ async fn large_values_have_a_stream_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_long_rest_before_a_large_value_is_not_taken_for_the_nodes_silence() {
+async fn idle_time_before_a_large_write_is_not_counted_as_silence() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("a", "").await.unwrap();
@@ -254,7 +254,7 @@ async fn a_long_rest_before_a_large_value_is_not_taken_for_the_nodes_silence() {
 }
 
 #[tokio::test]
-async fn a_large_write_that_is_given_up_half_way_is_taken_back() {
+async fn canceling_a_large_write_resets_its_stream() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("a", "").await.unwrap();
@@ -279,7 +279,7 @@ async fn limits_are_checked_before_anything_is_sent() {
 }
 
 #[tokio::test]
-async fn local_reads_stay_on_the_asked_node() {
+async fn local_reads_stay_on_the_requested_node() {
     let cluster = Cluster::start(3);
     let client = cluster.client().await;
     client.put("a", "1").await.unwrap();
@@ -290,7 +290,7 @@ async fn local_reads_stay_on_the_asked_node() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_behind_takes_no_member_away() {
+async fn a_lagging_node_does_not_shrink_the_member_list() {
     let cluster = Cluster::start(3);
     cluster.with(|shared| shared.behind = Some(2));
     let client = cluster.client().await;
@@ -305,19 +305,19 @@ async fn a_node_that_is_behind_takes_no_member_away() {
 async fn status_of_all_shows_the_unreachable_too() {
     let cluster = Cluster::start(3);
     let client = cluster.client().await;
-    let answered = async |limit| {
+    let reachable = async |limit| {
         let all = client.status_within(limit).await;
         all.iter().map(|one| (one.member.id, one.status.is_ok())).collect::<Vec<_>>()
     };
     cluster.endpoints[1].close(0u32.into(), b"");
-    assert_eq!(answered(PLENTY).await, [(1, true), (2, false), (3, true)]);
+    assert_eq!(reachable(LONG_TIMEOUT).await, [(1, true), (2, false), (3, true)]);
     cluster.with(|shared| shared.mute = vec![1, 3]);
     let limit = Duration::from_millis(100);
-    assert_eq!(answered(limit).await, [(1, false), (2, false), (3, false)]);
+    assert_eq!(reachable(limit).await, [(1, false), (2, false), (3, false)]);
 }
 
 #[tokio::test]
-async fn an_address_where_nothing_listens_is_named() {
+async fn a_closed_port_is_reported() {
     let cluster = Cluster::start(1);
     let mut options = cluster.options(1);
     let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
@@ -331,7 +331,7 @@ async fn an_address_where_nothing_listens_is_named() {
 }
 
 #[tokio::test]
-async fn a_foreign_certificate_is_rejected_and_a_missing_one_is_named() {
+async fn foreign_and_missing_certificates_are_reported() {
     let cluster = Cluster::start(1);
     let foreign = Cluster::start(1);
     let mut options = cluster.options(1);
@@ -344,7 +344,7 @@ async fn a_foreign_certificate_is_rejected_and_a_missing_one_is_named() {
 }
 
 #[tokio::test]
-async fn the_members_are_those_that_the_leader_has_now() {
+async fn current_members_come_from_the_leader() {
     let cluster = Cluster::start(3);
     let client = cluster.client().await;
     assert_eq!(client.members().len(), 3);

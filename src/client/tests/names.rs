@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::fake::{Cluster, PLENTY};
+use super::fake::{Cluster, LONG_TIMEOUT};
 use crate::client::{Client, Credentials, Error};
 
 #[tokio::test]
@@ -11,7 +11,7 @@ async fn certificates_may_come_from_memory_and_endpoints_by_name() {
     let read = |file: &str| std::fs::read(cluster.dir.path().join(file)).unwrap();
     let [ca, certificate, key] = ["ca.crt", "client.crt", "client.key"].map(read);
     let credentials = Credentials::from_pem(ca, certificate, key).unwrap();
-    let client = Client::builder().credentials(credentials).timeout(PLENTY);
+    let client = Client::builder().credentials(credentials).timeout(LONG_TIMEOUT);
     let port = cluster.addresses[0].port();
     for host in ["https://localhost", "quicraft://127.0.0.1", "two.test"] {
         let client = client.clone().endpoints([format!("{host}:{port}")]).connect().await.unwrap();
@@ -22,7 +22,7 @@ async fn certificates_may_come_from_memory_and_endpoints_by_name() {
 }
 
 #[tokio::test]
-async fn a_name_that_hangs_costs_the_callers_time_and_no_more() {
+async fn a_hung_lookup_is_bounded_by_the_timeout() {
     let cluster = Cluster::start(1);
     let mut options = cluster.options(1);
     options.endpoints = vec!["hangs.test:7001".to_owned()];
@@ -31,13 +31,13 @@ async fn a_name_that_hangs_costs_the_callers_time_and_no_more() {
     let tried = vec![("hangs.test:7001".to_owned(), "timed out".to_owned())];
     assert_eq!(error, Error::Unreachable { tried });
     options.endpoints.push(cluster.addresses[0].to_string());
-    options.timeout = PLENTY;
+    options.timeout = LONG_TIMEOUT;
     let client = Client::connect(options).await.unwrap();
     client.put("a", "1").await.unwrap();
 }
 
 #[tokio::test]
-async fn a_node_that_is_slow_to_answer_is_waited_for_as_long_as_the_caller_says() {
+async fn a_slow_node_is_awaited_until_the_timeout() {
     let cluster = Cluster::start(1);
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap();
@@ -56,7 +56,7 @@ async fn a_node_that_is_slow_to_answer_is_waited_for_as_long_as_the_caller_says(
 }
 
 #[tokio::test]
-async fn a_leader_whose_own_address_leads_nowhere_is_reached_as_before() {
+async fn a_leader_with_an_unreachable_address_is_reached_through_the_endpoint() {
     let cluster = Cluster::start(1);
     let nowhere = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     nowhere.set_nonblocking(true).unwrap();

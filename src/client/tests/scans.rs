@@ -38,7 +38,7 @@ async fn scans_stream_pages_in_order() {
 }
 
 #[tokio::test]
-async fn a_scan_that_breaks_off_goes_on_after_its_last_row_at_its_revision() {
+async fn an_interrupted_scan_resumes_after_its_last_row_at_the_same_revision() {
     let cluster = Cluster::start(2);
     let client = cluster.client().await;
     for i in 0..95 {
@@ -61,15 +61,15 @@ async fn a_scan_that_breaks_off_goes_on_after_its_last_row_at_its_revision() {
     }
     let end = stream.finish().await.unwrap();
     assert_eq!((end.rows, end.revision, end.more), (95, revision, false));
-    let asked = cluster.with(|shared| std::mem::take(&mut shared.scans_at));
-    assert_eq!(asked, [&[None][..], &[Some(revision); 4]].concat());
+    let request = cluster.with(|shared| std::mem::take(&mut shared.scans_at));
+    assert_eq!(request, [&[None][..], &[Some(revision); 4]].concat());
     let last = ScanRequest { reverse: true, limit: 33, ..ScanRequest::default() };
     assert_eq!(all_rows(&client, last).await, backwards);
 }
 
 /// The caller cancels a call and does other work while the scan is failing over.
 #[tokio::test]
-async fn a_call_has_its_own_time_after_one_that_was_given_up() {
+async fn a_call_after_a_canceled_one_gets_a_fresh_timeout() {
     let cluster = Cluster::start(1);
     let limit = Duration::from_millis(500);
     let options = Options { timeout: limit, ..cluster.options(1) };
@@ -93,7 +93,7 @@ async fn a_call_has_its_own_time_after_one_that_was_given_up() {
 }
 
 #[tokio::test]
-async fn a_scan_that_gets_nowhere_is_given_up() {
+async fn a_scan_that_makes_no_progress_fails() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     client.put("a", "1").await.unwrap();

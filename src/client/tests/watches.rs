@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_core::Stream;
 use tokio::time::timeout;
 
-use super::fake::{Cluster, PLENTY};
+use super::fake::{Cluster, LONG_TIMEOUT};
 use crate::client::{Builder, Error, WatchStream, blocking, prefix};
 
 /// The number of changes in each revision, starting at revision 2.
@@ -26,12 +26,12 @@ fn history(cluster: &Cluster) -> Vec<(u64, String)> {
 
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 async fn next(stream: &mut WatchStream) -> (u64, String) {
-    let change = timeout(PLENTY, stream.next()).await.unwrap().unwrap();
+    let change = timeout(LONG_TIMEOUT, stream.next()).await.unwrap().unwrap();
     (change.revision, String::from_utf8(change.key.to_vec()).unwrap())
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_from_wherever_it_breaks_off_without_missing_or_repeating_a_change() {
+async fn an_interrupted_watch_resumes_without_gaps_or_duplicates() {
     let cluster = Cluster::start(2);
     let client = cluster.client().await;
     let changes = history(&cluster);
@@ -39,7 +39,7 @@ async fn a_watch_goes_on_from_wherever_it_breaks_off_without_missing_or_repeatin
     for (first, second) in (0..6).flat_map(|first| (0..4).map(move |second| (first, second))) {
         cluster.with(|shared| {
             shared.history.cuts = [first, second].into();
-            shared.history.begun.clear();
+            shared.history.requests.clear();
         });
         let mut stream = client.watch(prefix("")).since(2).start().await.unwrap();
         for (number, change) in changes.iter().enumerate() {
@@ -47,12 +47,12 @@ async fn a_watch_goes_on_from_wherever_it_breaks_off_without_missing_or_repeatin
             let rest = changes.get(number + 1).map_or(6, |next| next.0);
             assert_eq!(stream.revision(), rest - 1);
         }
-        assert!(cluster.with(|shared| shared.history.begun.len()) > 1);
+        assert!(cluster.with(|shared| shared.history.requests.len()) > 1);
     }
 }
 
 #[tokio::test]
-async fn revisions_come_whole_though_their_messages_do_not() {
+async fn revisions_are_complete_even_if_split_across_messages() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     history(&cluster);
@@ -60,7 +60,7 @@ async fn revisions_come_whole_though_their_messages_do_not() {
         cluster.with(|shared| shared.history.cuts = [cut].into());
         let mut stream = client.watch(prefix("")).since(2).start().await.unwrap();
         for (revision, count) in (2..).zip(CHANGES) {
-            let changes = timeout(PLENTY, stream.next_revision()).await.unwrap().unwrap();
+            let changes = timeout(LONG_TIMEOUT, stream.next_revision()).await.unwrap().unwrap();
             assert!(changes.iter().all(|change| change.revision == revision));
             assert_eq!((changes.len(), stream.revision()), (count, revision), "cut after {cut}");
         }
@@ -68,7 +68,7 @@ async fn revisions_come_whole_though_their_messages_do_not() {
 }
 
 #[tokio::test]
-async fn calls_that_are_given_up_lose_nothing() {
+async fn canceled_calls_lose_no_changes() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let mut stream = client.watch(prefix("")).start().await.unwrap();
@@ -86,7 +86,7 @@ async fn calls_that_are_given_up_lose_nothing() {
 }
 
 #[tokio::test]
-async fn a_watch_behind_the_history_says_so_once_and_goes_on_with_the_oldest_revision() {
+async fn a_compacted_watch_reports_it_once_and_resumes_at_the_oldest_revision() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
     let changes = history(&cluster);
@@ -111,7 +111,7 @@ async fn a_watch_behind_the_history_says_so_once_and_goes_on_with_the_oldest_rev
 }
 
 #[tokio::test]
-async fn a_program_without_async_iterates_over_the_changes() {
+async fn the_blocking_client_iterates_over_changes() {
     let cluster = Cluster::start(1);
     let changes = history(&cluster);
     let options = cluster.options(1);
@@ -125,7 +125,7 @@ async fn a_program_without_async_iterates_over_the_changes() {
 }
 
 #[tokio::test]
-async fn a_watch_leaves_a_node_that_is_silent() {
+async fn a_watch_fails_over_from_an_unresponsive_node() {
     let cluster = Cluster::start(3);
     let client = cluster.client().await;
     let mut stream = client.watch(prefix("")).start().await.unwrap();
@@ -133,11 +133,11 @@ async fn a_watch_leaves_a_node_that_is_silent() {
     cluster.with(|shared| (shared.mute, shared.leader) = (vec![1], 2));
     let changes = history(&cluster);
     assert_eq!(next(&mut stream).await, changes[0]);
-    assert_ne!(cluster.with(|shared| shared.history.begun.last().unwrap().0), 1);
+    assert_ne!(cluster.with(|shared| shared.history.requests.last().unwrap().0), 1);
 }
 
 #[tokio::test]
-async fn a_watch_waits_while_nobody_leads_and_ends_when_it_is_dropped() {
+async fn a_watch_waits_for_a_leader_and_is_canceled_on_drop() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await.with_timeout(Duration::from_millis(300));
     cluster.with(|shared| shared.history.cuts = [1].into());
@@ -149,12 +149,12 @@ async fn a_watch_waits_while_nobody_leads_and_ends_when_it_is_dropped() {
     }
     tokio::select! {
         change = stream.next() => panic!("{change:?}"),
-        () = cluster.until(|shared| shared.history.begun.len() > 4) => {}
+        () = cluster.until(|shared| shared.history.requests.len() > 4) => {}
     }
     cluster.with(|shared| shared.leader = 1);
     assert_eq!(next(&mut stream).await, changes[2]);
     drop(stream);
-    cluster.until(|shared| shared.history.left == 1).await;
+    cluster.until(|shared| shared.history.canceled == 1).await;
     client.close().await;
     assert_eq!(client.watch(prefix("")).start().await.err(), Some(Error::Closed));
 }

@@ -4,20 +4,20 @@ use std::time::Instant;
 
 use tokio::sync::SemaphorePermit;
 
-use super::{Link, Lost, read};
+use super::{ConnectionLost, Link, read};
 use crate::proto::frame::Frame;
 use crate::quic::FrameReader;
 
 /// Resets the stream if a request is canceled halfway. Dropping a stream would finish it, and a
 /// truncated frame makes the node close the connection, which would fail all other requests.
-pub(super) struct WholeOrReset {
+pub(super) struct ResetOnDrop {
     pub(super) send: quinn::SendStream,
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
 }
 
-impl Drop for WholeOrReset {
+impl Drop for ResetOnDrop {
     fn drop(&mut self) {
-        if !self.is_whole {
+        if !self.is_complete {
             // Fails only if the stream is already closed.
             let _ = self.send.reset(quinn::VarInt::from_u32(0));
         }
@@ -25,25 +25,25 @@ impl Drop for WholeOrReset {
 }
 
 /// A request on a dedicated stream.
-pub(in crate::client) struct Alone<'a> {
-    pub(super) waits: Waits<'a>,
+pub(in crate::client) struct DedicatedStream<'a> {
+    pub(super) guard: PendingGuard<'a>,
     pub(super) reader: FrameReader,
     /// A large request's share of the connection's byte budget.
-    pub(super) _room: Option<SemaphorePermit<'a>>,
+    pub(super) _permit: Option<SemaphorePermit<'a>>,
 }
 
 /// Counts a request as pending until dropped.
-pub(super) struct Waits<'a>(pub(super) &'a Link);
+pub(super) struct PendingGuard<'a>(pub(super) &'a Link);
 
-impl Alone<'_> {
+impl DedicatedStream<'_> {
     /// Reads the next frames. The end of the stream is an error, because a reply is still expected.
-    pub(in crate::client) async fn read(&mut self) -> Result<Vec<Frame>, Lost> {
+    pub(in crate::client) async fn read(&mut self) -> Result<Vec<Frame>, ConnectionLost> {
         let frames = read(&mut self.reader).await;
-        self.waits.0.waiting.lock().heard_at = Instant::now();
+        self.guard.0.pending.lock().received_at = Instant::now();
         match frames {
             Ok(Some(frames)) => Ok(frames),
-            Ok(None) => Err(Lost { reason: "the response was truncated".into() }),
-            Err(reason) => Err(Lost { reason }),
+            Ok(None) => Err(ConnectionLost { reason: "the response was truncated".into() }),
+            Err(reason) => Err(ConnectionLost { reason }),
         }
     }
 
@@ -53,8 +53,8 @@ impl Alone<'_> {
     }
 }
 
-impl Drop for Waits<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
-        self.0.waiting.lock().alone -= 1;
+        self.0.pending.lock().dedicated -= 1;
     }
 }

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::client::connections::connection::Link;
-use crate::client::connections::dial_error::{DialError, Elsewhere, Misfit};
+use crate::client::connections::dial_error::{DialError, ForeignCluster, Mismatch};
 use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
 use crate::proto::greeting::TailWith;
 use crate::text;
 
 /// The dial timeout for a node other than the leader. After it, a pending dial is treated as failed
 /// if there is another candidate.
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) type Dialled = Option<Result<Arc<Link>, DialError>>;
 
@@ -46,15 +46,15 @@ impl State {
     pub(super) fn is_down(&self, address: &str) -> bool {
         match self.slots.get(address) {
             Some(Slot::Down { until, .. }) => Instant::now() < *until,
-            Some(Slot::Dialling { since, .. }) => since.elapsed() >= PATIENCE,
+            Some(Slot::Dialling { since, .. }) => since.elapsed() >= DIAL_TIMEOUT,
             Some(Slot::Up(_)) | None => false,
         }
     }
 
     /// Returns the version mismatch error if all these nodes have incompatible protocol versions.
-    pub(super) fn disagreement(&self, nodes: &[(String, Option<String>)]) -> Option<DialError> {
+    pub(super) fn version_mismatch(&self, nodes: &[(String, Option<String>)]) -> Option<DialError> {
         let errors = nodes.iter().map(|(address, _)| match self.slots.get(address)? {
-            Slot::Down { error, .. } if matches!(error.misfit, Some(Misfit::Versions(_))) => {
+            Slot::Down { error, .. } if matches!(error.mismatch, Some(Mismatch::Versions(_))) => {
                 Some(error.clone())
             }
             _ => None,
@@ -73,14 +73,14 @@ impl State {
         hello: &HelloReply,
     ) -> Result<Vec<Arc<Link>>, DialError> {
         let HelloReply { members, tail: TailWith(mark), .. } = hello;
-        let mut strangers = Vec::new();
+        let mut foreign_links = Vec::new();
         if self.mark.conflicts_with(mark) {
-            if self.is_right() || !self.is_all_of(address, hello) {
+            if self.covers_endpoints() || !self.covers_known_addresses(address, hello) {
                 let (found, known) = (names(members), names(self.members.values()));
-                let elsewhere = Elsewhere { mark: mark.clone(), found, known };
-                return Err(DialError::elsewhere(address, elsewhere));
+                let foreign = ForeignCluster { mark: mark.clone(), found, known };
+                return Err(DialError::foreign_cluster(address, foreign));
             }
-            strangers = self.open_links().cloned().collect();
+            foreign_links = self.open_links().cloned().collect();
             (self.mark, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
             (self.leader_link, self.applied_index) = (None, 0);
             self.slots.clear();
@@ -95,11 +95,11 @@ impl State {
         }
         self.value_bytes_max = Some(hello.value_bytes_max);
         self.applied_index = self.applied_index.max(hello.applied_index);
-        Ok(strangers)
+        Ok(foreign_links)
     }
 
     /// Whether a node is connected, and every endpoint belongs to its cluster.
-    pub(super) fn is_right(&self) -> bool {
+    pub(super) fn covers_endpoints(&self) -> bool {
         let has = |endpoint: &String| {
             let is_up = |slot: &Slot| matches!(slot, Slot::Up(link) if link.is_open());
             let mut members = self.members.values();
@@ -111,12 +111,12 @@ impl State {
 
     /// Whether the node's cluster covers every address that this client knows. If so, it is the
     /// cluster that the user intended, or has replaced it.
-    fn is_all_of(&self, address: &str, hello: &HelloReply) -> bool {
+    fn covers_known_addresses(&self, address: &str, hello: &HelloReply) -> bool {
         let TailWith(mark) = &hello.tail;
         let has = |known: &String| {
             let agrees = |slot: &Slot| match slot {
                 Slot::Down {
-                    error: DialError { misfit: Some(Misfit::Cluster(found)), .. },
+                    error: DialError { mismatch: Some(Mismatch::Cluster(found)), .. },
                     ..
                 } => !found.mark.conflicts_with(mark),
                 Slot::Down { .. } | Slot::Dialling { .. } | Slot::Up(_) => false,

@@ -16,42 +16,42 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Routes;
-use crate::client::connections::answer::Answer;
+use crate::client::connections::answer::Response;
 use crate::client::connections::connection::Link;
 use crate::client::connections::transport::is_refused;
 use crate::proto::client::{RoleName, Status};
 use crate::task::Boxed;
 
 /// How often a connection with pending requests is checked.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that sends nothing for this long, not even a ping reply, is considered dead.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
 /// The most silence that one check can add. A longer interval means this process was paused.
-const HEARING_MAX: Duration = Duration::from_millis(300);
+const SILENCE_STEP_MAX: Duration = Duration::from_millis(300);
 /// How often a node is pinged while the connection has watches.
-const PULSE_EVERY: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a ping. After two consecutive timeouts, the node is considered dead.
-const PULSE_TIMEOUT: Duration = Duration::from_millis(400);
+const PING_TIMEOUT: Duration = Duration::from_millis(400);
 /// The timeout of each of the watchdog's status requests.
-const ASK_TIMEOUT: Duration = Duration::from_millis(100);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Monitors one connection until it closes. The future is boxed because it is recursive: it may
 /// dial, and each dial starts a watchdog.
 pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()> {
     Box::pin(async move {
         let (mut silence, mut checked_at) = (Duration::ZERO, Instant::now());
-        while link.somebody_waits().await {
-            sleep(CHECK_EVERY).await;
-            let Some(quiet) = link.quiet() else { continue };
-            silence = silence_after(silence, quiet.heard, checked_at.elapsed());
+        while link.wait_for_request().await {
+            sleep(CHECK_INTERVAL).await;
+            let Some(idle) = link.idle_times() else { continue };
+            silence = silence_after(silence, idle.since_frame, checked_at.elapsed());
             checked_at = Instant::now();
-            if quiet.progress < CHECK_EVERY {
+            if idle.progress < CHECK_INTERVAL {
                 continue;
             }
             let Some(routes) = routes.upgrade() else { return };
             if silence >= SILENCE_MAX {
                 link.close("the node stopped responding");
-                routes.leader_is_lost(link.node_id());
+                routes.forget_leader(link.node_id());
                 return;
             }
             check(&routes, &link).await;
@@ -62,56 +62,56 @@ pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()>
 /// Pings a node that serves watches, and closes the connection if the node is dead. The cost is one
 /// periodic status request, regardless of the number of watches.
 pub(super) async fn guard(link: Arc<Link>) {
-    let mut unanswered = 0;
+    let mut missed = 0;
     while link.is_open() {
-        match timeout(PULSE_TIMEOUT, link.ping()).await {
+        match timeout(PING_TIMEOUT, link.ping()).await {
             Ok(_) => {
-                unanswered = 0;
-                sleep(PULSE_EVERY).await;
+                missed = 0;
+                sleep(PING_INTERVAL).await;
             }
             // Tolerate one timeout, because this process may have been paused. Tolerate any number
             // while the node is reading a large request.
-            Err(_) if unanswered == 0 || is_heard(&link) => unanswered = 1,
+            Err(_) if missed == 0 || is_active(&link) => missed = 1,
             Err(_) => link.close("the node stopped responding"),
         }
     }
 }
 
 /// Whether requests are pending and the node has shown activity within the ping timeout.
-fn is_heard(link: &Link) -> bool {
-    link.quiet().is_some_and(|quiet| quiet.heard < PULSE_TIMEOUT)
+fn is_active(link: &Link) -> bool {
+    link.idle_times().is_some_and(|idle| idle.since_frame < PING_TIMEOUT)
 }
 
 /// Updates how long the node has been silent, excluding pauses of this process. `since_frame` and
 /// `since_check` are the times since the node's last frame and since the last check.
-fn silence_after(before: Duration, heard: Duration, passed: Duration) -> Duration {
-    let before = if heard < passed { Duration::ZERO } else { before };
-    before + heard.min(passed).min(HEARING_MAX)
+fn silence_after(before: Duration, since_frame: Duration, since_check: Duration) -> Duration {
+    let before = if since_frame < since_check { Duration::ZERO } else { before };
+    before + since_frame.min(since_check).min(SILENCE_STEP_MAX)
 }
 
 async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
     let (refused, own, other) = tokio::join!(
         is_refused(link.remote_address()),
-        timeout(ASK_TIMEOUT, link.ping()),
+        timeout(PROBE_TIMEOUT, link.ping()),
         other_leader(routes, link.node_id()),
     );
     if refused {
         link.close("nothing is listening any more");
-        routes.leader_is_lost(link.node_id());
+        routes.forget_leader(link.node_id());
         return;
     }
     let own_term = match own {
-        Ok(Ok(frame)) => match Answer::from_frame(&frame) {
-            Ok(Answer::Status(status)) => status.term,
+        Ok(Ok(frame)) => match Response::from_frame(&frame) {
+            Ok(Response::Status(status)) => status.term,
             Ok(_) | Err(_) => 0,
         },
         Ok(Err(_)) | Err(_) => 0,
     };
     if let Some(other) = other
         && other.term > own_term
-        && routes.leader_is(other.node_id)
+        && routes.set_leader(other.node_id)
     {
-        link.give_up_waiting();
+        link.abort_pending();
     }
 }
 
@@ -121,23 +121,23 @@ async fn other_leader(routes: &Arc<Routes>, node_id: u64) -> Option<Status> {
     if routes.is_pinned {
         return None;
     }
-    let mut asked = JoinSet::new();
+    let mut probes = JoinSet::new();
     for member in routes.members() {
         if member.id == node_id {
             continue;
         }
         let routes = Arc::clone(routes);
-        asked.spawn(timeout(ASK_TIMEOUT, async move {
+        probes.spawn(timeout(PROBE_TIMEOUT, async move {
             let link = routes.link_to_member(&member).await.ok()?;
-            match Answer::from_frame(&link.ping().await.ok()?) {
-                Ok(Answer::Status(status)) => Some(status),
+            match Response::from_frame(&link.ping().await.ok()?) {
+                Ok(Response::Status(status)) => Some(status),
                 Ok(_) | Err(_) => None,
             }
         }));
     }
     let mut best: Option<Status> = None;
-    while let Some(answer) = asked.join_next().await {
-        let Ok(Ok(Some(status))) = answer else { continue };
+    while let Some(response) = probes.join_next().await {
+        let Ok(Ok(Some(status))) = response else { continue };
         if status.role == RoleName::Leader && best.as_ref().is_none_or(|b| b.term < status.term) {
             best = Some(*status);
         }
@@ -150,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_of_this_process_is_no_silence_of_the_node() {
+    fn a_local_pause_is_not_counted_as_silence() {
         let ms = Duration::from_millis;
         let mut silence = silence_after(ms(0), ms(100), ms(5000));
         assert_eq!(silence, ms(100));

@@ -17,7 +17,7 @@ fn nested() -> Txn {
 }
 
 #[test]
-fn the_list_of_a_message_has_the_lengths_of_both_cases() {
+fn the_wire_format_has_the_lengths_of_both_branches() {
     let txn = nested();
     let wire = txn.wire();
     let lengths = wire.steps.iter().filter_map(|step| match step {
@@ -32,20 +32,20 @@ fn the_list_of_a_message_has_the_lengths_of_both_cases() {
 }
 
 #[test]
-fn results_have_the_form_of_the_transaction() {
+fn results_are_nested_like_the_transaction() {
     let (txn, done) = (nested(), || StepResult::Put { previous: None });
-    let begins = |succeeded| StepResult::Txn { succeeded, results: Vec::new() };
+    let branch = |succeeded| StepResult::Txn { succeeded, results: Vec::new() };
     let deleted = StepResult::Deleted { count: 1, previous: Vec::new() };
     let flat = |results| Transacted { revision: 7, succeeded: true, results: Some(results) };
-    let results = vec![begins(true), done(), begins(false), done(), deleted.clone()];
+    let results = vec![branch(true), done(), branch(false), done(), deleted.clone()];
     let put = StepResult::Put { previous: None };
     let inner = StepResult::Txn { succeeded: false, results: vec![put.clone()] };
     assert_eq!(txn.nest(flat(results)).results, Some(vec![put, inner, deleted]));
-    assert_eq!(txn.nest(flat(vec![begins(true), done()])).results, None, "too few");
+    assert_eq!(txn.nest(flat(vec![branch(true), done()])).results, None, "too few");
 }
 
 #[test]
-fn a_transaction_without_conditions_succeeds_whatever_its_first_step_finds() {
+fn an_unconditional_transaction_succeeds_regardless_of_its_first_step() {
     let txn = Txn::new().then(Txn::new().when(key("a").exists()));
     let flat = Transacted { revision: 7, succeeded: false, results: None };
     assert!(txn.nest(flat).succeeded);

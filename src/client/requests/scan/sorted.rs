@@ -17,16 +17,16 @@ pub(super) fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<Sc
         let needs_values = sort == Sort::Value;
         let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
         let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
-        let mut stream = client.begin_scan(all).await?;
+        let mut stream = client.start_scan(all).await?;
         let (mut rows, mut count) = (Vec::new(), 0);
         while let Some(row) = stream.next().await? {
             rows.push(row);
             count += 1;
             if rows.len() >= limit.saturating_mul(2).max(ROWS_MIN) {
-                arrange(&mut rows, sort, reverse, limit);
+                sort_and_truncate(&mut rows, sort, reverse, limit);
             }
         }
-        arrange(&mut rows, sort, reverse, limit);
+        sort_and_truncate(&mut rows, sort, reverse, limit);
         if needs_values && mode == ScanMode::Keys {
             rows.iter_mut().for_each(|row| row.value.clear());
         }
@@ -39,7 +39,7 @@ pub(super) fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<Sc
 }
 
 /// Sorts the rows, breaking ties by key, and truncates them to `limit`.
-fn arrange(rows: &mut Vec<Row>, sort: Sort, reverse: bool, limit: usize) {
+fn sort_and_truncate(rows: &mut Vec<Row>, sort: Sort, reverse: bool, limit: usize) {
     rows.sort_unstable_by(|a, b| {
         let order = match sort {
             Sort::Key => a.key.cmp(&b.key),
@@ -63,7 +63,7 @@ mod tests {
     use crate::client::LeaseId;
 
     #[test]
-    fn rows_are_in_order_and_equal_ones_in_that_of_their_keys() {
+    fn rows_are_sorted_with_ties_broken_by_key() {
         let row = |(key, version): &(&'static str, u64)| Row {
             key: (*key).into(),
             value: "".into(),
@@ -74,7 +74,7 @@ mod tests {
         };
         let sorted = |reverse, limit| {
             let mut rows: Vec<Row> = [("b", 2), ("c", 1), ("a", 2)].iter().map(row).collect();
-            arrange(&mut rows, Sort::Version, reverse, limit);
+            sort_and_truncate(&mut rows, Sort::Version, reverse, limit);
             rows.into_iter().map(|row| row.key).collect::<Vec<_>>()
         };
         assert_eq!(sorted(false, 9), ["c", "a", "b"]);

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::{ScanEnd, ScanRequest, broken, key_after};
-use crate::client::connections::answer::Answer;
+use crate::client::connections::answer::Response;
 use crate::client::connections::replies::Replies;
-use crate::client::requests::reading::Reading;
+use crate::client::requests::reading::PendingRead;
 use crate::client::{Client, Error, Row, ScanMode};
 use crate::proto::frame::FrameKind;
 
@@ -31,12 +31,12 @@ pub(super) struct Source {
     /// The number of rows received.
     received: u64,
     /// The number of times the scan has resumed since the last row was received.
-    in_vain: u32,
+    empty_resumes: u32,
     pub(super) end: Option<ScanEnd>,
 }
 
 /// Why a reply stream stopped yielding rows.
-enum Halt {
+enum Interruption {
     /// The scan can be resumed on a new stream.
     Broken(String),
     /// The scan has failed permanently.
@@ -45,7 +45,7 @@ enum Halt {
 
 impl Source {
     /// Starts the scan and waits for its first reply.
-    pub(super) async fn begin(client: Client, request: ScanRequest) -> Result<Source, Error> {
+    pub(super) async fn start(client: Client, request: ScanRequest) -> Result<Source, Error> {
         let mut source = Source {
             client,
             limit: request.limit,
@@ -55,17 +55,17 @@ impl Source {
             rows: VecDeque::new(),
             last: None,
             received: 0,
-            in_vain: 0,
+            empty_resumes: 0,
             end: None,
         };
-        let heard = source.ask().await?;
-        source.go_on(heard).await?;
+        let outcome = source.send().await?;
+        source.resume(outcome).await?;
         Ok(source)
     }
 
     /// Wraps the next [`Source::read`] in a cancel-safe future.
-    pub(super) fn reading(mut source: Source) -> Reading<Source, ()> {
-        Reading::new(async move {
+    pub(super) fn reading(mut source: Source) -> PendingRead<Source, ()> {
+        PendingRead::new(async move {
             let read = source.read().await;
             (source, read)
         })
@@ -73,98 +73,104 @@ impl Source {
 
     /// Waits for more rows or for the end of the scan.
     async fn read(&mut self) -> Result<(), Error> {
-        let heard = self.listen().await;
-        self.go_on(heard).await
+        let outcome = self.receive().await;
+        self.resume(outcome).await
     }
 
     /// Sends the scan request and handles the first reply.
-    async fn ask(&mut self) -> Result<Result<(), Halt>, Error> {
-        let asked = &self.request;
-        let answered = self.client.ask(FrameKind::Scan, asked.destination(), &asked.wire()).await?;
-        self.replies = answered.rest;
-        Ok(self.take_in(answered.first))
+    async fn send(&mut self) -> Result<Result<(), Interruption>, Error> {
+        let request = &self.request;
+        let response =
+            self.client.send(FrameKind::Scan, request.destination(), &request.wire()).await?;
+        self.replies = response.rest;
+        Ok(self.on_response(response.first))
     }
 
     /// Waits for the next reply.
-    async fn listen(&mut self) -> Result<(), Halt> {
-        let Some(replies) = &mut self.replies else { return Err(halt("an earlier read failed")) };
+    async fn receive(&mut self) -> Result<(), Interruption> {
+        let Some(replies) = &mut self.replies else {
+            return Err(interrupted("an earlier read failed"));
+        };
         match timeout(self.client.timeout, replies.next()).await {
-            Ok(Ok(Some(answer))) => self.take_in(answer),
-            Ok(Ok(None)) => Err(halt("the response was truncated")),
-            Ok(Err(failure)) => Err(halt(&failure.to_string())),
-            Err(_) => Err(halt("timed out waiting for more rows")),
+            Ok(Ok(Some(response))) => self.on_response(response),
+            Ok(Ok(None)) => Err(interrupted("the response was truncated")),
+            Ok(Err(failure)) => Err(interrupted(&failure.to_string())),
+            Err(_) => Err(interrupted("timed out waiting for more rows")),
         }
     }
 
-    fn take_in(&mut self, answer: Answer) -> Result<(), Halt> {
-        match answer {
-            Answer::ScanBegins { revision } => self.revision = Some(revision),
-            Answer::Rows(rows) => {
+    fn on_response(&mut self, response: Response) -> Result<(), Interruption> {
+        match response {
+            Response::ScanBegins { revision } => self.revision = Some(revision),
+            Response::Rows(rows) => {
                 self.received += rows.len() as u64;
-                self.in_vain = 0;
+                self.empty_resumes = 0;
                 self.last = rows.last().map(|row| row.key.clone()).or(self.last.take());
                 self.rows.extend(rows);
             }
-            Answer::ScanEnd(end) => {
+            Response::ScanEnd(end) => {
                 // The node's count covers only the rows sent on this stream.
                 let counted = self.request.mode == ScanMode::Count;
                 let rows = if counted { end.rows } else { self.received };
                 self.end = Some(ScanEnd { rows, ..end });
             }
-            Answer::Refused(refusal) => {
-                return Err(Error::from_refusal(&refusal)
-                    .map_or_else(|| halt("the node aborted the scan under load"), Halt::Final));
+            Response::Refused(refusal) => {
+                return Err(Error::from_refusal(&refusal).map_or_else(
+                    || interrupted("the node aborted the scan under load"),
+                    Interruption::Final,
+                ));
             }
             _ => {
                 let node_id = self.replies.take().map_or(0, |replies| replies.node_id);
                 let what = "expected the rows of a scan".into();
-                return Err(Halt::Final(Error::Protocol { node_id, what }));
+                return Err(Interruption::Final(Error::Protocol { node_id, what }));
             }
         }
         Ok(())
     }
 
     /// Resumes the scan after its last row if the stream ended prematurely.
-    async fn go_on(&mut self, mut heard: Result<(), Halt>) -> Result<(), Error> {
+    async fn resume(&mut self, mut outcome: Result<(), Interruption>) -> Result<(), Error> {
         loop {
-            let reason = match heard {
+            let reason = match outcome {
                 Ok(()) => return Ok(()),
-                Err(Halt::Final(error)) => return Err(error),
-                Err(Halt::Broken(reason)) => reason,
+                Err(Interruption::Final(error)) => return Err(error),
+                Err(Interruption::Broken(reason)) => reason,
             };
             self.replies = None;
             // Without a known revision, a resumed scan would read a different state of the store.
-            let Some(revision) = self.revision.filter(|_| self.in_vain < IN_VAIN_MAX) else {
+            let Some(revision) = self.revision.filter(|_| self.empty_resumes < EMPTY_RESUMES_MAX)
+            else {
                 return Err(broken(&reason));
             };
-            self.in_vain += 1;
+            self.empty_resumes += 1;
             if !self.narrow(revision) {
                 self.end = Some(ScanEnd { rows: self.received, revision, more: false });
                 return Ok(());
             }
-            heard = self.ask().await?;
+            outcome = self.send().await?;
         }
     }
 
     /// Narrows the request to the remaining rows. Returns false if none can remain.
     fn narrow(&mut self, revision: u64) -> bool {
-        let asked = &mut self.request;
-        asked.revision = Some(revision);
+        let request = &mut self.request;
+        request.revision = Some(revision);
         let Some(last) = self.last.take() else { return true };
-        asked.limit = self.limit.saturating_sub(self.received);
-        if asked.reverse {
-            asked.to = Some(last.to_vec());
+        request.limit = self.limit.saturating_sub(self.received);
+        if request.reverse {
+            request.to = Some(last.to_vec());
             return true;
         }
         let next = key_after(&last);
-        asked.from = next.clone().unwrap_or_default();
+        request.from = next.clone().unwrap_or_default();
         next.is_some()
     }
 }
 
-fn halt(reason: &str) -> Halt {
-    Halt::Broken(reason.into())
+fn interrupted(reason: &str) -> Interruption {
+    Interruption::Broken(reason.into())
 }
 
 /// The maximum number of consecutive resumes that yield no row before the scan fails.
-const IN_VAIN_MAX: u32 = 3;
+const EMPTY_RESUMES_MAX: u32 = 3;

@@ -8,8 +8,8 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span, debug_span};
 
 use super::Watch;
-use super::state::{Gap, Told};
-use crate::client::connections::answer::Answer;
+use super::state::{Gap, KnownKeys};
+use crate::client::connections::answer::Response;
 use crate::client::connections::replies::{Failure, Replies};
 use crate::client::connections::retry::Backoff;
 use crate::client::data::rows::Change;
@@ -24,22 +24,22 @@ pub(super) struct Source {
     watch: Watch,
     next: Revision,
     /// The number of changes of revision `next` that have been received.
-    arrived: usize,
+    received: usize,
     /// The number of already received changes that the current node will resend.
-    again: usize,
+    to_skip: usize,
     /// The reply stream from the current node.
     replies: Option<Replies>,
     /// The initial values, as changes, for the next read to return.
-    found: Option<Vec<Change>>,
+    initial: Option<Vec<Change>>,
     /// An error for a read to return after the initial values.
     failed: Option<Error>,
     /// Compacted revisions whose net effect has yet to be reported.
     gap: Option<Gap>,
     /// The keys reported to the caller. `None` unless the watch fills gaps.
-    told: Option<Told>,
+    known_keys: Option<KnownKeys>,
     backoff: Backoff,
     /// Whether a warning about the current outage has been logged.
-    is_told: bool,
+    has_warned: bool,
     span: Span,
 }
 
@@ -48,32 +48,32 @@ impl Source {
     ///
     /// # Errors
     /// If no node accepts the watch within the client's timeout.
-    pub(super) fn begin(watch: Watch) -> Boxed<'static, Result<Source, Error>> {
+    pub(super) fn start(watch: Watch) -> Boxed<'static, Result<Source, Error>> {
         Box::pin(async move {
             let span = debug_span!("quicraft_watch", since = watch.since);
             let mut source = Source {
                 next: watch.since.unwrap_or_default(),
-                told: watch.fills_gaps.then(|| Told::new(&watch.keys)),
+                known_keys: watch.fills_gaps.then(|| KnownKeys::new(&watch.keys)),
                 watch,
-                arrived: 0,
-                again: 0,
+                received: 0,
+                to_skip: 0,
                 replies: None,
-                found: None,
+                initial: None,
                 failed: None,
                 gap: None,
                 backoff: Backoff::default(),
-                is_told: false,
+                has_warned: false,
                 span: span.clone(),
             };
-            let begun = async {
-                if source.watch.has_present {
-                    source.found = Some(source.cross(Gap { from: 0, to: None }).await?);
+            let started = async {
+                if source.watch.sends_initial {
+                    source.initial = Some(source.try_fill(Gap { from: 0, to: None }).await?);
                 }
-                source.ask().await
+                source.send().await
             };
-            match begun.instrument(span).await {
+            match started.instrument(span).await {
                 Err(error @ Error::Compacted { .. }) => source.failed = Some(error),
-                begun => begun?,
+                started => started?,
             }
             Ok(source)
         })
@@ -93,7 +93,7 @@ impl Source {
         let span = self.span.clone();
         let read = async {
             loop {
-                if let Some(found) = self.found.take() {
+                if let Some(found) = self.initial.take() {
                     return Ok(found);
                 }
                 if let Some(error) = self.failed.take() {
@@ -102,7 +102,7 @@ impl Source {
                 if let Some(gap) = self.gap {
                     return self.fill(gap).await;
                 }
-                if let Some(changes) = self.listen().await? {
+                if let Some(changes) = self.receive().await? {
                     return Ok(changes);
                 }
             }
@@ -113,23 +113,23 @@ impl Source {
     /// Reads the net effect of a gap, retrying while the cluster is unavailable.
     async fn fill(&mut self, mut gap: Gap) -> Result<Vec<Change>, Error> {
         loop {
-            match self.cross(gap).await {
+            match self.try_fill(gap).await {
                 // Compaction has advanced again. Use the current revision, which is kept longest.
                 Err(Error::Compacted { .. }) => gap.to = None,
                 Err(error) if error.is_retryable() => {
-                    self.wait_for_the_cluster(&error);
+                    self.warn_unavailable(&error);
                     sleep(self.backoff.next()).await;
                 }
-                crossed => return crossed,
+                filled => return filled,
             }
         }
     }
 
     /// Makes one attempt to read the net effect of a gap, and moves the watch past the gap.
-    async fn cross(&mut self, gap: Gap) -> Result<Vec<Change>, Error> {
-        let told = self.told.get_or_insert_with(|| Told::new(&self.watch.keys));
-        let (at, changes) = gap.read(&self.watch, told).await?;
-        told.hear(&changes);
+    async fn try_fill(&mut self, gap: Gap) -> Result<Vec<Change>, Error> {
+        let known_keys = self.known_keys.get_or_insert_with(|| KnownKeys::new(&self.watch.keys));
+        let (at, changes) = gap.read(&self.watch, known_keys).await?;
+        known_keys.record(&changes);
         self.gap = None;
         self.next = at + 1;
         self.watch.since = Some(self.next);
@@ -137,12 +137,12 @@ impl Source {
     }
 
     /// Waits for the next message, or reconnects if there is no reply stream.
-    async fn listen(&mut self) -> Result<Option<Vec<Change>>, Error> {
-        let Some(replies) = &mut self.replies else { return self.go_on().await.map(|()| None) };
+    async fn receive(&mut self) -> Result<Option<Vec<Change>>, Error> {
+        let Some(replies) = &mut self.replies else { return self.resume().await.map(|()| None) };
         match replies.next().await {
-            Ok(Some(answer)) => return self.take_in(answer),
-            Ok(None) => self.leave("the node ended the watch"),
-            Err(Failure::Lost(lost)) => self.leave(&lost.reason),
+            Ok(Some(response)) => return self.on_response(response),
+            Ok(None) => self.disconnect("the node ended the watch"),
+            Err(Failure::Lost(lost)) => self.disconnect(&lost.reason),
             Err(Failure::Malformed(what)) => {
                 // The message is lost. The next call requests its changes again.
                 let node_id = replies.node_id;
@@ -153,29 +153,29 @@ impl Source {
         Ok(None)
     }
 
-    fn leave(&mut self, reason: &str) {
+    fn disconnect(&mut self, reason: &str) {
         tracing::debug!(next = self.next, "resuming the watch on another node: {reason}");
         self.replies = None;
     }
 
     /// Retries until a node accepts the watch.
-    async fn go_on(&mut self) -> Result<(), Error> {
+    async fn resume(&mut self) -> Result<(), Error> {
         loop {
             sleep(self.backoff.next()).await;
-            match self.ask().await {
-                Err(error) if error.is_retryable() => self.wait_for_the_cluster(&error),
-                asked => return asked,
+            match self.send().await {
+                Err(error) if error.is_retryable() => self.warn_unavailable(&error),
+                result => return result,
             }
         }
     }
 
-    fn wait_for_the_cluster(&mut self, error: &Error) {
-        if !std::mem::replace(&mut self.is_told, true) {
+    fn warn_unavailable(&mut self, error: &Error) {
+        if !std::mem::replace(&mut self.has_warned, true) {
             tracing::warn!("the watch is waiting for the cluster: {error}");
         }
     }
 
-    async fn ask(&mut self) -> Result<(), Error> {
+    async fn send(&mut self) -> Result<(), Error> {
         let Watch { client, keys, since, previous, kinds, to, .. } = &self.watch;
         let wire = WireWatch {
             keys: keys.wire(),
@@ -183,12 +183,12 @@ impl Source {
             previous: *previous,
             kinds: *kinds,
         };
-        let answered = match client.ask(FrameKind::Watch, *to, &wire).await {
+        let response = match client.send(FrameKind::Watch, *to, &wire).await {
             Err(Error::Compacted { oldest }) => return Err(self.skip_to(oldest)),
-            answered => answered?,
+            response => response?,
         };
-        let node_id = answered.node_id;
-        let Answer::WatchBegins { from } = answered.first else {
+        let node_id = response.node_id;
+        let Response::WatchBegins { from } = response.first else {
             return Err(unexpected(node_id, "a watch"));
         };
         if since.is_some() && from > self.next {
@@ -197,17 +197,17 @@ impl Source {
         }
         self.next = self.next.max(from);
         self.watch.since = Some(self.next);
-        self.again = self.arrived;
-        self.replies = answered.rest;
+        self.to_skip = self.received;
+        self.replies = response.rest;
         Ok(())
     }
 
     /// Skips to the oldest retained revision after a compaction. If the watch fills gaps, records
     /// the gap so that its net effect is reported first.
     fn skip_to(&mut self, oldest: Revision) -> Error {
-        (self.arrived, self.replies) = (0, None);
+        (self.received, self.replies) = (0, None);
         let oldest = self.next.max(oldest);
-        match &self.told {
+        match &self.known_keys {
             Some(_) => self.gap = Some(Gap { from: self.next, to: Some(oldest) }),
             None => self.next = oldest,
         }
@@ -216,26 +216,26 @@ impl Source {
     }
 
     /// Handles one message and returns its changes, without duplicates.
-    fn take_in(&mut self, answer: Answer) -> Result<Option<Vec<Change>>, Error> {
-        match answer {
-            Answer::Changes { until, goes_on, mut changes } => {
+    fn on_response(&mut self, response: Response) -> Result<Option<Vec<Change>>, Error> {
+        match response {
+            Response::Changes { until, has_more, mut changes } => {
                 changes.retain(|change| self.is_new(change.revision));
-                self.told.iter_mut().for_each(|told| told.hear(&changes));
-                if !goes_on {
+                self.known_keys.iter_mut().for_each(|known_keys| known_keys.record(&changes));
+                if !has_more {
                     self.next = self.next.max(until.saturating_add(1));
-                    (self.arrived, self.again) = (0, 0);
+                    (self.received, self.to_skip) = (0, 0);
                 }
-                (self.backoff, self.is_told) = (Backoff::default(), false);
+                (self.backoff, self.has_warned) = (Backoff::default(), false);
                 Ok(Some(changes))
             }
-            Answer::Refused(refusal) => match Error::from_refusal(&refusal) {
+            Response::Refused(refusal) => match Error::from_refusal(&refusal) {
                 Some(Error::Compacted { oldest }) => Err(self.skip_to(oldest)),
                 Some(error) => {
                     self.replies = None;
                     Err(error)
                 }
                 None => {
-                    self.leave("the node cannot serve watches right now");
+                    self.disconnect("the node cannot serve watches right now");
                     Ok(None)
                 }
             },
@@ -249,16 +249,16 @@ impl Source {
     /// Records a received change. Returns false if it is a duplicate.
     fn is_new(&mut self, revision: Revision) -> bool {
         if revision > self.next {
-            (self.next, self.arrived, self.again) = (revision, 0, 0);
+            (self.next, self.received, self.to_skip) = (revision, 0, 0);
         }
         if revision < self.next {
             return false;
         }
-        if self.again > 0 {
-            self.again -= 1;
+        if self.to_skip > 0 {
+            self.to_skip -= 1;
             return false;
         }
-        self.arrived += 1;
+        self.received += 1;
         true
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Watch;
-use crate::client::connections::dial_error::To;
+use crate::client::connections::dial_error::Target;
 use crate::client::data::rows::Change;
 use crate::client::requests::scan::key_after;
 use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRequest, Sort};
@@ -30,7 +30,7 @@ impl Gap {
     pub(super) async fn read(
         &self,
         watch: &Watch,
-        told: &Told,
+        known_keys: &KnownKeys,
     ) -> Result<(Revision, Vec<Change>), Error> {
         let range = range_of(watch);
         let written = Filter { revision: (self.from, u64::MAX), ..Filter::ANY };
@@ -48,7 +48,7 @@ impl Gap {
         }
         let at = rows.finish().await?.revision;
         let left = ScanRequest { revision: Some(at), mode: ScanMode::Keys, ..range };
-        changes.extend(told.missing(watch, left).await?.into_iter().map(|key| Change {
+        changes.extend(known_keys.missing(watch, left).await?.into_iter().map(|key| Change {
             key: key.into(),
             revision: at,
             now: None,
@@ -68,9 +68,9 @@ fn range_of(watch: &Watch) -> ScanRequest {
         End::Open => None,
     };
     let (consistency, node) = match watch.to {
-        To::Leader => (Consistency::Linearizable, None),
-        To::Any => (Consistency::Local, None),
-        To::Node(node) => (Consistency::Local, Some(node)),
+        Target::Leader => (Consistency::Linearizable, None),
+        Target::Any => (Consistency::Local, None),
+        Target::Node(node) => (Consistency::Local, Some(node)),
     };
     ScanRequest { from: keys.from.to_vec(), to, consistency, node, ..ScanRequest::default() }
 }
@@ -78,22 +78,22 @@ fn range_of(watch: &Watch) -> ScanRequest {
 /// The keys that the caller may believe to exist. A single watched key is included from the start,
 /// until its deletion is reported.
 #[derive(Debug)]
-pub(super) struct Told {
+pub(super) struct KnownKeys {
     keys: BTreeSet<Box<[u8]>>,
     bytes: usize,
     /// Whether the memory limit was exceeded. From then on, deletes within a gap go unreported.
     is_full: bool,
 }
 
-impl Told {
-    pub(super) fn new(keys: &Keys) -> Told {
+impl KnownKeys {
+    pub(super) fn new(keys: &Keys) -> KnownKeys {
         let keys = keys.wire();
         let one = (keys.to == End::One).then(|| Box::from(keys.from));
-        Told { keys: one.into_iter().collect(), bytes: 0, is_full: false }
+        KnownKeys { keys: one.into_iter().collect(), bytes: 0, is_full: false }
     }
 
     /// Records changes that are reported to the caller.
-    pub(super) fn hear(&mut self, changes: &[Change]) {
+    pub(super) fn record(&mut self, changes: &[Change]) {
         for Change { key, now, .. } in changes.iter().filter(|_| !self.is_full) {
             let cost = key.len() + KEY_BYTES;
             match now {

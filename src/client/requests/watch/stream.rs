@@ -9,7 +9,7 @@ use futures_core::Stream;
 
 use super::source::Source;
 use crate::client::data::rows::Change;
-use crate::client::requests::reading::Reading;
+use crate::client::requests::reading::PendingRead;
 use crate::client::{Error, Revision};
 
 /// A stream of changes to the watched keys. Dropping it cancels the watch.
@@ -20,12 +20,12 @@ use crate::client::{Error, Revision};
 #[derive(Debug)]
 pub struct WatchStream {
     /// Changes that have been received but not yet returned to the caller.
-    waiting: VecDeque<Change>,
+    buffered: VecDeque<Change>,
     /// The first revision whose changes have not all been received.
     next: Revision,
-    reading: Reading<Source, Vec<Change>>,
+    reading: PendingRead<Source, Vec<Change>>,
     /// Whether an error has terminated the `Stream`.
-    is_over: bool,
+    is_terminated: bool,
 }
 
 /// A `Stream` of a watch's changes grouped by revision, created by [`WatchStream::revisions`].
@@ -35,7 +35,12 @@ pub struct Revisions(WatchStream);
 impl WatchStream {
     pub(super) fn new(source: Source) -> WatchStream {
         let next = source.next();
-        WatchStream { waiting: VecDeque::new(), next, reading: reading(source), is_over: false }
+        WatchStream {
+            buffered: VecDeque::new(),
+            next,
+            reading: reading(source),
+            is_terminated: false,
+        }
     }
 
     /// Waits for the next change.
@@ -56,7 +61,7 @@ impl WatchStream {
     /// # Errors
     /// As [`WatchStream::next`].
     pub async fn next_revision(&mut self) -> Result<Vec<Change>, Error> {
-        poll_fn(|context| self.poll_taking(context, WatchStream::take_whole)).await
+        poll_fn(|context| self.poll_taking(context, WatchStream::take_revision)).await
     }
 
     /// Waits until changes are available or a progress notification has advanced
@@ -65,7 +70,7 @@ impl WatchStream {
     /// # Errors
     /// As [`WatchStream::next`].
     pub async fn progress(&mut self) -> Result<Revision, Error> {
-        if self.waiting.is_empty() {
+        if self.buffered.is_empty() {
             poll_fn(|context| self.poll_read(context)).await?;
         }
         Ok(self.revision())
@@ -73,7 +78,7 @@ impl WatchStream {
 
     /// The revision up to which all changes have been returned to the caller.
     pub fn revision(&self) -> Revision {
-        let next = self.waiting.front().map_or(self.next, |change| change.revision);
+        let next = self.buffered.front().map_or(self.next, |change| change.revision);
         next.saturating_sub(1)
     }
 
@@ -97,16 +102,16 @@ impl WatchStream {
     }
 
     fn take_change(&mut self) -> Option<Change> {
-        self.waiting.pop_front()
+        self.buffered.pop_front()
     }
 
     /// Takes the changes of the first buffered revision, once it is complete or too large.
-    fn take_whole(&mut self) -> Option<Vec<Change>> {
-        let revision = self.waiting.front()?.revision;
-        let count = self.waiting.partition_point(|change| change.revision == revision);
-        let is_whole = revision < self.next || count < self.waiting.len();
-        let is_long = || self.waiting.iter().map(bytes).sum::<usize>() >= REVISION_BYTES_MAX;
-        (is_whole || is_long()).then(|| self.waiting.drain(..count).collect())
+    fn take_revision(&mut self) -> Option<Vec<Change>> {
+        let revision = self.buffered.front()?.revision;
+        let count = self.buffered.partition_point(|change| change.revision == revision);
+        let is_complete = revision < self.next || count < self.buffered.len();
+        let is_long = || self.buffered.iter().map(bytes).sum::<usize>() >= REVISION_BYTES_MAX;
+        (is_complete || is_long()).then(|| self.buffered.drain(..count).collect())
     }
 
     /// Waits for more changes or for progress.
@@ -114,7 +119,7 @@ impl WatchStream {
         let (source, read) = ready!(self.reading.poll(context));
         self.next = source.next();
         self.reading = reading(source);
-        self.waiting.extend(read?);
+        self.buffered.extend(read?);
         Poll::Ready(Ok(()))
     }
 
@@ -124,11 +129,12 @@ impl WatchStream {
         context: &mut Context<'_>,
         take: fn(&mut WatchStream) -> Option<T>,
     ) -> Poll<Option<Result<T, Error>>> {
-        if self.is_over {
+        if self.is_terminated {
             return Poll::Ready(None);
         }
         let item = ready!(self.poll_taking(context, take));
-        self.is_over = matches!(&item, Err(error) if !matches!(error, Error::Compacted { .. }));
+        self.is_terminated =
+            matches!(&item, Err(error) if !matches!(error, Error::Compacted { .. }));
         Poll::Ready(Some(item))
     }
 }
@@ -148,13 +154,13 @@ impl Stream for Revisions {
     type Item = Result<Vec<Change>, Error>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().0.poll_item(context, WatchStream::take_whole)
+        self.get_mut().0.poll_item(context, WatchStream::take_revision)
     }
 }
 
 /// Wraps the next [`Source::read`] in a cancel-safe future.
-fn reading(mut source: Source) -> Reading<Source, Vec<Change>> {
-    Reading::new(async move {
+fn reading(mut source: Source) -> PendingRead<Source, Vec<Change>> {
+    PendingRead::new(async move {
         let read = source.read().await;
         (source, read)
     })

@@ -15,7 +15,7 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 #[derive(Debug, Default)]
 pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) store: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
-    pub(in crate::client::tests) answers: BTreeMap<(SessionId, u64), Outcome>,
+    pub(in crate::client::tests) outcomes: BTreeMap<(SessionId, u64), Outcome>,
     /// Each received write, as (node, session, sequence number, `answered_below`), or as (node, ID,
     /// 0, `born`) without a session. A forwarded write is recorded at the leader.
     pub(in crate::client::tests) writes: Vec<(u64, SessionId, u64, u64)>,
@@ -28,7 +28,7 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) mute: Vec<u64>,
     /// Replies to gets are buffered until there are this many, and then sent in reverse order.
     pub(in crate::client::tests) reverse_batch: usize,
-    pub(in crate::client::tests) held: Vec<(u64, Vec<u8>)>,
+    pub(in crate::client::tests) buffered: Vec<(u64, Vec<u8>)>,
     /// How long large writes take.
     pub(in crate::client::tests) large_takes: Duration,
     /// Whether streams other than the first are left unread. Their resets are still counted.
@@ -44,7 +44,7 @@ pub(in crate::client::tests) struct Shared {
     /// Members that were removed.
     pub(in crate::client::tests) gone: Vec<u64>,
     /// A node that forms a separate cluster with the same CA.
-    pub(in crate::client::tests) alone: Option<u64>,
+    pub(in crate::client::tests) standalone: Option<u64>,
     /// The number of pages after which a scan's stream is cut off.
     pub(in crate::client::tests) pages_max: Option<usize>,
     /// The revision requested by each scan.
@@ -85,7 +85,7 @@ pub(super) fn apply(shared: &mut Shared, command: &Command<'_>) -> Outcome {
 }
 
 fn write(shared: &mut Shared, number: (SessionId, u64), op: &Op<'_>) -> Outcome {
-    if let Some(outcome) = shared.answers.get(&number) {
+    if let Some(outcome) = shared.outcomes.get(&number) {
         return *outcome;
     }
     let revision = shared.revision;
@@ -117,7 +117,7 @@ fn write(shared: &mut Shared, number: (SessionId, u64), op: &Op<'_>) -> Outcome 
         }),
         Op::Compact { .. } => panic!("the fake node does not support compaction"),
     }
-    *shared.answers.entry(number).or_insert(Outcome::Written { revision, existed })
+    *shared.outcomes.entry(number).or_insert(Outcome::Written { revision, existed })
 }
 
 /// Applies a transaction of appends, and returns one put result per step.
@@ -139,7 +139,7 @@ pub(super) fn transact(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
 }
 
 /// Responds to a keep-alive or a lease query.
-pub(super) fn look(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
+pub(super) fn lease_request(shared: &mut Shared, body: &[u8]) -> Reply<'static> {
     let id = match decode(body, "request").unwrap() {
         LeaseRequest::KeepAlive { id } => id,
         LeaseRequest::Show { id } => {

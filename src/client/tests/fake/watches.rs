@@ -19,9 +19,9 @@ pub(in crate::client::tests) struct History {
     /// For each upcoming watch, the number of messages after which its stream is cut off.
     pub(in crate::client::tests) cuts: VecDeque<usize>,
     /// The node and start revision of each watch request.
-    pub(in crate::client::tests) begun: Vec<(u64, Option<u64>)>,
+    pub(in crate::client::tests) requests: Vec<(u64, Option<u64>)>,
     /// The number of watches that their clients have canceled.
-    pub(in crate::client::tests) left: usize,
+    pub(in crate::client::tests) canceled: usize,
 }
 
 impl History {
@@ -35,8 +35,8 @@ impl History {
         let rest = &self.changes[sent..];
         let message = &rest[..rest.len().min(MESSAGE_CHANGES)];
         let last = message.last()?.0;
-        let goes_on = rest.get(message.len()).is_some_and(|next| next.0 == last);
-        Some((message, goes_on))
+        let has_more = rest.get(message.len()).is_some_and(|next| next.0 == last);
+        Some((message, has_more))
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn serve(
     frame: &Frame,
     send: &mut quinn::SendStream,
 ) {
-    let asked: Watch<'_> = decode(&frame.body, "watch").unwrap();
+    let request: Watch<'_> = decode(&frame.body, "watch").unwrap();
     assert_eq!(frame.kind, FrameKind::Watch);
     let with = |message: &Reply<'_>| {
         let mut bytes = Vec::new();
@@ -58,8 +58,8 @@ pub(super) async fn serve(
         let mut shared = shared.lock().unwrap();
         let leads = shared.leader > 0;
         let history = &mut shared.history;
-        history.begun.push((node, asked.from));
-        let from = asked.from.unwrap_or(history.newest() + 1);
+        history.requests.push((node, request.from));
+        let from = request.from.unwrap_or(history.newest() + 1);
         let first = match (leads, from < history.oldest) {
             (false, _) => Reply::Refused(Refusal::NotLeader { leader: None }),
             (_, true) => Reply::Refused(Refusal::Compacted { oldest: history.oldest }),
@@ -74,11 +74,11 @@ pub(super) async fn serve(
         let bytes = {
             let shared = shared.lock().unwrap();
             let message = shared.history.message(sent).filter(|_| !shared.mute.contains(&node));
-            message.map(|(changes, goes_on)| {
+            message.map(|(changes, has_more)| {
                 sent += changes.len();
                 let until = changes.last().unwrap().0;
                 let changes = changes.iter().map(change).collect();
-                with(&Reply::Changes { until, fragment: goes_on, changes })
+                with(&Reply::Changes { until, fragment: has_more, changes })
             })
         };
         match bytes {
@@ -88,7 +88,7 @@ pub(super) async fn serve(
             }
             None => tokio::select! {
                 _ = send.stopped() => {
-                    shared.lock().unwrap().history.left += 1;
+                    shared.lock().unwrap().history.canceled += 1;
                     return;
                 }
                 () = tokio::time::sleep(Duration::from_millis(5)) => {}
