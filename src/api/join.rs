@@ -16,7 +16,7 @@ use super::port::{self, Port};
 use super::tls::Acceptors;
 use crate::enrollment::{ALPN, Request, Response, Welcome, channel_binding, receive, send};
 use crate::pki::{has_signer, verify_signature};
-use crate::server::{Places, Service, Settings};
+use crate::server::{Service, Settings, TcpLimiter};
 use crate::tls::{ClientAuth, RejectionLog};
 
 /// Binds the listener if this node can issue certificates. A failure is logged but not fatal.
@@ -31,9 +31,9 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
 /// Starts accepting enrollment requests.
 pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Open> {
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
-    let (places, refusals) = (Places::of_http(), Arc::new(RejectionLog::default()));
-    service.desk.open();
-    let take = move || places.take();
+    let (places, refusals) = (TcpLimiter::for_http(), Arc::new(RejectionLog::default()));
+    service.issuer.open();
+    let take = move || places.acquire();
     port.serve(("join", 1), take, move |stream, _| {
         let (acceptors, service) = (Arc::clone(&acceptors), Arc::clone(&service));
         let refusals = Arc::clone(&refusals);
@@ -52,7 +52,7 @@ async fn serve(
     let request: Request = receive(&mut stream).await?;
     let secret = channel_binding(stream.get_ref().1)?;
     let answer: Response = match verify_signature(&request.public_key, &secret, &request.proof) {
-        true => service.welcome(&request).await,
+        true => service.enroll(&request).await,
         false => Err("the joining machine did not prove that it holds its private key".to_owned()),
     };
     match &answer {

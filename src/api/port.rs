@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
-use crate::server::Place;
+use crate::server::TcpPermit;
 use crate::task;
 
 /// A bound TCP port, which may not be served yet.
@@ -57,8 +57,8 @@ impl Port {
     pub(super) fn serve<F: Future<Output = io::Result<()>> + Send + 'static>(
         &self,
         (name, threads): (&str, usize),
-        take: impl Fn() -> Option<Place> + Send + 'static,
-        door: impl Fn(TcpStream, Arc<Place>) -> F + Send + 'static,
+        take: impl Fn() -> Option<TcpPermit> + Send + 'static,
+        door: impl Fn(TcpStream, Arc<TcpPermit>) -> F + Send + 'static,
     ) -> io::Result<Open> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(threads)
@@ -90,7 +90,7 @@ impl Port {
                     let served = tokio::select! {
                         served = served => served,
                         // Eviction also applies during the handshake, which bounds handshakes.
-                        () = place.over() => Ok(()),
+                        () = place.evicted() => Ok(()),
                     };
                     if let Err(error) = served {
                         // Debug level only, because unclean disconnects are common.

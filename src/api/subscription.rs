@@ -5,12 +5,12 @@ use std::sync::Arc;
 use tokio::task::yield_now;
 
 use crate::proto::client::{Refusal, Watch};
-use crate::server::{Caller, Service, Watching};
+use crate::server::{ActiveWatch, Caller, Service};
 use crate::watch::{ChangeBatch, Notifier};
 
 /// A watch together with the notifier that wakes its task.
 pub(super) struct Subscription {
-    pub(super) watching: Watching,
+    pub(super) watching: ActiveWatch,
     bell: Arc<Notifier>,
     /// Whether the last read left changes unread.
     pub(super) has_more: bool,

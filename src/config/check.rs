@@ -10,7 +10,7 @@ use crate::proto::limits::MEMBERS_MAX;
 use crate::server::{EtcdPort, EtcdTls, Settings};
 
 /// More members than this slow down every write and add little fault tolerance.
-const MEMBERS_WISE: usize = 7;
+const MEMBERS_RECOMMENDED_MAX: usize = 7;
 /// With fewer heartbeats per election timeout, a healthy leader would often be considered dead.
 const HEARTBEATS_PER_ELECTION_MIN: u32 = 5;
 
@@ -18,13 +18,13 @@ const HEARTBEATS_PER_ELECTION_MIN: u32 = 5;
 pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     let settings = &config.settings;
     let same = settings.peer_listen == settings.client_listen;
-    refuse(same, config.origin(given_of(config, "client_listen", "peer_listen")), || {
+    refuse(same, config.origin(first_given(config, "client_listen", "peer_listen")), || {
         format!("client_listen and peer_listen are both {}; they must differ", settings.peer_listen)
     })?;
     let (heartbeat, election) = (settings.heartbeat, settings.election_timeout);
     let show = |time: Duration| humantime::format_duration(time).to_string();
     let least = heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN);
-    let key = given_of(config, "election_timeout", "heartbeat");
+    let key = first_given(config, "election_timeout", "heartbeat");
     refuse(election < least, config.origin(key), || {
         format!(
             "election_timeout is {} with heartbeat {}; it must be at least \
@@ -38,7 +38,7 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
         return Err(Error::Rule { origin: config.origin("store_max"), rule });
     }
     let etcd = &settings.etcd;
-    let is_open = etcd.tls == EtcdTls::Off && is_reached_by_others(etcd) && !etcd.is_insecure;
+    let is_open = etcd.tls == EtcdTls::Off && is_exposed(etcd) && !etcd.is_insecure;
     refuse(is_open, config.origin("etcd_tls"), || {
         "etcd_tls is \"off\" but etcd_listen is reachable from other machines, which could read \
          and write all keys and eavesdrop on clients; use \"mutual\" or \"server\", or allow this \
@@ -49,12 +49,12 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
 }
 
 /// Whether the etcd port is enabled on a non-loopback address.
-fn is_reached_by_others(etcd: &EtcdPort) -> bool {
+fn is_exposed(etcd: &EtcdPort) -> bool {
     etcd.listen.is_some_and(|address| !address.ip().is_loopback())
 }
 
 /// Returns the first key if it was set explicitly, otherwise the second.
-fn given_of(config: &Config, first: &'static str, second: &'static str) -> &'static str {
+fn first_given(config: &Config, first: &'static str, second: &'static str) -> &'static str {
     if config.origins.contains_key(first) { first } else { second }
 }
 
@@ -62,13 +62,15 @@ fn given_of(config: &Config, first: &'static str, second: &'static str) -> &'sta
 pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     let mut warnings = machine.warnings(settings.store_bytes_max, settings.segment_bytes);
     let n = settings.members.len();
-    if n > MEMBERS_WISE {
-        warnings.push(format!("{n} members: more than {MEMBERS_WISE} slow down every write"));
+    if n > MEMBERS_RECOMMENDED_MAX {
+        warnings.push(format!(
+            "{n} members: more than {MEMBERS_RECOMMENDED_MAX} slow down every write"
+        ));
     }
     if n == 2 {
         warnings.push("2 members: the cluster is unavailable if either one fails".to_owned());
     }
-    if settings.etcd.tls != EtcdTls::Mutual && is_reached_by_others(&settings.etcd) {
+    if settings.etcd.tls != EtcdTls::Mutual && is_exposed(&settings.etcd) {
         warnings.push(
             "etcd_tls is not \"mutual\": anyone who can reach etcd_listen has full read, write \
              and admin access"

@@ -41,7 +41,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
     if pairs.is_empty() {
         return Err(syntax(path, 1, format!("no nodes in this file; {FORM}")));
     }
-    if let Some((missing, (i, pair))) = (0..).zip(&pairs).find(|(place, (i, _))| place != *i) {
+    if let Some((missing, (i, pair))) = (0..).zip(&pairs).find(|(index, (i, _))| index != *i) {
         let reason = format!(
             "node{missing} is missing, but node{i} exists: number the nodes from 0 without gaps"
         );

@@ -6,7 +6,7 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::forms::{ADDRESS, Form, ID};
+use super::forms::{ADDRESS, ID, ValueFormat};
 use super::keys::{Key, NAME};
 use super::{Config, Error, Origin};
 use crate::server::Member;
@@ -115,7 +115,7 @@ impl Reader<'_> {
         table: &DeTable<'_>,
         origin: &Origin,
         key: &'static str,
-        form: &impl Form<Value = T>,
+        form: &impl ValueFormat<Value = T>,
     ) -> Result<T, Error> {
         let key_text = || format!("members.{key}");
         let Some(value) = table.get(key) else {

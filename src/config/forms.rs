@@ -16,7 +16,7 @@ use crate::proto::limits::{LEASE_TTL_S_MIN, VALUE_BYTES_CEILING, WAIT_MAX};
 use crate::raft::INDEX_MAX;
 
 /// The text format of a value.
-pub trait Form: Sync {
+pub trait ValueFormat: Sync {
     /// The type of the parsed value.
     type Value;
 
@@ -77,7 +77,7 @@ pub(super) const fn time(min: Duration, max: Duration) -> Bounds<Duration> {
     }
 }
 
-impl<T: PartialOrd + Sync> Form for Bounds<T> {
+impl<T: PartialOrd + Sync> ValueFormat for Bounds<T> {
     type Value = T;
 
     fn read(&self, text: &str) -> Option<T> {
@@ -106,7 +106,8 @@ impl<T: PartialOrd + Clone + Send + Sync + 'static> TypedValueParser for Bounds<
     ) -> Result<T, clap::Error> {
         let bounds = self.clone();
         let read = move |text: &str| {
-            Form::read(&bounds, text).ok_or_else(|| format!("expected {}", Form::allowed(&bounds)))
+            ValueFormat::read(&bounds, text)
+                .ok_or_else(|| format!("expected {}", ValueFormat::allowed(&bounds)))
         };
         read.parse_ref(command, argument, value)
     }
@@ -122,7 +123,7 @@ pub(super) struct Words<T> {
     pub show: fn(&T) -> String,
 }
 
-impl<T> Form for Words<T> {
+impl<T> ValueFormat for Words<T> {
     type Value = T;
 
     fn read(&self, text: &str) -> Option<T> {
@@ -141,7 +142,7 @@ impl<T> Form for Words<T> {
 /// A choice between keywords, each mapped to a value.
 pub(super) struct Choice<T: 'static>(pub &'static [(&'static str, T)]);
 
-impl<T: Copy + PartialEq + Sync> Form for Choice<T> {
+impl<T: Copy + PartialEq + Sync> ValueFormat for Choice<T> {
     type Value = T;
 
     fn read(&self, text: &str) -> Option<T> {
@@ -163,7 +164,7 @@ impl<T: Copy + PartialEq + Sync> Form for Choice<T> {
 /// An optional value, with a keyword for `None`. `auto` means a machine-dependent default.
 pub(super) struct Or<F>(pub &'static str, pub F);
 
-impl<F: Form> Form for Or<F> {
+impl<F: ValueFormat> ValueFormat for Or<F> {
     type Value = Option<F::Value>;
 
     fn read(&self, text: &str) -> Option<Self::Value> {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
 
-use super::forms::{ADDRESS, Bounds, Choice, Form, Or, Words, blocks, count, size, time};
+use super::forms::{ADDRESS, Bounds, Choice, Or, ValueFormat, Words, blocks, count, size, time};
 use super::{Config, Error, Origin};
-use crate::diagnostics::Form as LineForm;
+use crate::diagnostics::LogFormat as LineForm;
 use crate::proto::address::{check_address, is_name};
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
 use crate::raft::INDEX_MAX;
@@ -70,9 +70,9 @@ pub(super) trait Field: Sync {
 }
 
 /// An accessor for a configuration field, paired with the format of its value.
-struct At<F: Form>(fn(&mut Config) -> &mut F::Value, F);
+struct At<F: ValueFormat>(fn(&mut Config) -> &mut F::Value, F);
 
-impl<F: Form> Field for At<F> {
+impl<F: ValueFormat> Field for At<F> {
     fn set(&self, config: &mut Config, text: &str) -> Option<()> {
         *(self.0)(config) = self.1.read(text)?;
         Some(())
@@ -123,7 +123,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Address advertised to etcd clients";
     "etcd_tls" "HOW" => settings.etcd.tls: ETCD_TLS,
         "TLS mode of the etcd port: mutual, server or off";
-    "etcd_insecure" "BOOL" => settings.etcd.is_insecure: TRUTH,
+    "etcd_insecure" "BOOL" => settings.etcd.is_insecure: BOOLEAN,
         "Allow etcd_tls to be off on a non-loopback address: true or false";
     "etcd_token_ttl" "DURATION" => settings.etcd.token_ttl: TOKEN_TTL,
         "Idle time after which an etcd auth token expires";
@@ -133,7 +133,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Number of threads that serve the etcd API";
     "http_listen" "IP:PORT" => settings.http.listen: OPTIONAL_LISTEN,
         "Listen address for health probes, metrics and the status page, or off";
-    "http_tls" "BOOL" => settings.http.is_tls: TRUTH,
+    "http_tls" "BOOL" => settings.http.is_tls: BOOLEAN,
         "Serve TLS on the HTTP port: true or false";
     "http_hosts" "NAMES" => settings.http.hosts: HOSTS,
         "Comma-separated host names accepted on the HTTP port";
@@ -161,7 +161,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Store size above which writes that add data are rejected";
     "log_io" "HOW" => settings.log_io: LOG_IO,
         "I/O method for the WAL: write or map";
-    "lease_reads" "BOOL" => settings.lease_reads: TRUTH,
+    "lease_reads" "BOOL" => settings.lease_reads: BOOLEAN,
         "Serve reads under a leader lease, without a quorum round trip: true or false";
     "slow_request" "DURATION" => settings.slow_request: SLOW_REQUEST,
         "Threshold for the slow-request log; 0s disables it";
@@ -219,7 +219,7 @@ const LOG_LEVEL: Choice<LevelFilter> = Choice(&[
     ("trace", LevelFilter::TRACE),
     ("off", LevelFilter::OFF),
 ]);
-const TRUTH: Words<bool> =
+const BOOLEAN: Words<bool> =
     Words { allowed: "true or false", read: |text| text.parse().ok(), show: bool::to_string };
 const TOKEN_TTL: Bounds<Duration> = time(Duration::from_secs(1), Duration::from_secs(31_557_600));
 const PROGRESS: Bounds<Duration> = time(Duration::from_millis(100), Duration::from_secs(86_400));

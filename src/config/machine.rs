@@ -19,12 +19,12 @@ use super::units::show_size;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limit {
     pub(super) bytes: u64,
-    pub(super) whose: &'static str,
+    pub(super) source: &'static str,
 }
 
 impl std::fmt::Display for Limit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", show_about(self.bytes), self.whose)
+        write!(f, "{} ({})", show_approx(self.bytes), self.source)
     }
 }
 
@@ -36,19 +36,19 @@ pub(super) struct Machine {
     /// The address space limit, if any.
     pub(super) addresses: Option<Limit>,
     /// Number of CPUs; 0 if unknown.
-    pub(super) processors: usize,
+    pub(super) cpus: usize,
 }
 
 impl Machine {
     /// Detects the limits of the current machine.
-    pub(super) fn look() -> Machine {
+    pub(super) fn detect() -> Machine {
         let limits = [(Resource::As, "ulimit -v"), (Resource::Data, "ulimit -d")];
-        let limits = limits.map(|(resource, whose)| {
-            getrlimit(resource).current.map(|bytes| Limit { bytes, whose })
+        let limits = limits.map(|(resource, source)| {
+            getrlimit(resource).current.map(|bytes| Limit { bytes, source })
         });
         let machine =
             Machine::of(|path| fs::read_to_string(path).ok(), limits.into_iter().flatten());
-        Machine { processors: available_parallelism().map_or(0, NonZero::get), ..machine }
+        Machine { cpus: available_parallelism().map_or(0, NonZero::get), ..machine }
     }
 
     /// Derives the limits from these system files and process resource limits.
@@ -61,23 +61,23 @@ impl Machine {
             let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
             line.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1024)
         };
-        let memory = field("MemTotal").map(|bytes| Limit { bytes, whose: "total RAM" });
+        let memory = field("MemTotal").map(|bytes| Limit { bytes, source: "total RAM" });
         let group = read(Path::new("/proc/self/cgroup"))
             .and_then(|groups| group_limit(&groups, &read))
-            .map(|bytes| Limit { bytes, whose: "cgroup limit" });
+            .map(|bytes| Limit { bytes, source: "cgroup limit" });
         let overcommit = read(Path::new("/proc/sys/vm/overcommit_memory")).unwrap_or_default();
         let commit = field("CommitLimit").filter(|_| overcommit.trim() == "2");
-        let commit = commit.map(|bytes| Limit { bytes, whose: "vm.overcommit_memory is 2" });
+        let commit = commit.map(|bytes| Limit { bytes, source: "vm.overcommit_memory is 2" });
         let least = |limits: &mut dyn Iterator<Item = Limit>| limits.min_by_key(|it| it.bytes);
         let addresses = least(&mut limits.chain(commit));
         let memory = least(&mut [memory, group, addresses].into_iter().flatten());
-        Machine { memory, addresses, processors: 0 }
+        Machine { memory, addresses, cpus: 0 }
     }
 
     /// The default `store_max`.
     pub(super) fn store_bytes(&self) -> u64 {
-        let memory = self.memory.map_or(STORE_BYTES_USUAL, |all| self.store_share(all.bytes));
-        let addresses = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_PART);
+        let memory = self.memory.map_or(STORE_BYTES_DEFAULT, |all| self.store_share(all.bytes));
+        let addresses = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
         // Round down to a whole MiB for readability.
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
     }
@@ -86,42 +86,42 @@ impl Machine {
     /// address space is limited, because the store then has only one shard.
     fn store_share(&self, all: u64) -> u64 {
         let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
-        let beside_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
-        self.addresses.map_or(beside_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
+        let after_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
+        self.addresses.map_or(after_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
     }
 
     /// The default WAL segment size for a disk of this size.
     pub(super) fn segment_bytes(&self, disk_bytes: Option<u64>) -> u64 {
-        let part = self.memory.map_or(u64::MAX, |memory| memory.bytes / SEGMENT_PART);
-        let part = part.min(disk_bytes.map_or(u64::MAX, |bytes| bytes / SEGMENT_DISK_PART));
-        let part = part.clamp(SEGMENT_BYTES_LEAST, crate::wal::SEGMENT_BYTES);
-        1 << part.ilog2()
+        let share = self.memory.map_or(u64::MAX, |memory| memory.bytes / SEGMENT_MEMORY_DIVISOR);
+        let share = share.min(disk_bytes.map_or(u64::MAX, |bytes| bytes / SEGMENT_DISK_DIVISOR));
+        let share = share.clamp(SEGMENT_BYTES_MIN, crate::wal::SEGMENT_BYTES);
+        1 << share.ilog2()
     }
 
     /// The default number of etcd API threads. Half of the CPUs are left for the node itself, which
     /// these threads keep busy.
     pub(super) fn api_threads(&self) -> usize {
-        (self.processors / 2).clamp(1, API_THREADS_MOST)
+        (self.cpus / 2).clamp(1, API_THREADS_MAX)
     }
 
     /// Address space to reserve per store arena. Without a limit this is the maximum store size,
     /// because reserving is free. A node can then hold everything that a peer with a larger
     /// `store_max` has accepted.
     pub(super) fn arena_bytes(&self, store_bytes: u64) -> u64 {
-        let part = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_PART);
-        part.max(store_bytes).saturating_mul(2).min(super::keys::STORE_BYTES_CEILING)
+        let share = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
+        share.max(store_bytes).saturating_mul(2).min(super::keys::STORE_BYTES_CEILING)
     }
 
     /// The size above which a shard may be split, which keeps compaction memory low. Each shard
     /// reserves its own address space, so shards are never split if address space is limited.
-    pub(super) fn part_bytes(&self, store_bytes: u64) -> u64 {
-        self.addresses.map_or(PART_BYTES.min(store_bytes / 8), |_| u64::MAX)
+    pub(super) fn shard_bytes(&self, store_bytes: u64) -> u64 {
+        self.addresses.map_or(SHARD_BYTES.min(store_bytes / 8), |_| u64::MAX)
     }
 
     /// Maximum memory for the store plus the copy of a shard being split: 1.5 × the store size,
     /// capped at 90% of memory. The result always lets a full store split a shard of slightly more
     /// than 1/8 of its size.
-    pub(super) fn division_bytes(&self, store_bytes: u64) -> u64 {
+    pub(super) fn split_bytes(&self, store_bytes: u64) -> u64 {
         let most = self.memory.map_or(u64::MAX, |all| all.bytes / 10 * 9);
         most.clamp(store_bytes + store_bytes / 6, store_bytes + store_bytes / 2)
     }
@@ -134,7 +134,7 @@ impl Machine {
                 "store_max is {}, and compaction needs 12.5% more, but available memory is \
                  {memory}: the node may be OOM-killed. Set store_max to \"auto\" or at most {}",
                 show_size(store_bytes),
-                show_about(memory.bytes / 5 * 4)
+                show_approx(memory.bytes / 5 * 4)
             ));
         }
         if let Some(memory) = self.memory.filter(|all| segment_bytes > all.bytes / 8) {
@@ -142,7 +142,7 @@ impl Machine {
                 "segment is {}, and startup loads two segments, but available memory is {memory}: \
                  set segment to \"auto\" or at most {}",
                 show_size(segment_bytes),
-                show_about(memory.bytes / 8)
+                show_approx(memory.bytes / 8)
             ));
         }
         warnings
@@ -155,7 +155,7 @@ impl Machine {
             "store_max is {}, which needs 4 times as much address space, but the limit is {all}: \
              raise that limit, or set store_max to at most {}",
             show_size(store_bytes),
-            show_about(all.bytes / 4)
+            show_approx(all.bytes / 4)
         ))
     }
 }
@@ -184,7 +184,7 @@ fn group_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<
 }
 
 /// Formats an approximate size, in the largest unit that leaves at least two digits.
-fn show_about(bytes: u64) -> String {
+fn show_approx(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units.into_iter().find(|&(shift, _)| bytes >> shift >= 10);
     unit.map_or_else(|| bytes.to_string(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
@@ -197,21 +197,21 @@ const CLIENTS_BYTES: u64 = 1 << 30;
 /// The store's minimum share of memory, on small machines.
 const STORE_PERCENT_SMALL: u64 = 60;
 /// Shards up to this size are not split, unless `store_max` is small.
-const PART_BYTES: u64 = 128 << 20;
+const SHARD_BYTES: u64 = 128 << 20;
 /// The minimum memory that connections and the WAL need.
 const REST_BYTES: u64 = 64 << 20;
 /// The default store size if the amount of memory is unknown.
-const STORE_BYTES_USUAL: u64 = 8 << 30;
+const STORE_BYTES_DEFAULT: u64 = 8 << 30;
 /// A segment is at most 1/N of memory, because startup holds two segments in memory.
-const SEGMENT_PART: u64 = 16;
-const SEGMENT_BYTES_LEAST: u64 = 1 << 20;
+const SEGMENT_MEMORY_DIVISOR: u64 = 16;
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// A segment is at most 1/N of the disk: a node has two partly filled segments, plus a reserve.
-const SEGMENT_DISK_PART: u64 = 64;
+const SEGMENT_DISK_DIVISOR: u64 = 64;
 /// More threads would submit more requests than a node can process.
-const API_THREADS_MOST: usize = 8;
+const API_THREADS_MAX: usize = 8;
 /// The store is at most 1/N of the address space. Up to three arenas are mapped at a time, each
 /// reserving twice the store size, and the WAL and threads also need address space.
-const ADDRESS_PART: u64 = 16;
+const ADDRESS_DIVISOR: u64 = 16;
 
 #[cfg(test)]
 mod tests {
@@ -225,12 +225,12 @@ mod tests {
     fn machine(files: &[(&str, &str)], limits: &[(u64, &'static str)]) -> Machine {
         let files: BTreeMap<&Path, &str> =
             files.iter().map(|(path, text)| (Path::new(*path), *text)).collect();
-        let limits = limits.iter().map(|&(bytes, whose)| Limit { bytes, whose });
+        let limits = limits.iter().map(|&(bytes, source)| Limit { bytes, source });
         Machine::of(|path| files.get(path).map(|text| (*text).to_owned()), limits)
     }
 
     #[test]
-    fn the_least_limit_of_memory_counts() {
+    fn the_lowest_memory_limit_applies() {
         let info = ("/proc/meminfo", MEMORY);
         let of = |files: &[(&str, &str)]| machine(files, &[]).memory.map(|memory| memory.bytes);
         assert_eq!(of(&[]), None);
@@ -249,17 +249,19 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_from_a_small_machine_fits_into_it() {
+    fn the_defaults_fit_a_small_machine() {
         let small = machine(&[("/proc/meminfo", "MemTotal: 131072 kB\n")], &[]);
         assert_eq!((small.store_bytes(), small.segment_bytes(None)), (38 << 20, 8 << 20));
-        assert_eq!([38 << 20, 8 << 30].map(|bytes| small.part_bytes(bytes)), [38 << 17, 128 << 20]);
+        assert_eq!(
+            [38 << 20, 8 << 30].map(|bytes| small.shard_bytes(bytes)),
+            [38 << 17, 128 << 20]
+        );
         assert_eq!(small.arena_bytes(16 << 20), 128 << 30);
         assert!(small.warnings(small.store_bytes(), small.segment_bytes(None)).is_empty());
         let warnings = small.warnings(8 << 30, 64 << 20);
         assert!(warnings[0].contains("available memory is 128MiB (total RAM)"));
         assert!(warnings[1].starts_with("segment is 64MiB"), "{warnings:?}");
-        let threads =
-            [0, 1, 2, 4, 15, 64].map(|processors| Machine { processors, ..small }.api_threads());
+        let threads = [0, 1, 2, 4, 15, 64].map(|cpus| Machine { cpus, ..small }.api_threads());
         assert_eq!(threads, [1, 1, 1, 2, 7, 8]);
         let unknown = machine(&[], &[]);
         assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8 << 30, 64 << 20));
@@ -268,24 +270,24 @@ mod tests {
     }
 
     #[test]
-    fn a_store_takes_four_fifths_of_a_machine_that_has_enough_beside_it() {
+    fn the_default_store_size_is_up_to_80_percent_of_memory() {
         for (gib, percent) in [(1_u64, 56), (2, 58), (4, 67), (8, 78), (10, 80), (64, 80)] {
             let info = format!("MemTotal: {} kB\n", gib << 20);
             let machine = machine(&[("/proc/meminfo", &info)], &[]);
             let (bytes, all) = (machine.store_bytes(), gib << 30);
             assert_eq!((bytes * 100 + all / 2) / all, percent, "{gib} GiB");
             assert!(machine.warnings(bytes, 1 << 20).is_empty(), "{gib} GiB");
-            assert!((bytes + bytes / 6..=all / 100 * 94).contains(&machine.division_bytes(bytes)));
+            assert!((bytes + bytes / 6..=all / 100 * 94).contains(&machine.split_bytes(bytes)));
         }
     }
 
     #[test]
-    fn a_limit_of_the_address_space_is_named() {
+    fn an_address_space_limit_is_reported() {
         let limited = machine(&[("/proc/meminfo", MEMORY)], &[(4 << 30, "ulimit -v")]);
         assert_eq!(limited.store_bytes(), 256 << 20);
         assert_eq!(limited.arena_bytes(limited.store_bytes()), 512 << 20);
         assert_eq!(limited.arena_bytes(1 << 30), 2 << 30);
-        assert_eq!(limited.part_bytes(1 << 30), u64::MAX);
+        assert_eq!(limited.shard_bytes(1 << 30), u64::MAX);
         assert_eq!(limited.refusal(1 << 30), None);
         let refusal = limited.refusal(2 << 30).unwrap();
         assert!(refusal.contains("the limit is 4096MiB (ulimit -v)"), "{refusal}");

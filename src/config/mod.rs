@@ -41,8 +41,8 @@ use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
 use crate::{diagnostics, disk};
 
 pub use forms::{
-    Bounds, Form, LEASE_TIME, REVISION, SKIPPED_REVISIONS, VALUE_SIZE, WAIT, WAIT_OR_NONE, count,
-    size,
+    Bounds, LEASE_TIME, REVISION, SKIPPED_REVISIONS, VALUE_SIZE, ValueFormat, WAIT, WAIT_OR_NONE,
+    count, size,
 };
 pub use keys::{KEYS, Key};
 pub use units::{parse_size, parse_time, show_size};
@@ -53,7 +53,7 @@ pub struct Config {
     /// The settings passed to the server.
     pub settings: Settings,
     /// The log line format.
-    pub log_format: diagnostics::Form,
+    pub log_format: diagnostics::LogFormat,
     /// The minimum level of logged messages.
     pub log_level: LevelFilter,
     /// One-line warnings about settings that are valid but not recommended.
@@ -77,7 +77,7 @@ impl Config {
     ///
     /// # Errors
     /// The first error; see [`enum@Error`].
-    pub fn gather(
+    pub fn load(
         path: Option<&Path>,
         variable: impl Fn(&str) -> Option<OsString>,
         flags: &[(&'static str, String)],
@@ -101,7 +101,7 @@ impl Config {
         if let Some(path) = members_from {
             config.replace_members(path)?;
         }
-        config.finish(Machine::look())
+        config.finish(Machine::detect())
     }
 
     /// Reads the members, with their sources, from a `node0ip=…` / `node0port=…` file.
@@ -122,7 +122,7 @@ impl Config {
     pub fn parse(path: &Path, text: &str) -> Result<Self, Error> {
         let mut config = Self::blank();
         file::read(&mut config, path, text)?;
-        config.finish(Machine::look())
+        config.finish(Machine::detect())
     }
 
     /// The defaults, without members or the derived values that [`Config::finish`] adds.
@@ -159,13 +159,13 @@ impl Config {
                 store_bytes_max: 0,
                 snapshot_store_bytes_max: 0,
                 store_address_bytes: 0,
-                store_part_bytes: 0,
-                store_division_bytes_max: 0,
+                store_shard_bytes: 0,
+                store_split_bytes_max: 0,
                 log_io: LogIo::Write,
                 lease_reads: false,
                 slow_request: Duration::from_millis(100),
             },
-            log_format: diagnostics::Form::Text,
+            log_format: diagnostics::LogFormat::Text,
             log_level: LevelFilter::INFO,
             warnings: Vec::new(),
             notes: Vec::new(),
@@ -191,9 +191,9 @@ impl Config {
         // Comments may be in any encoding.
         let text = String::from_utf8_lossy(&read_bytes(path)?).into_owned();
         let members = conf::parse(path, &text)?.into_iter();
-        let place = |line| Origin::File { path: path.to_owned(), line };
+        let origin = |line| Origin::File { path: path.to_owned(), line };
         (self.settings.members, self.member_origins) =
-            members.map(|(member, line)| (member, place(line))).unzip();
+            members.map(|(member, line)| (member, origin(line))).unzip();
         Ok(())
     }
 
@@ -215,8 +215,8 @@ impl Config {
         settings.segment_bytes = self.segment.unwrap_or_else(|| machine.segment_bytes(disk));
         settings.store_bytes_max = self.store_max.unwrap_or_else(|| machine.store_bytes());
         settings.store_address_bytes = machine.arena_bytes(settings.store_bytes_max);
-        settings.store_part_bytes = machine.part_bytes(settings.store_bytes_max);
-        settings.store_division_bytes_max = machine.division_bytes(settings.store_bytes_max);
+        settings.store_shard_bytes = machine.shard_bytes(settings.store_bytes_max);
+        settings.store_split_bytes_max = machine.split_bytes(settings.store_bytes_max);
         // Another node may have more memory, and therefore a larger store.
         settings.snapshot_store_bytes_max =
             self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES));

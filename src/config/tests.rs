@@ -20,14 +20,14 @@ fn member(id: u64, name: &str, peer: &str, client: &str) -> String {
 }
 
 /// The values of a configuration, without their sources.
-fn held(config: &Config) -> (&Settings, LevelFilter, Option<u64>, Option<u64>) {
+fn values(config: &Config) -> (&Settings, LevelFilter, Option<u64>, Option<u64>) {
     (&config.settings, config.log_level, config.store_max, config.segment)
 }
 
 #[test]
 fn the_sample_explains_all_keys_and_has_their_defaults() {
     let (of_sample, defaults) = (parse(keys::SAMPLE).unwrap(), parse("").unwrap());
-    assert_eq!(held(&of_sample), held(&defaults));
+    assert_eq!(values(&of_sample), values(&defaults));
     for key in &KEYS {
         let (about, value) = (key.about(), print::toml(&key.field.show(&defaults)));
         assert!(about.ends_with('.') && !about.contains(['\n', '#']), "{about}");
@@ -37,7 +37,7 @@ fn the_sample_explains_all_keys_and_has_their_defaults() {
 }
 
 #[test]
-fn what_is_printed_gives_the_same_again_and_names_each_place() {
+fn the_printed_config_round_trips_and_shows_each_source() {
     let text = "name = \"n2\"\nstore_max = \"1GiB\"\ndata = \"it's 7\"\nlease_reads = true\n"
         .to_owned()
         + &member(1, "n1", "a:1", "a:2")
@@ -47,11 +47,10 @@ fn what_is_printed_gives_the_same_again_and_names_each_place() {
     let path = dir.path().join("node.toml");
     std::fs::write(&path, text).unwrap();
     let variable = |name: &str| (name == "QUICRAFT_CERTS").then(|| "7".into());
-    for config in [parse("").unwrap(), Config::gather(Some(&path), variable, &flags, None).unwrap()]
-    {
-        assert_eq!(held(&parse(&config.to_toml()).unwrap()), held(&config));
+    for config in [parse("").unwrap(), Config::load(Some(&path), variable, &flags, None).unwrap()] {
+        assert_eq!(values(&parse(&config.to_toml()).unwrap()), values(&config));
     }
-    let printed = Config::gather(Some(&path), variable, &flags, None).unwrap().to_toml();
+    let printed = Config::load(Some(&path), variable, &flags, None).unwrap().to_toml();
     for part in [
         "heartbeat = \"30ms\" # flag --heartbeat\n",
         "certs = 7 # variable QUICRAFT_CERTS\n",
@@ -141,7 +140,7 @@ fn garbage_is_refused_with_its_line() {
 }
 
 #[test]
-fn a_member_must_be_whole() {
+fn a_member_needs_all_its_keys() {
     let message = refusal("[[members]]\nid = 1\nname = \"n1\"\npeer = \"a:1\"\n");
     assert!(
         message.starts_with("node.toml:1: `members.client` is missing; expected "),
@@ -196,7 +195,7 @@ fn numbers_keep_their_bounds() {
 }
 
 #[test]
-fn unwise_sizes_of_cluster_are_warned_of() {
+fn unusual_cluster_sizes_cause_a_warning() {
     let of = |n: u64| {
         let members =
             (1..=n).map(|i| member(i, &format!("n{i}"), &format!("p{i}:1"), &format!("c{i}:1")));
@@ -214,14 +213,14 @@ fn flags_override_variables_override_the_file() {
         [("QUICRAFT_HEARTBEAT", "20ms"), ("QUICRAFT_SEGMENT", "2MiB")].into();
     let variable = |name: &str| variables.get(name).map(|value| (*value).into());
     let flags = [("heartbeat", "30ms".to_owned())];
-    let s = Config::gather(Some(&path), variable, &flags, None).unwrap().settings;
+    let s = Config::load(Some(&path), variable, &flags, None).unwrap().settings;
     assert_eq!((s.heartbeat.as_millis(), s.segment_bytes, s.value_bytes_max), (30, 2 << 20, 7));
 
     let bad = |name: &str| (name == "QUICRAFT_LOG_IO").then(|| "x".into());
-    let message = Config::gather(Some(&path), bad, &[], None).unwrap_err().to_string();
+    let message = Config::load(Some(&path), bad, &[], None).unwrap_err().to_string();
     assert!(message.starts_with("variable QUICRAFT_LOG_IO: log_io = \"x\""), "{message}");
     let flags = [("client_listen", "x".to_owned())];
-    let message = Config::gather(Some(&path), |_| None, &flags, None).unwrap_err().to_string();
+    let message = Config::load(Some(&path), |_| None, &flags, None).unwrap_err().to_string();
     assert!(message.starts_with("flag --client-listen: client_listen = \"x\""), "{message}");
 }
 
@@ -235,9 +234,8 @@ fn a_member_list_may_come_from_a_conf_file() {
         "# two\nnode0ip=127.0.0.1\nnode0port=29016\n\nnode1ip=10.0.0.2 # b\nnode1port=29017",
     )
     .unwrap();
-    let load = || {
-        Config::gather(Some(&path), |_| None, &[], Some(&conf)).map_err(|error| error.to_string())
-    };
+    let load =
+        || Config::load(Some(&path), |_| None, &[], Some(&conf)).map_err(|error| error.to_string());
     let members = load().unwrap().settings.members;
     assert_eq!((members[0].id, members[1].name.as_str()), (1, "n2"));
     assert_eq!(members[0].client_address, "127.0.0.1:29016");
@@ -261,8 +259,8 @@ fn a_member_list_may_come_from_a_conf_file() {
     ] {
         std::fs::write(&conf, text).unwrap();
         let message = load().unwrap_err();
-        let place = format!("{}:{line}: ", conf.display());
-        assert!(message.starts_with(&place) && message.contains(part), "{text:?}: {message}");
+        let location = format!("{}:{line}: ", conf.display());
+        assert!(message.starts_with(&location) && message.contains(part), "{text:?}: {message}");
     }
 }
 

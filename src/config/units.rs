@@ -5,15 +5,15 @@ use std::time::Duration;
 /// Parses a duration such as `"5s"`, `"1h 30m"` or `"1.5 days"`; `None` if invalid or too long.
 pub fn parse_time(text: &str) -> Option<Duration> {
     // `humantime` panics if the sum overflows, so parse each component separately.
-    let (mut sum, mut begin, mut has_unit) = (Duration::ZERO, 0, false);
+    let (mut sum, mut start, mut has_unit) = (Duration::ZERO, 0, false);
     for (at, letter) in text.char_indices() {
         if has_unit && letter.is_ascii_digit() {
-            sum = sum.checked_add(humantime::parse_duration(&text[begin..at]).ok()?)?;
-            begin = at;
+            sum = sum.checked_add(humantime::parse_duration(&text[start..at]).ok()?)?;
+            start = at;
         }
         has_unit = (has_unit && letter.is_whitespace()) || letter.is_alphabetic();
     }
-    sum.checked_add(humantime::parse_duration(&text[begin..]).ok()?)
+    sum.checked_add(humantime::parse_duration(&text[start..]).ok()?)
 }
 
 /// Parses a size such as `"64MiB"`, `"512 KiB"` or `"4096"`; `None` if it is invalid or overflows
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_has_any_parts_and_is_refused_if_it_is_too_long() {
+    fn a_duration_has_several_components_and_overflow_is_rejected() {
         for (text, ms) in
             [("5s", 5000), ("1h 30m", 5_400_000), ("1m1s1ms", 61_001), ("1.5 s", 1500)]
         {

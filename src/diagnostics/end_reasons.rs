@@ -8,23 +8,23 @@ use std::fmt::Display;
 use std::panic::PanicHookInfo;
 use std::thread;
 
-use super::lines::{Form, is_journal, timeless_error};
-use super::own;
+use super::global;
+use super::lines::{LogFormat, is_journal, timeless_error};
 
 /// Logs the exit reason if the log format is JSON. Otherwise returns false, and the caller prints
 /// the reason like any command error.
-pub fn tell_end(reason: &dyn Display) -> bool {
-    let is_told = is_json_seen();
-    if is_told {
+pub fn log_exit(reason: &dyn Display) -> bool {
+    let is_logged = is_json_seen();
+    if is_logged {
         tracing::error!("{reason}");
     }
-    is_told
+    is_logged
 }
 
 /// Logs a panic if the log format is JSON, and returns false otherwise.
-pub fn tell_panic(panic: &PanicHookInfo<'_>) -> bool {
-    let is_told = is_json_seen();
-    if is_told {
+pub fn log_panic(panic: &PanicHookInfo<'_>) -> bool {
+    let is_logged = is_json_seen();
+    if is_logged {
         let thread = thread::current();
         let reason = panic.payload_as_str().unwrap_or("no panic message");
         // The backtrace is captured only if RUST_BACKTRACE is set.
@@ -37,14 +37,14 @@ pub fn tell_panic(panic: &PanicHookInfo<'_>) -> bool {
             "the node panicked: {reason}"
         );
     }
-    is_told
+    is_logged
 }
 
 /// Preformats the line for an exit during which logging is impossible, such as in a signal handler.
 /// The JSON form has no timestamp.
-pub fn last_words(reason: &str) -> String {
-    match own() {
-        Some(own) if own.form == Form::Json => {
+pub fn fatal_line(reason: &str) -> String {
+    match global() {
+        Some(own) if own.form == LogFormat::Json => {
             timeless_error(&own.about.name, reason, is_journal())
         }
         _ => format!("error: {reason}\n"),
@@ -53,6 +53,6 @@ pub fn last_words(reason: &str) -> String {
 
 /// Whether JSON errors are visible. Level `off` hides them, but the exit reason must appear.
 fn is_json_seen() -> bool {
-    let is_json = own().is_some_and(|own| own.form == Form::Json);
+    let is_json = global().is_some_and(|own| own.form == LogFormat::Json);
     is_json && tracing::enabled!(tracing::Level::ERROR)
 }

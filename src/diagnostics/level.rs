@@ -80,15 +80,15 @@ impl Diagnostics {
                 .with_target(target, level)
                 .with_target(format!("quicraft::{target}"), level),
         };
-        let tell = || {
+        let log_change = || {
             let of = target.map(|target| format!(" for {target}")).unwrap_or_default();
             let time = humantime::format_duration(time);
             tracing::info!("{who} set the log level{of} to {level} for {time}");
         };
         // Log before lowering the verbosity, so that the new level does not hide this message.
-        let is_told_before = level < configured;
-        if is_told_before {
-            tell();
+        let logs_first = level < configured;
+        if logs_first {
+            log_change();
         }
         let change = self.level.change(targets);
         let restore = move || {
@@ -101,8 +101,8 @@ impl Diagnostics {
             self.level.change(Targets::new().with_default(configured));
             return Err(error);
         }
-        if !is_told_before {
-            tell();
+        if !logs_first {
+            log_change();
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_configured_level_comes_back_after_the_last_change_only() {
+    fn only_the_last_change_restores_the_configured_level() {
         let (_layer, level) = Level::new(LevelFilter::INFO);
         let shown = || level.filter.with_current(Targets::default_level).unwrap();
         let to = |filter: LevelFilter| level.change(Targets::new().with_default(filter));

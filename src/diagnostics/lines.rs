@@ -26,7 +26,7 @@ use crate::text;
 
 /// The configured log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum LogFormat {
     /// Human-readable text.
     #[default]
     Text,
@@ -35,7 +35,7 @@ pub enum Form {
 }
 
 /// Formats log events for one destination.
-pub(super) struct Lines {
+pub(super) struct LineFormatter {
     form: LineForm,
     is_journal: bool,
 }
@@ -46,22 +46,22 @@ enum LineForm {
     Json { node: String },
 }
 
-impl Lines {
-    pub(super) fn new(node: &str, form: Form, is_journal: bool) -> Lines {
+impl LineFormatter {
+    pub(super) fn new(node: &str, form: LogFormat, is_journal: bool) -> LineFormatter {
         let text = || Format::default().compact().with_target(false);
         let form = match form {
             // The journal adds its own timestamps.
-            Form::Text if is_journal => {
+            LogFormat::Text if is_journal => {
                 LineForm::Timeless(Box::new(text().without_time().with_level(false)))
             }
-            Form::Text => LineForm::Text(Box::new(text().with_timer(UtcMillis))),
-            Form::Json => LineForm::Json { node: node.to_owned() },
+            LogFormat::Text => LineForm::Text(Box::new(text().with_timer(UtcMillis))),
+            LogFormat::Json => LineForm::Json { node: node.to_owned() },
         };
-        Lines { form, is_journal }
+        LineFormatter { form, is_journal }
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
     N: for<'writer> FormatFields<'writer> + 'static,
@@ -214,14 +214,14 @@ mod tests {
     }
 
     /// Returns the log output that these events produce.
-    fn log(form: Form, is_journal: bool, events: impl FnOnce()) -> String {
+    fn log(form: LogFormat, is_journal: bool, events: impl FnOnce()) -> String {
         let log = Log::default();
         let writer = log.clone();
         let layer = tracing_subscriber::fmt::layer()
             .with_writer(move || writer.clone())
             .with_ansi(false)
             .fmt_fields(fields())
-            .event_format(Lines::new("n1", form, is_journal));
+            .event_format(LineFormatter::new("n1", form, is_journal));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), events);
         String::from_utf8(log.0.lock().unwrap().clone()).unwrap()
     }
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn an_event_is_one_line_whatever_is_in_it() {
         let forged = "n1\x1b[2J\r\nERROR all is lost \u{202e}";
-        for form in [Form::Text, Form::Json] {
+        for form in [LogFormat::Text, LogFormat::Json] {
             for is_journal in [false, true] {
                 let text = log(form, is_journal, || {
                     tracing::info!(name = forged, error = %forged, "refused {forged}");
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn the_journal_gets_a_priority_and_no_time() {
-        let text = log(Form::Text, true, || {
+        let text = log(LogFormat::Text, true, || {
             tracing::error!("a");
             tracing::warn!("b");
             tracing::info!(count = 3, "c");
@@ -258,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn a_report_has_no_keys_of_clients() {
+    fn a_report_omits_client_keys() {
         let log = Log::default();
         let writer = log.clone();
         let layer = tracing_subscriber::fmt::layer()
             .with_writer(move || writer.clone())
             .with_ansi(false)
             .fmt_fields(fields_without_keys())
-            .event_format(Lines::new("n1", Form::Text, true));
+            .event_format(LineFormatter::new("n1", LogFormat::Text, true));
         let event = || tracing::warn!(key = "ann", bytes = 3, "slow put");
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), event);
         let text = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn json_is_flat_and_keeps_numbers() {
-        let text = log(Form::Json, true, || {
+        let text = log(LogFormat::Json, true, || {
             tracing::warn!(
                 took_ms = 412,
                 share = 0.5,

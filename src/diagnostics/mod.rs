@@ -29,24 +29,24 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use self::level::Level;
-use self::lines::{Lines, fields_without_keys};
+use self::lines::{LineFormatter, fields_without_keys};
 use self::recent::Recent;
-use self::stderr_writer::Aside;
-use self::warnings::{Warned, Warnings};
+use self::stderr_writer::StderrWriter;
+use self::warnings::{WarningLayer, Warnings};
 
-pub use self::end_reasons::{last_words, tell_end, tell_panic};
-pub use self::lines::{Form, fields, is_journal};
+pub use self::end_reasons::{fatal_line, log_exit, log_panic};
+pub use self::lines::{LogFormat, fields, is_journal};
 pub use self::report::File;
 pub use self::warnings::Warning;
 
 /// The process-wide logging and diagnostics state.
 pub struct Diagnostics {
     level: Level,
-    form: Form,
+    form: LogFormat,
     recent: Recent,
     warnings: Warnings,
-    aside: Aside,
-    about: About,
+    stderr: StderrWriter,
+    about: NodeInfo,
     /// Locked while a bundle is collected. Holds the thread that is stuck on the disk, if any.
     reporting: Mutex<Option<JoinHandle<()>>>,
 }
@@ -59,7 +59,7 @@ impl Diagnostics {
 }
 
 /// Describes the node that this process runs.
-pub struct About {
+pub struct NodeInfo {
     pub name: String,
     /// The node's data directory.
     pub data: PathBuf,
@@ -68,53 +68,53 @@ pub struct About {
 }
 
 /// A global, because the tracing subscriber is process-wide.
-static OWN: OnceLock<Diagnostics> = OnceLock::new();
+static GLOBAL: OnceLock<Diagnostics> = OnceLock::new();
 
 /// Starts logging with this format and minimum level. A second call has no effect.
-pub fn start(about: About, form: Form, level: LevelFilter) {
+pub fn start(about: NodeInfo, form: LogFormat, level: LevelFilter) {
     let (filter, level) = Level::new(level);
     let recent = Recent::default();
     let kept = recent.clone();
     let is_colorful = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let aside = Aside::new(io::stderr());
-    let written = aside.clone();
+    let stderr = StderrWriter::new(io::stderr());
+    let written = stderr.clone();
     let lines = fmt::layer()
         .with_writer(move || written.clone())
         .with_ansi(is_colorful)
         .fmt_fields(fields())
         // Otherwise a failed write to standard error is reported on standard error, which panics.
         .log_internal_errors(false)
-        .event_format(Lines::new(&about.name, form, is_journal()));
+        .event_format(LineFormatter::new(&about.name, form, is_journal()));
     let kept = fmt::layer()
         .with_writer(move || kept.clone())
         .with_ansi(false)
         .fmt_fields(fields_without_keys())
         .log_internal_errors(false)
-        .event_format(Lines::new(&about.name, Form::Text, false));
+        .event_format(LineFormatter::new(&about.name, LogFormat::Text, false));
     let warnings = Warnings::default();
-    let warned = Warned { warnings: warnings.clone(), fields: fields_without_keys() };
+    let warned = WarningLayer { warnings: warnings.clone(), fields: fields_without_keys() };
     let layers = tracing_subscriber::registry().with(filter).with(lines).with(kept).with(warned);
     if layers.try_init().is_ok() {
         let reporting = Mutex::default();
         // Only the first call reaches this point, so setting the global cannot fail.
-        let _ = OWN.set(Diagnostics { level, form, recent, warnings, aside, about, reporting });
+        let _ = GLOBAL.set(Diagnostics { level, form, recent, warnings, stderr, about, reporting });
     }
 }
 
 /// This process's diagnostics; `None` if it does not run a node.
-pub fn own() -> Option<&'static Diagnostics> {
-    OWN.get()
+pub fn global() -> Option<&'static Diagnostics> {
+    GLOBAL.get()
 }
 
 /// The warnings and errors logged within the `last` period, oldest first. Empty if this process
 /// does not run a node.
 pub fn warnings(last: Duration) -> Vec<Warning> {
-    own().map_or_else(Vec::new, |own| own.warnings.last(last))
+    global().map_or_else(Vec::new, |own| own.warnings.last(last))
 }
 
 /// Flushes the logs, waiting at most 1 second. The process must exit afterwards.
 pub fn finish() {
-    if let Some(own) = own() {
-        own.aside.end();
+    if let Some(own) = global() {
+        own.stderr.finish();
     }
 }

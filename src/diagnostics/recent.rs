@@ -10,10 +10,10 @@ use crate::lock::Mutex;
 
 /// A bounded buffer of recent log lines, shared between clones.
 #[derive(Clone, Default)]
-pub(super) struct Recent(Arc<Mutex<Kept>>);
+pub(super) struct Recent(Arc<Mutex<Buffer>>);
 
 #[derive(Default)]
-struct Kept {
+struct Buffer {
     lines: VecDeque<Box<[u8]>>,
     bytes: usize,
 }
@@ -21,9 +21,9 @@ struct Kept {
 impl Recent {
     /// All lines, oldest first.
     pub(super) fn text(&self) -> Vec<u8> {
-        let kept = self.0.lock();
-        let mut text = Vec::with_capacity(kept.bytes);
-        kept.lines.iter().for_each(|line| text.extend_from_slice(line));
+        let buffer = self.0.lock();
+        let mut text = Vec::with_capacity(buffer.bytes);
+        buffer.lines.iter().for_each(|line| text.extend_from_slice(line));
         text
     }
 }
@@ -31,12 +31,12 @@ impl Recent {
 /// Each `write` call must pass one complete line.
 impl Write for Recent {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut kept = self.0.lock();
-        kept.bytes += line.len();
-        kept.lines.push_back(line.into());
-        while kept.lines.len() > LINES_MAX || kept.bytes > BYTES_MAX {
-            let Some(oldest) = kept.lines.pop_front() else { break };
-            kept.bytes -= oldest.len();
+        let mut buffer = self.0.lock();
+        buffer.bytes += line.len();
+        buffer.lines.push_back(line.into());
+        while buffer.lines.len() > LINES_MAX || buffer.bytes > BYTES_MAX {
+            let Some(oldest) = buffer.lines.pop_front() else { break };
+            buffer.bytes -= oldest.len();
         }
         Ok(line.len())
     }

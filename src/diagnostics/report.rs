@@ -20,7 +20,7 @@ use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
-use super::{About, Diagnostics};
+use super::{Diagnostics, NodeInfo};
 use crate::disk::{BLOCK_BYTES, Disk, ReadDisk};
 use crate::wal;
 
@@ -40,52 +40,52 @@ impl Diagnostics {
     }
 }
 
-impl About {
+impl NodeInfo {
     /// Collects the bundle for a node that is not running, without log lines.
     pub fn report(&self) -> Vec<File> {
         report_from(self, &mut None)
     }
 }
 
-fn report_from(about: &About, hanging: &mut Option<JoinHandle<()>>) -> Vec<File> {
-    let [files, wal, disk] = ask_disk(&about.data, hanging);
+fn report_from(about: &NodeInfo, hanging: &mut Option<JoinHandle<()>>) -> Vec<File> {
+    let [files, wal, disk] = inspect_disk(&about.data, hanging);
     let texts = [
         ("version.txt", version()),
         ("node.toml", about.config.clone()),
         ("files.txt", files),
         ("wal.txt", wal),
         ("disk.txt", disk),
-        ("process.txt", shown(PROCESS)),
-        ("machine.txt", shown(MACHINE)),
+        ("process.txt", read_files(PROCESS)),
+        ("machine.txt", read_files(MACHINE)),
     ];
     texts.map(|(name, text)| File { name, content: text.into_bytes() }).into()
 }
 
 fn version() -> String {
     let now = humantime::format_rfc3339_seconds(SystemTime::now());
-    format!("quicraft {} at {now}\n{}", env!("QUICRAFT_VERSION"), shown(&["/proc/version"]))
+    format!("quicraft {} at {now}\n{}", env!("QUICRAFT_VERSION"), read_files(&["/proc/version"]))
 }
 
 /// Collects the parts that need disk access on a separate thread, so that a hung disk does not
 /// block the bundle. While an earlier such thread is `hanging`, the disk is not accessed again.
-fn ask_disk(data: &Path, hanging: &mut Option<JoinHandle<()>>) -> [String; 3] {
+fn inspect_disk(data: &Path, hanging: &mut Option<JoinHandle<()>>) -> [String; 3] {
     let each = |text: String| std::array::from_fn(|_| text.clone());
     if hanging.as_ref().is_some_and(|thread| !thread.is_finished()) {
         return each("the disk has been unresponsive since an earlier report\n".to_owned());
     }
-    let (tell, told) = mpsc::sync_channel(1);
+    let (sender, receiver) = mpsc::sync_channel(1);
     let data = data.to_owned();
-    let ask = move || {
+    let inspect = move || {
         // The receiver may have timed out already.
-        let _ = tell.send([files(&data), segments(&data.join("wal")), disk(&data)]);
+        let _ = sender.send([files(&data), segments(&data.join("wal")), disk(&data)]);
     };
-    let thread = match thread::Builder::new().name("disk-report".to_owned()).spawn(ask) {
+    let thread = match thread::Builder::new().name("disk-report".to_owned()).spawn(inspect) {
         Ok(thread) => thread,
         Err(error) => return each(format!("cannot inspect the disk: {error}\n")),
     };
-    told.recv_timeout(DISK_PATIENCE).unwrap_or_else(|_| {
+    receiver.recv_timeout(DISK_TIMEOUT).unwrap_or_else(|_| {
         *hanging = Some(thread);
-        each(format!("the disk did not respond within {DISK_PATIENCE:?}\n"))
+        each(format!("the disk did not respond within {DISK_TIMEOUT:?}\n"))
     })
 }
 
@@ -136,22 +136,22 @@ fn disk(data: &Path) -> String {
 /// Measures a few small fsyncs, using an unnamed temporary file in the data directory.
 fn sync_times(data: &Path) -> io::Result<Vec<Duration>> {
     let mut file = tempfile::tempfile_in(data)?;
-    let begin = Instant::now();
+    let start = Instant::now();
     file.write_all(&vec![1; BLOCK_BYTES])?;
     file.sync_all()?;
     let mut times = Vec::new();
-    while times.len() < SYNCS && begin.elapsed() < SYNCS_TIME {
-        let begin = Instant::now();
+    while times.len() < SYNCS && start.elapsed() < SYNCS_TIME {
+        let start = Instant::now();
         file.write_all_at(&vec![2; BLOCK_BYTES], 0)?;
         file.sync_data()?;
-        times.push(begin.elapsed());
+        times.push(start.elapsed());
     }
     times.sort();
     Ok(times)
 }
 
 /// Concatenates the contents of these system files, each under its path.
-fn shown(paths: &[&str]) -> String {
+fn read_files(paths: &[&str]) -> String {
     let mut text = String::new();
     for path in paths {
         let content = fs::read_to_string(path).unwrap_or_else(|error| format!("{error}\n"));
@@ -177,7 +177,7 @@ const MACHINE: &[&str] = &[
     "/sys/fs/cgroup/memory.high",
 ];
 /// Shorter than the default `--timeout`.
-const DISK_PATIENCE: Duration = Duration::from_secs(4);
+const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 const SYNCS: usize = 16;
 /// Time limit for the fsync measurement, so that a slow disk does not delay the bundle for long.
 const SYNCS_TIME: Duration = Duration::from_secs(1);

@@ -14,29 +14,33 @@ use crate::metrics::LOG_LINES_LOST;
 
 /// A non-blocking log writer. Clones share the same writer thread.
 #[derive(Clone)]
-pub(super) struct Aside {
+pub(super) struct StderrWriter {
     lines: NonBlocking,
     lost: ErrorCounter,
     /// Stops the writer thread when dropped.
     thread: Arc<Mutex<Option<WorkerGuard>>>,
 }
 
-impl Aside {
-    pub(super) fn new(target: impl Write + Send + 'static) -> Aside {
+impl StderrWriter {
+    pub(super) fn new(target: impl Write + Send + 'static) -> StderrWriter {
         let builder = NonBlockingBuilder::default().lossy(true).thread_name("log lines");
         let (lines, thread) = builder.buffered_lines_limit(LINES_MAX).finish(target);
-        Aside { lost: lines.error_counter(), lines, thread: Arc::new(Mutex::new(Some(thread))) }
+        StderrWriter {
+            lost: lines.error_counter(),
+            lines,
+            thread: Arc::new(Mutex::new(Some(thread))),
+        }
     }
 
     /// Waits at most 1 second for the queued lines to be written. Later lines are lost.
-    pub(super) fn end(&self) {
+    pub(super) fn finish(&self) {
         // A panic cannot leave the guard partially taken.
         drop(self.thread.lock().take());
     }
 }
 
 /// Each `write` call must pass one complete line.
-impl Write for Aside {
+impl Write for StderrWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let written = self.lines.write(line);
         // Use `raise`, because another thread may have stored a higher count in the meantime.
@@ -59,21 +63,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_pipe_costs_lines_and_no_time() {
+    fn a_full_pipe_drops_lines_without_blocking() {
         let (mut reader, writer) = io::pipe().unwrap();
-        let mut aside = Aside::new(writer);
+        let mut stderr = StderrWriter::new(writer);
         let line = [&[b'x'; 99][..], b"\n"].concat();
         // Write more than the pipe and the queue can hold.
         let written = LINES_MAX + (4 << 20) / line.len();
-        (0..written).for_each(|_| aside.write_all(&line).unwrap());
-        let lost = aside.lost.dropped_lines();
+        (0..written).for_each(|_| stderr.write_all(&line).unwrap());
+        let lost = stderr.lost.dropped_lines();
         assert!(lost > 0);
         let read = std::thread::spawn(move || {
             let mut text = Vec::new();
             reader.read_to_end(&mut text).map(|bytes| bytes / 100)
         });
-        aside.end();
-        drop(aside);
+        stderr.finish();
+        drop(stderr);
         assert_eq!(read.join().unwrap().unwrap(), written - lost, "the other lines arrive");
     }
 }

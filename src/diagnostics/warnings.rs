@@ -28,18 +28,18 @@ pub struct Warning {
 
 /// A bounded buffer of recent warnings, shared between clones.
 #[derive(Clone, Default)]
-pub(super) struct Warnings(Arc<Mutex<VecDeque<Kept>>>);
+pub(super) struct Warnings(Arc<Mutex<VecDeque<Entry>>>);
 
-struct Kept {
+struct Entry {
     /// The call site that logged the warning.
-    place: Identifier,
+    callsite: Identifier,
     /// Monotonic time of the warning.
     at: Instant,
     text: String,
 }
 
 /// A tracing layer that counts all events by level, and stores warnings formatted with `fields`.
-pub(super) struct Warned<F> {
+pub(super) struct WarningLayer<F> {
     pub(super) warnings: Warnings,
     pub(super) fields: F,
 }
@@ -47,44 +47,44 @@ pub(super) struct Warned<F> {
 impl Warnings {
     /// The warnings that are at most this old, oldest first.
     pub(super) fn last(&self, time: Duration) -> Vec<Warning> {
-        let (now_ms, kept) = (now_ms(), self.0.lock());
-        let ages = kept.iter().map(|one| (one.at.elapsed(), one));
+        let (now_ms, entries) = (now_ms(), self.0.lock());
+        let ages = entries.iter().map(|one| (one.at.elapsed(), one));
         let recent = ages.filter(|(age, _)| *age <= time);
-        let warning = |(age, one): (Duration, &Kept)| Warning {
+        let warning = |(age, one): (Duration, &Entry)| Warning {
             at_ms: now_ms.saturating_sub(age.as_millis() as u64),
             text: one.text.clone(),
         };
         recent.map(warning).collect()
     }
 
-    fn add(&self, place: Identifier, text: String) {
-        let (at, mut kept) = (Instant::now(), self.0.lock());
+    fn add(&self, callsite: Identifier, text: String) {
+        let (at, mut entries) = (Instant::now(), self.0.lock());
         let is_repeated =
-            |earlier: &&Kept| earlier.place == place && at.duration_since(earlier.at) < EACH;
-        if kept.iter().filter(is_repeated).count() >= EACH_MAX {
+            |earlier: &&Entry| earlier.callsite == callsite && at.duration_since(earlier.at) < EACH;
+        if entries.iter().filter(is_repeated).count() >= EACH_MAX {
             return;
         }
-        kept.push_back(Kept { place, at, text });
-        if kept.len() > WARNINGS_MAX {
-            kept.pop_front();
+        entries.push_back(Entry { callsite, at, text });
+        if entries.len() > WARNINGS_MAX {
+            entries.pop_front();
         }
     }
 }
 
-impl<S, F> Layer<S> for Warned<F>
+impl<S, F> Layer<S> for WarningLayer<F>
 where
     S: Subscriber,
     F: for<'writer> FormatFields<'writer> + 'static,
 {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let about = event.metadata();
-        let (place, is_warning) = match *about.level() {
+        let (level_index, is_warning) = match *about.level() {
             Level::ERROR => (0, true),
             Level::WARN => (1, true),
             Level::INFO => (2, false),
             _ => (3, false),
         };
-        LOG_LINES[place].add_shared(1);
+        LOG_LINES[level_index].add_shared(1);
         if !is_warning {
             return;
         }
@@ -116,9 +116,9 @@ mod tests {
     use crate::diagnostics::lines::fields_without_keys;
 
     #[test]
-    fn a_warning_that_repeats_leaves_room_for_others() {
+    fn a_repeating_warning_does_not_evict_others() {
         let warnings = Warnings::default();
-        let layer = Warned { warnings: warnings.clone(), fields: fields_without_keys() };
+        let layer = WarningLayer { warnings: warnings.clone(), fields: fields_without_keys() };
         let log = tracing_subscriber::registry().with(layer);
         tracing::subscriber::with_default(log, || {
             for _ in 0..2 * WARNINGS_MAX {

@@ -13,48 +13,48 @@ pub struct Facts {
     /// The ID of the observing member; `None` if the observer is a client.
     pub own: Option<u64>,
     /// The members, sorted by ID.
-    pub members: Vec<Seen>,
+    pub members: Vec<MemberView>,
 }
 
 /// One member's state, as seen by the observer.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct MemberView {
     pub member: MemberInfo,
     /// The member's report, or why there is none. Older versions may report only their status.
-    pub report: Result<Report, Silence>,
+    pub report: Result<Report, Unreachable>,
     /// The round-trip time to the member; `None` for the observer itself.
     pub round_trip: Option<Duration>,
 }
 
 /// The reason a member did not respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Silence {
+pub struct Unreachable {
     /// Whether its host reported the port as closed, so the node is down rather than partitioned.
     pub is_closed: bool,
     /// A human-readable reason.
     pub why: String,
 }
 
-impl Silence {
+impl Unreachable {
     /// No process is listening at this address.
-    pub fn closed(address: impl std::fmt::Display) -> Silence {
-        Silence { is_closed: true, why: format!("{address}: nothing is listening") }
+    pub fn closed(address: impl std::fmt::Display) -> Unreachable {
+        Unreachable { is_closed: true, why: format!("{address}: nothing is listening") }
     }
 
     /// A request to this address timed out.
-    pub fn late(address: impl std::fmt::Display) -> Silence {
-        Silence { is_closed: false, why: format!("{address}: timed out") }
+    pub fn timed_out(address: impl std::fmt::Display) -> Unreachable {
+        Unreachable { is_closed: false, why: format!("{address}: timed out") }
     }
 
     /// Keeps an earlier closed-port reason if the current reason is less definite.
-    pub fn remember(&mut self, earlier: &Silence) {
+    pub fn remember(&mut self, earlier: &Unreachable) {
         if earlier.is_closed && !self.is_closed {
             self.clone_from(earlier);
         }
     }
 }
 
-impl Seen {
+impl MemberView {
     /// The member's current status; `None` if it did not respond.
     pub fn status(&self) -> Option<&Status> {
         self.report.as_ref().ok().map(|report| &report.status)
@@ -65,7 +65,7 @@ impl Seen {
     }
 
     /// The member's status, unless it is repairing its WAL and therefore not voting.
-    pub(super) fn taking_part(&self) -> Option<&Status> {
+    pub(super) fn active_status(&self) -> Option<&Status> {
         self.status().filter(|status| status.role != RoleName::Repairing)
     }
 
@@ -76,7 +76,7 @@ impl Seen {
 
     /// Whether this member can reach another one; `None` if it does not report that. A leader
     /// reports on its followers, and every node reports on its connections.
-    pub(super) fn hears(&self, id: u64) -> Option<bool> {
+    pub(super) fn reaches(&self, id: u64) -> Option<bool> {
         let status = self.status()?;
         let follower = status.peers.iter().find(|peer| peer.id == id).map(|peer| peer.alive);
         follower.or_else(|| self.peer(id).map(|peer| peer.is_reached))
@@ -99,29 +99,31 @@ impl Facts {
 
     /// Number of entries that are committed on any node but not yet applied by this member. `None`
     /// while the member is loading or repairing its data.
-    pub fn lag(&self, seen: &Seen) -> Option<u64> {
-        let status = seen.taking_part().filter(|status| status.applied_index > 0)?;
-        let all = self.members.iter().filter_map(Seen::status);
+    pub fn lag(&self, seen: &MemberView) -> Option<u64> {
+        let status = seen.active_status().filter(|status| status.applied_index > 0)?;
+        let all = self.members.iter().filter_map(MemberView::status);
         let commit = all.map(|status| status.commit_index).max().unwrap_or(0);
         Some(commit.saturating_sub(status.applied_index))
     }
 
     /// How far a member is behind the leader, if it is lagging.
     pub fn behind(&self, id: u64) -> Option<&Behind> {
-        let leads = |seen: &&Seen| seen.status().is_some_and(|it| it.role == RoleName::Leader);
+        let leads =
+            |seen: &&MemberView| seen.status().is_some_and(|it| it.role == RoleName::Leader);
         self.members.iter().filter(leads).find_map(|leader| leader.peer(id)?.behind.as_ref())
     }
 
     /// The members that responded, with their reports.
-    pub(super) fn answering(&self) -> impl Iterator<Item = (&Seen, &Report)> {
+    pub(super) fn responding(&self) -> impl Iterator<Item = (&MemberView, &Report)> {
         self.members.iter().filter_map(|seen| Some((seen, seen.report.as_ref().ok()?)))
     }
 
     /// Whether a member is known to be down, because its host reported a closed port to the
     /// observer or to another member.
-    pub(super) fn is_closed(&self, seen: &Seen) -> bool {
+    pub(super) fn is_closed(&self, seen: &MemberView) -> bool {
         let Err(silence) = &seen.report else { return false };
-        let says = |other: &Seen| other.peer(seen.member.id).is_some_and(|peer| peer.is_closed);
+        let says =
+            |other: &MemberView| other.peer(seen.member.id).is_some_and(|peer| peer.is_closed);
         silence.is_closed || self.members.iter().any(says)
     }
 
@@ -132,7 +134,7 @@ impl Facts {
     }
 
     /// Treats members that the cluster considers alive as unreachable rather than down.
-    pub fn believe_members(&mut self) {
+    pub fn trust_members(&mut self) {
         let wrong: Vec<bool> = self.members.iter().map(|seen| self.contradicts(seen)).collect();
         for (seen, _) in self.members.iter_mut().zip(wrong).filter(|(_, is_wrong)| *is_wrong) {
             if let Err(silence) = &mut seen.report {
@@ -141,18 +143,18 @@ impl Facts {
         }
     }
 
-    fn contradicts(&self, seen: &Seen) -> bool {
+    fn contradicts(&self, seen: &MemberView) -> bool {
         let id = seen.member.id;
-        let counts_on_it = |status: &Status| {
+        let considers_alive = |status: &Status| {
             status.leader == Some(id) || status.peers.iter().any(|peer| peer.id == id && peer.alive)
         };
         seen.report.as_ref().err().is_some_and(|silence| silence.is_closed)
-            && self.members.iter().filter_map(Seen::status).any(counts_on_it)
+            && self.members.iter().filter_map(MemberView::status).any(considers_alive)
     }
 
     /// Whether a member that did not respond to the observer is reachable from another member.
-    pub(super) fn is_heard(&self, silent: &Seen) -> bool {
-        let is_heard = |other: &Seen| other.hears(silent.member.id) == Some(true);
+    pub(super) fn is_reached_by_peer(&self, silent: &MemberView) -> bool {
+        let is_heard = |other: &MemberView| other.reaches(silent.member.id) == Some(true);
         let is_silent = silent.report.is_err() && !self.is_closed(silent);
         is_silent && self.members.iter().any(is_heard)
     }

@@ -114,6 +114,10 @@ pub(super) fn finding(
 }
 
 /// Adds a suggested command to a finding, and where to run it.
-pub(super) fn then(finding: Finding, command: impl Into<String>, place: &str) -> Finding {
-    Finding { command: Some(command.into()), place: Some(place.to_owned()), ..finding }
+pub(super) fn with_command(
+    finding: Finding,
+    command: impl Into<String>,
+    location: &str,
+) -> Finding {
+    Finding { command: Some(command.into()), place: Some(location.to_owned()), ..finding }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::facts::{Facts, Seen};
+use super::facts::{Facts, MemberView};
 use crate::proto::client::RoleName;
 use crate::proto::report::{Behind, Report};
 
@@ -25,59 +25,63 @@ pub enum Writes {
 }
 
 /// The voters, and which of them would acknowledge a write.
-pub(super) struct Majority<'a> {
-    pub(super) voters: Vec<&'a Seen>,
+pub(super) struct Quorum<'a> {
+    pub(super) voters: Vec<&'a MemberView>,
     /// The leader with the highest term. It may be reachable only from other members.
-    pub(super) leader: Option<&'a Seen>,
+    pub(super) leader: Option<&'a MemberView>,
     /// The voters that would acknowledge a write now.
-    confirming: Vec<&'a Seen>,
+    confirming: Vec<&'a MemberView>,
     /// Whether the leader's entries have been waiting too long for a quorum.
     is_stuck: bool,
 }
 
-impl<'a> Majority<'a> {
-    pub(super) fn of(facts: &'a Facts) -> Majority<'a> {
-        let voters: Vec<&Seen> = facts.members.iter().filter(|seen| seen.is_voter()).collect();
+impl<'a> Quorum<'a> {
+    pub(super) fn of(facts: &'a Facts) -> Quorum<'a> {
+        let voters: Vec<&MemberView> =
+            facts.members.iter().filter(|seen| seen.is_voter()).collect();
         let found = leader(facts);
         let (leader, term) = found.map_or((None, 0), |(leader, term)| (Some(leader), term));
-        let confirms =
-            |voter: &&&Seen| leader.is_some_and(|leader| confirms(facts, voter, (leader, term)));
+        let confirms = |voter: &&&MemberView| {
+            leader.is_some_and(|leader| confirms(facts, voter, (leader, term)))
+        };
         let confirming = voters.iter().filter(confirms).copied().collect();
         let waits = leader.and_then(|leader| leader.report.as_ref().ok()?.uncommitted_ms);
-        let is_stuck = waits.is_some_and(|ms| ms >= PATIENCE_MS);
-        Majority { voters, leader, confirming, is_stuck }
+        let is_stuck = waits.is_some_and(|ms| ms >= CLIENT_TIMEOUT_MS);
+        Quorum { voters, leader, confirming, is_stuck }
     }
 
     /// The number of voters that form a quorum.
-    pub(super) fn least(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
     /// Whether a quorum acknowledges the leader's writes.
     pub(super) fn takes_writes(&self) -> bool {
-        self.confirming.len() >= self.least() && !self.is_stuck
+        self.confirming.len() >= self.size() && !self.is_stuck
     }
 
     /// Number of additional voter failures that the cluster can tolerate.
     pub(super) fn tolerance(&self) -> usize {
-        if self.takes_writes() { self.confirming.len() - self.least() } else { 0 }
+        if self.takes_writes() { self.confirming.len() - self.size() } else { 0 }
     }
 
     /// Number of available voters: those that respond to the observer or to another member.
-    pub(super) fn present(&self, facts: &Facts) -> usize {
-        let is_there = |voter: &&&Seen| voter.taking_part().is_some() || facts.is_heard(voter);
+    pub(super) fn available(&self, facts: &Facts) -> usize {
+        let is_there = |voter: &&&MemberView| {
+            voter.active_status().is_some() || facts.is_reached_by_peer(voter)
+        };
         self.voters.iter().filter(is_there).count()
     }
 
     /// Whether the leader and a quorum have disk space for more data.
-    pub(super) fn disks_have_room(&self) -> bool {
-        let is_full = |voter: &Seen| voter.status().is_some_and(|status| status.is_disk_full);
-        let waits = |voter: &Seen| {
-            let told = voter.report.as_ref().ok().and_then(|report| report.waits_for_room);
-            told.unwrap_or(is_full(voter))
+    pub(super) fn has_disk_space(&self) -> bool {
+        let is_full = |voter: &MemberView| voter.status().is_some_and(|status| status.is_disk_full);
+        let waits = |voter: &MemberView| {
+            let reported = voter.report.as_ref().ok().and_then(|report| report.waits_for_room);
+            reported.unwrap_or(is_full(voter))
         };
-        let roomy = self.confirming.iter().filter(|voter| !waits(voter)).count();
-        !self.leader.is_some_and(is_full) && roomy >= self.least()
+        let with_space = self.confirming.iter().filter(|voter| !waits(voter)).count();
+        !self.leader.is_some_and(is_full) && with_space >= self.size()
     }
 
     /// The expected outcome of a write that adds data.
@@ -87,18 +91,19 @@ impl<'a> Majority<'a> {
         match (self.takes_writes(), leader.is_some_and(refuses)) {
             (false, _) => Writes::Wait,
             (true, true) => Writes::Refused,
-            (true, false) if self.disks_have_room() => Writes::Succeed,
+            (true, false) if self.has_disk_space() => Writes::Succeed,
             (true, false) => Writes::Wait,
         }
     }
 }
 
 /// The latest leader and its term. If it did not respond, it is taken from its followers' reports.
-fn leader(facts: &Facts) -> Option<(&Seen, u64)> {
-    let taking_part = || facts.members.iter().filter_map(|seen| Some((seen, seen.taking_part()?)));
+fn leader(facts: &Facts) -> Option<(&MemberView, u64)> {
+    let taking_part =
+        || facts.members.iter().filter_map(|seen| Some((seen, seen.active_status()?)));
     let leaders = taking_part().filter(|(_, status)| status.role == RoleName::Leader);
-    let answering = leaders.max_by_key(|(_, status)| status.term);
-    if let Some((leader, status)) = answering {
+    let responding = leaders.max_by_key(|(_, status)| status.term);
+    if let Some((leader, status)) = responding {
         return Some((leader, status.term));
     }
     let (_, newest) = taking_part().max_by_key(|(_, status)| status.term)?;
@@ -106,11 +111,11 @@ fn leader(facts: &Facts) -> Option<(&Seen, u64)> {
     (named.report.is_err() && !facts.is_closed(named)).then_some((named, newest.term))
 }
 
-fn confirms(facts: &Facts, voter: &Seen, (leader, term): (&Seen, u64)) -> bool {
+fn confirms(facts: &Facts, voter: &MemberView, (leader, term): (&MemberView, u64)) -> bool {
     if voter.member.id == leader.member.id {
-        return voter.report.as_ref().map_or(true, |report| !hangs(report.silent_ms));
+        return voter.report.as_ref().map_or(true, |report| !is_stalled(report.silent_ms));
     }
-    let is_heard = leader.hears(voter.member.id);
+    let is_heard = leader.reaches(voter.member.id);
     let follows = match &voter.report {
         Ok(report) => {
             let status = &report.status;
@@ -120,18 +125,19 @@ fn confirms(facts: &Facts, voter: &Seen, (leader, term): (&Seen, u64)) -> bool {
         Err(_) => !facts.is_closed(voter) && is_heard == Some(true),
     };
     let behind = leader.peer(voter.member.id).and_then(|peer| peer.behind.as_ref());
-    follows && behind.is_none_or(is_soon_level)
+    follows && behind.is_none_or(catches_up_soon)
 }
 
 /// Whether a lagging follower is expected to catch up before a client times out.
-fn is_soon_level(behind: &Behind) -> bool {
-    behind.for_ms < PATIENCE_MS || behind.left_ms.is_some_and(|left_ms| left_ms < PATIENCE_MS)
+fn catches_up_soon(behind: &Behind) -> bool {
+    behind.for_ms < CLIENT_TIMEOUT_MS
+        || behind.left_ms.is_some_and(|left_ms| left_ms < CLIENT_TIMEOUT_MS)
 }
 
 /// Whether a node that has run no turn for this long is stalled. It normally runs 100 per second.
-pub(super) fn hangs(silent_ms: Option<u64>) -> bool {
-    silent_ms.is_some_and(|ms| ms >= PATIENCE_MS)
+pub(super) fn is_stalled(silent_ms: Option<u64>) -> bool {
+    silent_ms.is_some_and(|ms| ms >= CLIENT_TIMEOUT_MS)
 }
 
 /// The default client request timeout.
-const PATIENCE_MS: u64 = Duration::from_secs(5).as_millis() as u64;
+const CLIENT_TIMEOUT_MS: u64 = Duration::from_secs(5).as_millis() as u64;

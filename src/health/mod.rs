@@ -34,21 +34,21 @@ mod resources;
 mod tests;
 
 pub use crate::proto::report::{Finding, Severity};
-pub use facts::{Facts, Seen, Silence};
+pub use facts::{Facts, MemberView, Unreachable};
 pub use finding::Name;
 pub use majority::Writes;
 
-use majority::Majority;
+use majority::Quorum;
 
 /// The result of evaluating cluster health.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Judgement {
+pub struct Evaluation {
     /// The expected outcome of a write that adds data.
     pub writes: Writes,
     /// Whether a quorum acknowledges the leader's writes, regardless of free space.
     pub takes_writes: bool,
     /// Whether the leader and a quorum are known to have disk space for more data.
-    pub disks_have_room: bool,
+    pub has_disk_space: bool,
     /// Whether a quorum is reachable, so that an election can unblock writes.
     pub can_elect: bool,
     /// Number of additional voter failures that the cluster can tolerate.
@@ -58,13 +58,13 @@ pub struct Judgement {
 }
 
 /// Evaluates cluster health from the members' reports.
-pub fn judge(facts: &Facts) -> Judgement {
-    let majority = Majority::of(facts);
-    let mut findings = cluster::findings(facts, &majority);
-    findings.extend(resources::findings(facts, &majority));
-    findings.extend(cluster::symptoms(facts, &majority));
+pub fn evaluate(facts: &Facts) -> Evaluation {
+    let quorum = Quorum::of(facts);
+    let mut findings = cluster::findings(facts, &quorum);
+    findings.extend(resources::findings(facts, &quorum));
+    findings.extend(cluster::symptoms(facts, &quorum));
     if findings.iter().all(|finding| finding.severity >= Severity::Notice) {
-        findings.push(cluster::healthy(facts, &majority));
+        findings.push(cluster::healthy(facts, &quorum));
     }
     // Remove duplicates: every node reports the expiry of the same CA.
     let mut seen = Vec::new();
@@ -74,17 +74,17 @@ pub fn judge(facts: &Facts) -> Judgement {
         is_new
     });
     findings.sort_by_key(|finding| finding.severity);
-    Judgement {
-        writes: majority.writes(),
-        takes_writes: majority.takes_writes(),
-        disks_have_room: majority.disks_have_room(),
-        can_elect: majority.present(facts) >= majority.least(),
-        tolerance: majority.tolerance(),
+    Evaluation {
+        writes: quorum.writes(),
+        takes_writes: quorum.takes_writes(),
+        has_disk_space: quorum.has_disk_space(),
+        can_elect: quorum.available(facts) >= quorum.size(),
+        tolerance: quorum.tolerance(),
         findings,
     }
 }
 
-impl Judgement {
+impl Evaluation {
     /// The most urgent finding, if it is a warning or worse.
     pub fn problem(&self) -> Option<&Finding> {
         self.findings.first().filter(|finding| finding.severity <= Severity::Warning)

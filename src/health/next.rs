@@ -3,54 +3,59 @@
 //! Names and arguments come from other nodes, and operators paste the command into a shell, so
 //! every word is shell-quoted.
 
-use super::facts::{Facts, Seen};
-use super::finding::then;
+use super::facts::{Facts, MemberView};
+use super::finding::with_command;
 use crate::proto::report::{Finding, Start};
 use crate::text;
 
 /// Adds a restart command to a finding about an unresponsive member. Unless the member is known to
 /// be down, its process may still exist but be hung.
-pub(super) fn start(facts: &Facts, down: &Seen, found: Finding) -> Finding {
-    let told = |(seen, _): (&Seen, _)| seen.peer(down.member.id)?.start.clone();
+pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding {
+    let reported = |(seen, _): (&MemberView, _)| seen.peer(down.member.id)?.start.clone();
     // Fall back to assuming that this member was started the same way as the other members.
     let others = || {
-        let mut starts = facts.answering().filter_map(|(_, report)| report.start.as_ref());
+        let mut starts = facts.responding().filter_map(|(_, report)| report.start.as_ref());
         starts.next().map(|start| Start { by: start.by.clone(), ..Start::default() })
     };
-    let start = facts.answering().find_map(told).or_else(others).unwrap_or_default();
-    let (name, is_closed) = (word(&down.member.name), facts.is_closed(down));
-    let words = start.words.iter().map(|it| word(it));
+    let start = facts.responding().find_map(reported).or_else(others).unwrap_or_default();
+    let (name, is_closed) = (shell_quote(&down.member.name), facts.is_closed(down));
+    let words = start.words.iter().map(|it| shell_quote(it));
     let line = |first: &str| {
         std::iter::once(first.to_owned()).chain(words.clone()).collect::<Vec<_>>().join(" ")
     };
-    let dir =
-        if start.dir.is_empty() { String::new() } else { format!(", in {}", word(&start.dir)) };
-    let place = format!("on the host of {name}");
+    let dir = if start.dir.is_empty() {
+        String::new()
+    } else {
+        format!(", in {}", shell_quote(&start.dir))
+    };
+    let location = format!("on the host of {name}");
     match (&start.by[..], is_closed) {
         ("cluster", true) => {
             let command = line(&format!("quicraft cluster start {name}"));
-            then(found, command, &format!("{place}{dir}"))
+            with_command(found, command, &format!("{location}{dir}"))
         }
         ("cluster", false) => {
             let (kill, start) = ("quicraft cluster kill", "quicraft cluster start");
             let [kill, start] = [kill, start].map(|it| line(&format!("{it} {name}")));
-            then(found, format!("{kill} && {start}"), &format!("{place}{dir}"))
+            with_command(found, format!("{kill} && {start}"), &format!("{location}{dir}"))
         }
         ("systemd", _) => {
             let verb = if is_closed { "start" } else { "restart" };
             let unit = words.clone().next().unwrap_or_else(|| "quicraft".to_owned());
-            then(found, format!("sudo systemctl {verb} {unit}"), &place)
+            with_command(found, format!("sudo systemctl {verb} {unit}"), &location)
         }
-        (_, true) => then(found, line("quicraft node"), &format!("{place}{dir}")),
+        (_, true) => with_command(found, line("quicraft node"), &format!("{location}{dir}")),
         // This command shows whether the node is running, and why it may be unreachable.
-        (_, false) => {
-            then(found, format!("quicraft status --name {name}"), &format!("{place}{dir}"))
-        }
+        (_, false) => with_command(
+            found,
+            format!("quicraft status --name {name}"),
+            &format!("{location}{dir}"),
+        ),
     }
 }
 
 /// Quotes a word for the shell, if necessary.
-fn word(text: &str) -> String {
+fn shell_quote(text: &str) -> String {
     let text = text::part(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);
     match !text.is_empty() && text.chars().all(is_plain) {

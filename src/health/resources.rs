@@ -1,56 +1,57 @@
 //! Per-member findings: full disks and stores, failing snapshots, certificates, clocks, divergence.
 
-use super::cluster::{grouped, names, weight};
-use super::facts::{Facts, Seen};
-use super::finding::{Name, finding, then};
-use super::majority::{Majority, Writes, hangs};
+use super::cluster::{grouped, names, severity};
+use super::facts::{Facts, MemberView};
+use super::finding::{Name, finding, with_command};
+use super::majority::{Quorum, Writes, is_stalled};
 use crate::proto::client::{CertificateStatus, Door, Doors, RoleName};
 use crate::proto::report::{Finding, Report, Severity};
 use crate::text;
 
-pub(super) fn findings(facts: &Facts, majority: &Majority<'_>) -> Vec<Finding> {
-    let mut found: Vec<Finding> = full_disks(facts, majority).into_iter().collect();
-    for (seen, report) in facts.answering() {
+pub(super) fn findings(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+    let mut found: Vec<Finding> = full_disks(facts, quorum).into_iter().collect();
+    for (seen, report) in facts.responding() {
         let name = text::part(&seen.member.name);
         let of_one = [
-            stands_still(&name, report, majority),
+            stalled(&name, report, quorum),
             store(&name, report),
             disk(&name, report),
             snapshots(&name, report),
-            differs(&name, report),
-            turned_away(&name, &report.status.doors),
+            diverged(&name, report),
+            rejected(&name, &report.status.doors),
         ];
         found.extend(of_one.into_iter().flatten());
         // Prefer the CA on a tie: a certificate cannot outlive its CA, so renewal would not help.
         let by_end = |one: &&CertificateStatus| (one.days_left, one.name != AUTHORITY);
         let soonest = report.status.certificates.iter().min_by_key(by_end);
-        found.extend(soonest.and_then(|soonest| certificate(&name, soonest, majority)));
+        found.extend(soonest.and_then(|soonest| certificate(&name, soonest, quorum)));
     }
     found.extend(clocks(facts));
     found
 }
 
-fn stands_still(name: &str, report: &Report, majority: &Majority<'_>) -> Option<Finding> {
-    let seconds = report.silent_ms.filter(|_| hangs(report.silent_ms))? / 1000;
+fn stalled(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
+    let seconds = report.silent_ms.filter(|_| is_stalled(report.silent_ms))? / 1000;
     let text =
         format!("{name} has been stalled for {seconds} s (blocked on disk or starved of CPU)");
-    let found = finding(Name::Hangs, weight(majority), vec![name.to_owned()], text);
-    Some(then(found, "quicraft status --watch", "anywhere"))
+    let found = finding(Name::Hangs, severity(quorum), vec![name.to_owned()], text);
+    Some(with_command(found, "quicraft status --watch", "anywhere"))
 }
 
 /// The finding for disks with no space for the WAL. A leader with a full disk rejects new data
 /// unless it can transfer leadership. Such followers soon stop acknowledging writes.
-fn full_disks(facts: &Facts, majority: &Majority<'_>) -> Option<Finding> {
-    let is_full = |(_, report): &(&Seen, &Report)| report.status.is_disk_full;
-    let full: Vec<&Seen> = facts.answering().filter(is_full).map(|(seen, _)| seen).collect();
+fn full_disks(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
+    let is_full = |(_, report): &(&MemberView, &Report)| report.status.is_disk_full;
+    let full: Vec<&MemberView> = facts.responding().filter(is_full).map(|(seen, _)| seen).collect();
     if full.is_empty() {
         return None;
     }
-    let leads = |seen: &&Seen| seen.status().is_some_and(|it| it.role == RoleName::Leader);
-    let roomy = majority.voters.iter().filter(|it| it.status().is_some_and(|it| !it.is_disk_full));
-    let (severity, then_) = match majority.writes() {
+    let leads = |seen: &&MemberView| seen.status().is_some_and(|it| it.role == RoleName::Leader);
+    let with_space =
+        quorum.voters.iter().filter(|it| it.status().is_some_and(|it| !it.is_disk_full));
+    let (severity, effect) = match quorum.writes() {
         _ if full.iter().any(leads) => (Severity::Bad, "new data is rejected"),
-        Writes::Succeed if roomy.count() >= majority.least() => {
+        Writes::Succeed if with_space.count() >= quorum.size() => {
             (Severity::Warning, "writes succeed")
         }
         Writes::Succeed => (Severity::Warning, "new data will soon be blocked"),
@@ -58,23 +59,23 @@ fn full_disks(facts: &Facts, majority: &Majority<'_>) -> Option<Finding> {
     };
     let (count, names) = (full.len(), names(full));
     let of = if count == 1 { "disk is" } else { "disks are" };
-    let text = format!("{count} {of} full ({}): {then_}", names.join(", "));
-    let place = on_machine(&names[0]);
-    Some(then(finding(Name::DiskFull, severity, names, text), "df -h", &place))
+    let text = format!("{count} {of} full ({}): {effect}", names.join(", "));
+    let location = on_machine(&names[0]);
+    Some(with_command(finding(Name::DiskFull, severity, names, text), "df -h", &location))
 }
 
 fn store(name: &str, report: &Report) -> Option<Finding> {
     let (bytes, max) = (report.status.store_bytes, report.store_bytes_max);
     let names = vec![name.to_owned()];
     let advice = "Delete keys, or raise store_max";
-    let next = |found| then(found, "quicraft scan --count", "anywhere");
+    let next = |found| with_command(found, "quicraft scan --count", "anywhere");
     if report.is_store_full.unwrap_or(max > 0 && bytes >= max) {
         // Only the leader enforces the limit. Followers store whatever it accepts.
-        let (severity, then_) = match report.status.role {
+        let (severity, effect) = match report.status.role {
             RoleName::Leader => (Severity::Bad, "only deletes and reads succeed"),
             _ => (Severity::Notice, "as leader it would reject new data"),
         };
-        let text = format!("{name}'s store is full: {then_}. {advice}");
+        let text = format!("{name}'s store is full: {effect}. {advice}");
         return Some(next(finding(Name::StoreFull, severity, names, text)));
     }
     let percent = u128::from(bytes) * 100 / u128::from(max.max(1));
@@ -92,7 +93,7 @@ fn disk(name: &str, report: &Report) -> Option<Finding> {
     let free = grouped(free >> 20);
     let text = format!("{name}'s disk has {free} MiB left: writes block when it is full");
     let found = finding(Name::DiskNearlyFull, Severity::Notice, vec![name.to_owned()], text);
-    Some(then(found, "df -h", &on_machine(name)))
+    Some(with_command(found, "df -h", &on_machine(name)))
 }
 
 fn snapshots(name: &str, report: &Report) -> Option<Finding> {
@@ -106,7 +107,7 @@ fn snapshots(name: &str, report: &Report) -> Option<Finding> {
         ),
     };
     let found = finding(Name::SnapshotFails, Severity::Warning, vec![name.to_owned()], text);
-    let found = then(found, "df -h", &on_machine(name));
+    let found = with_command(found, "df -h", &on_machine(name));
     Some(Finding { reasons: vec![format!("{name}: {}", text::part(&failure.why))], ..found })
 }
 
@@ -114,21 +115,17 @@ fn on_machine(name: &str) -> String {
     format!("on the host of {name}")
 }
 
-fn differs(name: &str, report: &Report) -> Option<Finding> {
+fn diverged(name: &str, report: &Report) -> Option<Finding> {
     report.is_corrupt.then(|| {
         let text = format!("{name}'s data has diverged from another member's: back up all nodes");
         let found = finding(Name::DataDiffers, Severity::Bad, vec![name.to_owned()], text);
-        then(found, "quicraft snapshot save copy.snap", "anywhere")
+        with_command(found, "quicraft snapshot save copy.snap", "anywhere")
     })
 }
 
-fn certificate(
-    name: &str,
-    soonest: &CertificateStatus,
-    majority: &Majority<'_>,
-) -> Option<Finding> {
-    let is_of_all = soonest.name == AUTHORITY;
-    let of = if is_of_all { "the CA" } else { name };
+fn certificate(name: &str, soonest: &CertificateStatus, quorum: &Quorum<'_>) -> Option<Finding> {
+    let is_ca = soonest.name == AUTHORITY;
+    let of = if is_ca { "the CA" } else { name };
     let expires = |when: String| {
         let text = format!("{of}'s certificate expires {when}");
         (Name::CertificateExpiring, Severity::Notice, text)
@@ -137,31 +134,31 @@ fn certificate(
         DAYS_MIN.. => return None,
         ..0 => {
             let text = format!("{of}'s certificate has expired: new connections fail");
-            (Name::CertificateExpired, weight(majority), text)
+            (Name::CertificateExpired, severity(quorum), text)
         }
         0 => expires("today".to_owned()),
         days => expires(format!("in {days} days")),
     };
-    let members = if is_of_all { Vec::new() } else { vec![name.to_owned()] };
+    let members = if is_ca { Vec::new() } else { vec![name.to_owned()] };
     let found = finding(kind, severity, members, text);
     // Use the member's name in the command, because a reported certificate name is untrusted.
-    let command = match is_of_all {
+    let command = match is_ca {
         true => "quicraft cert show".to_owned(),
         false => format!("quicraft cert renew {name}"),
     };
-    Some(then(found, command, "where ca.key is stored"))
+    Some(with_command(found, command, "where ca.key is stored"))
 }
 
 /// The finding for connections and requests rejected since the node started. Handshake timeouts are
 /// excluded, because clients that give up cause them in a healthy cluster too.
-fn turned_away(name: &str, doors: &Doors) -> Option<Finding> {
-    let sum = |of: fn(&Door) -> u64| of(&doors.client) + of(&doors.peer);
+fn rejected(name: &str, stats: &Doors) -> Option<Finding> {
+    let sum = |of: fn(&Door) -> u64| of(&stats.client) + of(&stats.peer);
     let counts = [
-        (sum(|door| door.refused), "connections (limit reached)"),
-        (sum(|door| door.ignored), "handshakes (limit reached)"),
-        (doors.busy, "requests (overloaded)"),
-        (doors.not_taken, "streams (responses not read)"),
-        (doors.half_frames, "requests (incomplete at timeout)"),
+        (sum(|port| port.refused), "connections (limit reached)"),
+        (sum(|port| port.ignored), "handshakes (limit reached)"),
+        (stats.busy, "requests (overloaded)"),
+        (stats.not_taken, "streams (responses not read)"),
+        (stats.half_frames, "requests (incomplete at timeout)"),
     ];
     let counts = counts.into_iter().filter(|&(count, _)| count > 0);
     let words: Vec<String> = counts.map(|(count, what)| format!("{count} {what}")).collect();
@@ -174,22 +171,26 @@ fn turned_away(name: &str, doors: &Doors) -> Option<Finding> {
 /// Findings for members whose clocks differ from the median. Certificate validity and revision
 /// timestamps depend on the clock.
 fn clocks(facts: &Facts) -> Vec<Finding> {
-    let told = || facts.answering().filter(|(_, report)| report.now_ms > 0);
-    let mut times: Vec<u64> = told().map(|(_, report)| report.now_ms).collect();
+    let reported = || facts.responding().filter(|(_, report)| report.now_ms > 0);
+    let mut times: Vec<u64> = reported().map(|(_, report)| report.now_ms).collect();
     times.sort_unstable();
     // With only two clocks, it is impossible to tell which one is wrong.
     let Some(&middle) = times.get(times.len() / 2).filter(|_| times.len() > 2) else {
         return Vec::new();
     };
-    let wrong = told().filter(|(_, report)| report.now_ms.abs_diff(middle) >= CLOCK_MS);
+    let wrong = reported().filter(|(_, report)| report.now_ms.abs_diff(middle) >= CLOCK_MS);
     let found = wrong.map(|(seen, report)| {
         let name = text::part(&seen.member.name);
         // Round to seconds, because the reports arrive a few milliseconds apart.
         let seconds = grouped((report.now_ms.abs_diff(middle) + 500) / 1000);
-        let way = if report.now_ms > middle { "ahead" } else { "behind" };
-        let text = format!("{name}'s clock is {seconds} s {way}: synchronize it with NTP");
-        let place = on_machine(&name);
-        then(finding(Name::ClockWrong, Severity::Notice, vec![name], text), "date -u", &place)
+        let direction = if report.now_ms > middle { "ahead" } else { "behind" };
+        let text = format!("{name}'s clock is {seconds} s {direction}: synchronize it with NTP");
+        let location = on_machine(&name);
+        with_command(
+            finding(Name::ClockWrong, Severity::Notice, vec![name], text),
+            "date -u",
+            &location,
+        )
     });
     found.collect()
 }

@@ -5,60 +5,63 @@ mod states;
 use super::*;
 use crate::proto::client::{CertificateStatus, MemberKind, RoleName};
 use crate::proto::report::{Failure, Report, Start};
-use states::{check, told, well};
+use states::{check, healthy, render};
 
 #[test]
-fn a_healthy_cluster_gets_its_sentence() {
+fn a_healthy_cluster_gets_a_summary() {
     check(
-        &well(3),
+        &healthy(3),
         "Succeed 0\nGood healthy: Healthy: 3 of 3 nodes up, leader n1. Tolerates 1 failure",
     );
-    check(&well(1), "Succeed 0\nGood healthy: Healthy: single node n1 up. Tolerates no failures");
     check(
-        &well(2),
+        &healthy(1),
+        "Succeed 0\nGood healthy: Healthy: single node n1 up. Tolerates no failures",
+    );
+    check(
+        &healthy(2),
         "Succeed 0\nGood healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures\n  > \
          quicraft node --join 10.0.0.1:7001 (on a third machine)",
     );
     check(
-        &well(5),
+        &healthy(5),
         "Succeed 0\nGood healthy: Healthy: 5 of 5 nodes up, leader n1. Tolerates 2 failures",
     );
 }
 
 #[test]
-fn who_is_down_is_named_and_who_may_only_be_cut_off_too() {
+fn down_and_unreachable_members_are_distinguished() {
     check(
-        &well(3).dies(3),
+        &healthy(3).dies(3),
         "Succeed 4\nWarning voter_down: 1 of 3 voters is down (n3): writes succeed\n  n3: nothing \
          is listening\n  > quicraft node (on the host of n3)\nNotice no_reserve: no fault \
          tolerance: one more voter failure blocks writes",
     );
     check(
-        &well(3).silenced(3),
+        &healthy(3).silenced(3),
         "Succeed 4\nWarning voter_down: 1 of 3 voters is unreachable (n3): writes succeed\n  n3: \
          timed out\n  > quicraft status --name n3 (on the host of n3)\nNotice no_reserve: no \
          fault tolerance: one more voter failure blocks writes",
     );
     check(
-        &well(3).dies(2).dies(3),
+        &healthy(3).dies(2).dies(3),
         "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2, n3); writes are \
          blocked\n  n2: nothing is listening\n  n3: nothing is listening\n  > quicraft node (on \
          the host of n2)",
     );
     // The other two nodes may still have a quorum.
     check(
-        &well(3).silenced(2).silenced(3).leaderless(),
+        &healthy(3).silenced(2).silenced(3).leaderless(),
         "Wait 3\nBad cut_off: n1 cannot reach any other member: writes are blocked, or succeed \
          without n1\n  n2: timed out\n  n3: timed out\n  > quicraft status (on another machine)",
     );
     check(
-        &well(5).silenced(1).silenced(2).silenced(3).leaderless(),
+        &healthy(5).silenced(1).silenced(2).silenced(3).leaderless(),
         "Wait 3\nBad majority_down: no quorum: 3 of 5 voters are unreachable (n1, n2, n3); writes \
          are blocked, or succeed without n4, n5\n  n1: timed out\n  n2: timed out\n  n3: timed \
          out\n  > quicraft status --name n1 (on the host of n1)",
     );
     check(
-        &well(1).dies(1),
+        &healthy(1).dies(1),
         "Wait 3\nBad majority_down: no quorum: 1 of 1 voters is down (n1); writes are blocked\n  \
          n1: nothing is listening\n  > quicraft node (on the host of n1)",
     );
@@ -103,47 +106,47 @@ fn the_next_command_fits_how_the_node_was_started() {
             peer.unwrap().start = Some(start.clone());
         };
         let next = |facts: Facts| {
-            let finding = judge(&facts.with(1, knows)).findings.swap_remove(0);
+            let finding = evaluate(&facts.with(1, knows)).findings.swap_remove(0);
             format!("{} ({})", finding.command.unwrap(), finding.place.unwrap())
         };
-        assert_eq!((&*next(well(3).dies(3)), &*next(well(3).silenced(3))), (down, frozen));
+        assert_eq!((&*next(healthy(3).dies(3)), &*next(healthy(3).silenced(3))), (down, frozen));
     }
     // Without start information, the member is assumed to be started like the other members.
     let by = |report: &mut Report| {
         let words = vec!["other".to_owned()];
         report.start = Some(Start { by: "systemd".to_owned(), words, dir: String::new() });
     };
-    let judgement = judge(&well(3).with(1, by).dies(3));
-    let command = judgement.findings[0].command.as_deref();
+    let evaluation = evaluate(&healthy(3).with(1, by).dies(3));
+    let command = evaluation.findings[0].command.as_deref();
     assert_eq!(command, Some("sudo systemctl start quicraft"));
 }
 
 #[test]
-fn a_member_that_others_hear_is_not_down() {
-    let mut facts = well(3);
-    facts.members[1].report = Err(Silence::late("10.0.0.2:7001"));
+fn a_member_that_peers_reach_is_not_down() {
+    let mut facts = healthy(3);
+    facts.members[1].report = Err(Unreachable::timed_out("10.0.0.2:7001"));
     check(
         &facts,
         "Succeed 4\nWarning unreachable: n2 cannot be reached from here, only from other members: \
          writes succeed\n  n2: 10.0.0.2:7001: timed out\n  > quicraft status (on another machine)",
     );
     // An unreachable leader also counts as alive while the other members follow it.
-    let mut facts = well(3);
-    facts.members[0].report = Err(Silence::late("10.0.0.1:7001"));
-    assert_eq!(judge(&facts).writes, Writes::Succeed);
+    let mut facts = healthy(3);
+    facts.members[0].report = Err(Unreachable::timed_out("10.0.0.1:7001"));
+    assert_eq!(evaluate(&facts).writes, Writes::Succeed);
     // A leader whose port is closed has just died, even if members still follow it.
-    facts.members[0].report = Err(Silence::closed("10.0.0.1:7001"));
-    let judgement = judge(&facts);
-    assert_eq!((judgement.takes_writes, judgement.can_elect), (false, true));
+    facts.members[0].report = Err(Unreachable::closed("10.0.0.1:7001"));
+    let evaluation = evaluate(&facts);
+    assert_eq!((evaluation.takes_writes, evaluation.can_elect), (false, true));
     // If they keep following it, its client address must be wrong.
-    assert!(facts.has_contradiction() && !well(3).dies(3).has_contradiction());
-    facts.believe_members();
-    let judgement = judge(&facts);
-    assert_eq!((judgement.takes_writes, &*judgement.findings[0].name), (true, "unreachable"));
+    assert!(facts.has_contradiction() && !healthy(3).dies(3).has_contradiction());
+    facts.trust_members();
+    let evaluation = evaluate(&facts);
+    assert_eq!((evaluation.takes_writes, &*evaluation.findings[0].name), (true, "unreachable"));
 }
 
 #[test]
-fn a_member_without_a_leader_is_told_while_the_others_go_on() {
+fn a_partitioned_member_is_reported_while_writes_succeed() {
     let apart = |report: &mut Report| {
         (report.status.role, report.status.leader) = (RoleName::PreCandidate, None);
         report.leaderless_ms = Some(9000);
@@ -152,7 +155,7 @@ fn a_member_without_a_leader_is_told_while_the_others_go_on() {
         }
     };
     check(
-        &well(3).with(3, apart),
+        &healthy(3).with(3, apart),
         "Succeed 4\nWarning cut_off: n3 cannot reach any other member: writes succeed without \
          n3\n  n1: timed out\n  n2: timed out\n  > quicraft status (on the host of n3)\nNotice \
          no_reserve: no fault tolerance: one more voter failure blocks writes",
@@ -162,15 +165,15 @@ fn a_member_without_a_leader_is_told_while_the_others_go_on() {
 #[test]
 fn a_follower_that_never_catches_up_confirms_no_write() {
     check(
-        &well(3).lags(3, None),
+        &healthy(3).lags(3, None),
         "Succeed 4\nWarning behind: n3 is 41,000 entries behind and is not catching up: writes \
          succeed\n  > quicraft status --watch (anywhere)\nNotice no_reserve: no fault tolerance: \
          one more voter failure blocks writes",
     );
-    let judgement = judge(&well(3).lags(3, None).dies(2));
-    assert_eq!((judgement.writes, judgement.code()), (Writes::Wait, 3));
+    let evaluation = evaluate(&healthy(3).lags(3, None).dies(2));
+    assert_eq!((evaluation.writes, evaluation.code()), (Writes::Wait, 3));
     check(
-        &well(3).lags(3, Some(12_000)),
+        &healthy(3).lags(3, Some(12_000)),
         "Succeed 0\nNotice no_reserve: no fault tolerance: one more voter failure blocks \
          writes\nGood catching_up: n3 is 41,000 entries behind and is catching up (about 13 s \
          left)\n  > quicraft status --watch (anywhere)\nGood healthy: Healthy: 3 of 3 nodes up, \
@@ -178,34 +181,34 @@ fn a_follower_that_never_catches_up_confirms_no_write() {
     );
     // Long-uncommitted entries mean that writes are blocked, even if all members are reachable.
     check(
-        &well(3).with(1, |report| report.uncommitted_ms = Some(20_000)),
+        &healthy(3).with(1, |report| report.uncommitted_ms = Some(20_000)),
         "Wait 3\nBad unconfirmed: n1 is the leader, but no quorum acknowledges its entries: \
          writes are blocked\n  > quicraft status --watch (anywhere)",
     );
 }
 
 #[test]
-fn without_a_leader_writes_wait() {
+fn writes_are_blocked_without_a_leader() {
     check(
-        &well(3).leaderless(),
+        &healthy(3).leaderless(),
         "Wait 3\nBad no_leader: no leader has a quorum: writes are blocked\n  > quicraft status \
          --watch (anywhere)",
     );
     // Followers in an older term do not count toward the quorum.
     let older = |report: &mut Report| report.status.term = 2;
-    assert!(!judge(&well(3).with(2, older).with(3, older)).takes_writes);
-    assert!(judge(&well(3).with(2, older)).takes_writes);
+    assert!(!evaluate(&healthy(3).with(2, older).with(3, older)).takes_writes);
+    assert!(evaluate(&healthy(3).with(2, older)).takes_writes);
     // An election helps only if a quorum is available.
-    let left = |facts: Facts| (judge(&facts).takes_writes, judge(&facts).can_elect);
-    assert_eq!(left(well(3).dies(1).leaderless()), (false, true));
-    assert_eq!(left(well(3).dies(1).dies(2).leaderless()), (false, false));
+    let left = |facts: Facts| (evaluate(&facts).takes_writes, evaluate(&facts).can_elect);
+    assert_eq!(left(healthy(3).dies(1).leaderless()), (false, true));
+    assert_eq!(left(healthy(3).dies(1).dies(2).leaderless()), (false, false));
 }
 
 #[test]
-fn a_log_in_repair_does_not_vote() {
+fn a_repairing_node_does_not_vote() {
     let repairs = |report: &mut Report| report.status.role = RoleName::Repairing;
     check(
-        &well(3).with(2, repairs).dies(3),
+        &healthy(3).with(2, repairs).dies(3),
         "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2 is repairing its WAL, \
          n3); writes are blocked\n  n3: nothing is listening\n  > quicraft node (on the host of \
          n3)",
@@ -213,16 +216,16 @@ fn a_log_in_repair_does_not_vote() {
 }
 
 #[test]
-fn a_learner_that_is_down_holds_nobody_up() {
-    let mut facts = well(3).dies(3);
+fn a_learner_that_is_down_does_not_block_writes() {
+    let mut facts = healthy(3).dies(3);
     facts.members[2].member.kind = MemberKind::Learner;
-    let judgement = judge(&facts);
-    assert_eq!(judgement.findings[0].text, "non-voting members down: n3; writes succeed");
-    assert_eq!((judgement.code(), judgement.writes), (4, Writes::Succeed));
+    let evaluation = evaluate(&facts);
+    assert_eq!(evaluation.findings[0].text, "non-voting members down: n3; writes succeed");
+    assert_eq!((evaluation.code(), evaluation.writes), (4, Writes::Succeed));
 }
 
 #[test]
-fn full_disks_are_named_with_what_follows() {
+fn full_disks_are_reported_with_their_effect() {
     for (full, waiting, text) in [
         (&[3][..], false, "Succeed 1 disk is full (n3): writes succeed"),
         (&[2, 3], false, "Succeed 2 disks are full (n2, n3): new data will soon be blocked"),
@@ -233,20 +236,20 @@ fn full_disks_are_named_with_what_follows() {
             report.status.is_disk_full = true;
             report.waits_for_room = Some(waiting);
         };
-        let judgement = judge(&full.iter().fold(well(3), |facts, id| facts.with(*id, fill)));
-        assert_eq!(format!("{:?} {}", judgement.writes, judgement.findings[0].text), text);
-        assert_eq!(judgement.code(), 4);
-        assert!(judgement.findings.iter().all(|it| it.name != Name::Healthy.as_str()));
+        let evaluation = evaluate(&full.iter().fold(healthy(3), |facts, id| facts.with(*id, fill)));
+        assert_eq!(format!("{:?} {}", evaluation.writes, evaluation.findings[0].text), text);
+        assert_eq!(evaluation.code(), 4);
+        assert!(evaluation.findings.iter().all(|it| it.name != Name::Healthy.as_str()));
     }
 }
 
 #[test]
-fn what_runs_out_fails_or_differs_has_a_sentence() {
+fn each_resource_problem_has_a_finding() {
     let certificate = |name: &str, days_left| {
         vec![CertificateStatus { name: name.to_owned(), not_after_s: 0, days_left }]
     };
     let full = |report: &mut Report| report.is_store_full = Some(true);
-    let refuses = judge(&well(3).with(1, full));
+    let refuses = evaluate(&healthy(3).with(1, full));
     assert_eq!((refuses.writes, refuses.findings[0].severity), (Writes::Refused, Severity::Bad));
     type Change = Box<dyn Fn(&mut Report)>;
     let cases: [(Change, &str); 10] = [
@@ -299,20 +302,20 @@ fn what_runs_out_fails_or_differs_has_a_sentence() {
         ),
     ];
     for (change, expected) in cases {
-        let judgement = judge(&well(3).with(2, change));
-        let Finding { severity, name, text, .. } = &judgement.findings[0];
+        let evaluation = evaluate(&healthy(3).with(2, change));
+        let Finding { severity, name, text, .. } = &evaluation.findings[0];
         assert_eq!(format!("{severity:?} {name}: {text}"), expected);
     }
 }
 
 #[test]
-fn the_end_of_the_authority_is_told_once() {
+fn ca_expiry_is_reported_once() {
     let ends = |report: &mut Report| {
         let name = "ca".to_owned();
         report.status.certificates = vec![CertificateStatus { name, not_after_s: 0, days_left: 9 }];
     };
-    let judgement = judge(&(1..=3).fold(well(3), |facts, id| facts.with(id, ends)));
-    assert_eq!(judgement.findings.len(), 2);
+    let evaluation = evaluate(&(1..=3).fold(healthy(3), |facts, id| facts.with(id, ends)));
+    assert_eq!(evaluation.findings.len(), 2);
 }
 
 #[test]
@@ -320,30 +323,30 @@ fn an_older_version_leaves_the_new_facts_unknown() {
     let old = |report: &mut Report| {
         *report = Report { status: report.status.clone(), ..Report::default() };
     };
-    let facts = || (1..=3).fold(well(3), |facts, id| facts.with(id, old));
-    assert_eq!(judge(&facts()).findings[0].name, "healthy");
+    let facts = || (1..=3).fold(healthy(3), |facts, id| facts.with(id, old));
+    assert_eq!(evaluate(&facts()).findings[0].name, "healthy");
     assert_eq!(
-        judge(&facts().dies(3)).findings[0].text,
+        evaluate(&facts().dies(3)).findings[0].text,
         "1 of 3 voters is down (n3): writes succeed"
     );
 }
 
 #[test]
-fn a_certain_cause_stays_until_the_member_answers() {
-    let closed = well(3).dies(3);
-    let mut later = well(3).silenced(3);
+fn a_closed_port_is_remembered_until_the_member_responds() {
+    let closed = healthy(3).dies(3);
+    let mut later = healthy(3).silenced(3);
     later.remember(&closed);
-    assert_eq!(told(&later), told(&closed));
-    let mut back = well(3);
+    assert_eq!(render(&later), render(&closed));
+    let mut back = healthy(3);
     back.remember(&later);
-    let mut silent = well(3).silenced(3);
+    let mut silent = healthy(3).silenced(3);
     silent.remember(&back);
-    assert!(judge(&silent).findings[0].text.contains("is unreachable"));
+    assert!(evaluate(&silent).findings[0].text.contains("is unreachable"));
 }
 
 #[test]
-fn a_position_that_is_not_known_is_no_lag() {
-    let mut facts = well(3);
+fn an_unknown_applied_index_is_not_a_lag() {
+    let mut facts = healthy(3);
     facts.report(1).status.commit_index = 1_000_000_385;
     facts.report(2).status.applied_index = 1_000_000_384;
     let lags: Vec<_> = facts.members.iter().map(|seen| facts.lag(seen)).collect();
@@ -351,7 +354,7 @@ fn a_position_that_is_not_known_is_no_lag() {
 }
 
 #[test]
-fn the_book_has_all_names() {
+fn all_findings_are_documented() {
     let page = include_str!("../../docs/monitor.md");
     for name in Name::all() {
         let row = format!("| `{}` |", name.as_str());

@@ -21,7 +21,7 @@ impl Calls {
     /// Whether any unary call is in progress.
     pub fn has_open(&self) -> bool {
         let ended = |method: &Method| method.ended.iter().map(Counter::get).sum::<u64>();
-        let mut unary = self.methods.iter().filter(|method| method.form == "unary");
+        let mut unary = self.methods.iter().filter(|method| method.call_type == "unary");
         unary.any(|method| method.started.get() > ended(method))
     }
 }
@@ -71,7 +71,7 @@ pub struct Method {
     /// The method name, such as `Put`.
     pub name: &'static str,
     /// The call type: `unary`, `server_stream` or `bidi_stream`.
-    pub form: &'static str,
+    pub call_type: &'static str,
     /// Number of calls started.
     pub started: Counter,
     /// Number of calls completed, indexed by gRPC status code.
@@ -81,9 +81,9 @@ pub struct Method {
 }
 
 impl Method {
-    pub fn new(service: &'static str, name: &'static str, form: &'static str) -> Method {
+    pub fn new(service: &'static str, name: &'static str, call_type: &'static str) -> Method {
         let (started, ended, took) = Default::default();
-        Method { service, name, form, started, ended, took }
+        Method { service, name, call_type, started, ended, took }
     }
 
     /// Records a completed call with its status code and latency.
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_call_is_open_until_it_has_ended() {
-        let methods = ["unary", "bidi_stream"].map(|form| Method::new("KV", "Put", form));
+        let methods = ["unary", "bidi_stream"].map(|call_type| Method::new("KV", "Put", call_type));
         let calls = Calls { methods: methods.into(), ..Calls::default() };
         calls.methods[1].started.add_shared(1);
         assert!(!calls.has_open(), "open streams do not count");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_cannot_make_up_versions_without_end() {
+    fn the_number_of_tracked_versions_is_bounded() {
         let versions = Versions::default();
         for version in [Some("3.5"), Some("3.6"), Some("3.5"), None, Some("\"\n"), Some("")] {
             versions.count(version, false);

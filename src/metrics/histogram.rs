@@ -33,7 +33,7 @@ impl<const FIRST_BOUND: u64> Buckets<FIRST_BOUND> {
 
     /// The count in each bucket. The last one holds the values above all bounds.
     pub fn counts(&self) -> [u64; BUCKETS + 1] {
-        std::array::from_fn(|place| self.buckets[place].get())
+        std::array::from_fn(|index| self.buckets[index].get())
     }
 
     /// The sum of all recorded values.
@@ -73,9 +73,9 @@ mod tests {
         assert_eq!(bound(BUCKETS - 1), Duration::from_millis(8192));
         let bucket = |took_ns| bucket(took_ns, FIRST_BOUND_NS);
         assert_eq!((bucket(0), bucket(u64::MAX)), (0, BUCKETS));
-        for place in 0..BUCKETS {
-            let bound_ns = u64::try_from(bound(place).as_nanos()).unwrap();
-            assert_eq!((bucket(bound_ns), bucket(bound_ns + 1)), (place, place + 1));
+        for index in 0..BUCKETS {
+            let bound_ns = u64::try_from(bound(index).as_nanos()).unwrap();
+            assert_eq!((bucket(bound_ns), bucket(bound_ns + 1)), (index, index + 1));
         }
     }
 
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn lots_are_counted_by_their_size() {
+    fn batches_are_counted_by_their_size() {
         let sizes = Sizes::default();
         for size in [1, 2, 3, 4, 5, 1 << (BUCKETS - 1), u64::from(u32::MAX)] {
             sizes.observe(size, 1);

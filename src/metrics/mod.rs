@@ -19,7 +19,7 @@ use crate::lock::Mutex;
 
 pub use calls::{CODES, Calls, Method, Versions};
 pub use histogram::{BUCKETS, Histogram, Sizes, bound};
-pub use requests::{End, Op, Requests};
+pub use requests::{Op, RequestResult, Requests};
 pub use slow::{Cause, SlowRequests};
 
 /// A monotonically increasing counter.
@@ -137,7 +137,7 @@ pub struct Events {
     /// Outgoing snapshot transfers that failed.
     pub snapshots_lost: Counter,
     /// Snapshot transfers, in either direction, that failed for lack of space on the receiver.
-    pub snapshots_without_room: Counter,
+    pub snapshots_no_space: Counter,
     /// Snapshots received from a leader.
     pub snapshots_received: Counter,
 }
@@ -148,15 +148,15 @@ pub struct Log {
     /// Time to write and fsync a batch.
     pub sync: Histogram,
     /// Start of the write in progress, in nanoseconds on the event loop's clock; 0 if idle.
-    pub begun_ns: Gauge,
+    pub started_ns: Gauge,
 }
 
 impl Log {
     /// How long the write in progress has been running; 0 if idle.
     pub fn running_ns(&self, now_ns: u64) -> u64 {
-        match self.begun_ns.get() {
+        match self.started_ns.get() {
             0 => 0,
-            begun_ns => now_ns.saturating_sub(begun_ns),
+            started_ns => now_ns.saturating_sub(started_ns),
         }
     }
 }
@@ -168,7 +168,7 @@ pub struct Checkpoints {
     pub took: Histogram,
     /// Number of failed checkpoints.
     pub failed: Counter,
-    failing: Mutex<Option<Failing>>,
+    failing: Mutex<Option<FailureStreak>>,
     /// Unix time in seconds of the last successful checkpoint since startup. Written by the node's
     /// thread.
     pub succeeded_s: Gauge,
@@ -176,7 +176,7 @@ pub struct Checkpoints {
 
 /// An ongoing series of checkpoint failures.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failing {
+pub struct FailureStreak {
     /// Time of the first failure, in nanoseconds on the event loop's clock.
     pub since_ns: u64,
     /// The reason for the latest failure.
@@ -191,11 +191,11 @@ impl Checkpoints {
         self.failed.add(u64::from(error.is_some()));
         let mut failing = self.failing.lock();
         let since_ns = failing.take().map_or(now_ns, |failing| failing.since_ns);
-        *failing = error.map(|(why, needed_bytes)| Failing { since_ns, why, needed_bytes });
+        *failing = error.map(|(why, needed_bytes)| FailureStreak { since_ns, why, needed_bytes });
     }
 
     /// The ongoing series of failures; `None` after a success.
-    pub fn failing(&self) -> Option<Failing> {
+    pub fn failing(&self) -> Option<FailureStreak> {
         self.failing.lock().clone()
     }
 }

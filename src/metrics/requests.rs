@@ -23,7 +23,7 @@ pub enum Op {
 
 /// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum RequestResult {
     /// The request succeeded.
     Ok,
     /// This node is not the leader, or knows no leader.
@@ -48,19 +48,22 @@ pub enum End {
 
 /// Request counters by operation and result.
 #[derive(Debug, Default)]
-pub struct Requests([[Counter; ENDS.len()]; OPS.len()]);
+pub struct Requests([[Counter; RESULTS.len()]; OPS.len()]);
 
 impl Requests {
     /// Counts completed requests. Must be called on the node's thread.
-    pub fn count(&self, op: Op, end: End, requests: usize) {
-        self.0[op as usize][end as usize].add(requests as u64);
+    pub fn count(&self, op: Op, result: RequestResult, requests: usize) {
+        self.0[op as usize][result as usize].add(requests as u64);
     }
 
     /// The counts, as operation name, result name and number. Errors with a zero count are omitted.
     pub fn counts(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-        self.0.iter().zip(OPS).flat_map(|(ends, op)| {
-            let counted = ends.iter().zip(ENDS).map(move |(count, end)| (op, end, count.get()));
-            counted.filter(|&(_, end, count)| count > 0 || end == ENDS[End::Ok as usize])
+        self.0.iter().zip(OPS).flat_map(|(results, op)| {
+            let counted =
+                results.iter().zip(RESULTS).map(move |(count, result)| (op, result, count.get()));
+            counted.filter(|&(_, result, count)| {
+                count > 0 || result == RESULTS[RequestResult::Ok as usize]
+            })
         })
     }
 }
@@ -68,7 +71,7 @@ impl Requests {
 /// Label values, in the order of [`Op`].
 const OPS: [&str; 7] = ["get", "scan", "write", "transaction", "watch", "snapshot", "status"];
 /// Label values, in the order of [`RequestResult`].
-const ENDS: [&str; 10] = [
+const RESULTS: [&str; 10] = [
     "ok",
     "not_leader",
     "busy",
@@ -81,17 +84,17 @@ const ENDS: [&str; 10] = [
     "level_too_low",
 ];
 const _: () = assert!(Op::Status as usize + 1 == OPS.len());
-const _: () = assert!(End::LevelTooLow as usize + 1 == ENDS.len());
+const _: () = assert!(RequestResult::LevelTooLow as usize + 1 == RESULTS.len());
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_subject_and_end() {
+    fn requests_are_counted_by_operation_and_result() {
         let requests = Requests::default();
-        requests.count(Op::Get, End::Ok, 16);
-        requests.count(Op::Write, End::Busy, 2);
+        requests.count(Op::Get, RequestResult::Ok, 16);
+        requests.count(Op::Write, RequestResult::Busy, 2);
         let found: Vec<_> = requests.counts().filter(|&(_, _, count)| count > 0).collect();
         assert_eq!(found, [("get", "ok", 16), ("write", "busy", 2)]);
         assert_eq!(requests.counts().count(), OPS.len() + 1, "ok is reported for every operation");

@@ -209,9 +209,9 @@ fn run_sync(
         let is_note = |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_noting = has_work && work.iter().all(is_note);
         // Also when idle: the WAL's mark is written then, and the disk may hang on it.
-        counts.begun_ns.set(started_ns);
+        counts.started_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
-        counts.begun_ns.set(0);
+        counts.started_ns.set(0);
         let ended_ns = clock_ns();
         if has_work && !is_noting {
             counts.sync.observe(ended_ns.saturating_sub(started_ns), 1);

@@ -43,12 +43,12 @@ impl Phase {
     }
 
     /// Whether the node's thread counts as alive after making no progress for this long.
-    pub fn goes_on(self, silence: Duration) -> bool {
+    pub fn is_alive(self, stall_time: Duration) -> bool {
         match self {
             // The event loop is not running, and the duration depends on external parties.
             Phase::Joining | Phase::Stopping => true,
-            Phase::Reading | Phase::Repairing => silence < READING_PATIENCE,
-            Phase::Replaying | Phase::Running => silence < TURN_PATIENCE,
+            Phase::Reading | Phase::Repairing => stall_time < READING_TIMEOUT,
+            Phase::Replaying | Phase::Running => stall_time < TURN_TIMEOUT,
         }
     }
 }
@@ -57,7 +57,7 @@ impl Phase {
 pub struct Activity {
     phase: watch::Sender<Phase>,
     /// Start time of the last turn, in [`clock_ms`] time.
-    turned_ms: AtomicU64,
+    last_turn_ms: AtomicU64,
     /// The last index applied during [`Phase::Replaying`].
     replayed: AtomicU64,
     /// Number of WAL repairs started.
@@ -126,7 +126,7 @@ impl Default for Activity {
         let state = State { since_ms: now, replay: (0, 0), disk: Arc::default(), seen: (0, now) };
         Activity {
             phase: watch::Sender::new(Phase::Reading),
-            turned_ms: now.into(),
+            last_turn_ms: now.into(),
             replayed: 0.into(),
             repairs: Counter::default(),
             state: Mutex::new(state),
@@ -162,9 +162,9 @@ impl Activity {
 
     /// Time since the node's thread last made progress, normally by running a turn. While it loads,
     /// repairs or saves data, a disk operation also counts, from the first call that observes it.
-    pub fn silence(&self) -> Duration {
+    pub fn stall_time(&self) -> Duration {
         let now = clock_ms();
-        let turned = self.turned_ms.load(Ordering::Relaxed);
+        let last_turn = self.last_turn_ms.load(Ordering::Relaxed);
         let last = match self.phase() {
             Phase::Reading | Phase::Repairing | Phase::Stopping => {
                 let mut state = self.state.lock();
@@ -172,9 +172,9 @@ impl Activity {
                 if state.seen.0 != steps {
                     state.seen = (steps, now);
                 }
-                turned.max(state.seen.1)
+                last_turn.max(state.seen.1)
             }
-            Phase::Joining | Phase::Replaying | Phase::Running => turned,
+            Phase::Joining | Phase::Replaying | Phase::Running => last_turn,
         };
         Duration::from_millis(now.saturating_sub(last))
     }
@@ -191,7 +191,7 @@ impl Activity {
             state.seen.1 = now;
         }
         self.repairs.add_shared(u64::from(phase == Phase::Repairing));
-        self.turned_ms.store(now, Ordering::Relaxed);
+        self.last_turn_ms.store(now, Ordering::Relaxed);
         self.phase.send_replace(phase);
     }
 
@@ -217,7 +217,7 @@ impl Activity {
 
     /// Records the start of a turn, in [`clock_ms`] time.
     pub(super) fn turn(&self, clock_ms: u64) {
-        self.turned_ms.store(clock_ms, Ordering::Relaxed);
+        self.last_turn_ms.store(clock_ms, Ordering::Relaxed);
     }
 }
 
@@ -232,9 +232,9 @@ pub(super) fn wall_clock_ms() -> u64 {
 }
 
 /// A turn normally takes milliseconds, but can take seconds with a busy CPU and a slow disk.
-const TURN_PATIENCE: Duration = Duration::from_secs(30);
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Must exceed the longest single disk operation, which is allocating a WAL segment.
-const READING_PATIENCE: Duration = Duration::from_secs(60);
+const READING_TIMEOUT: Duration = Duration::from_secs(60);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recovery_tells_how_far_it_is() {
+    fn a_recovery_reports_its_progress() {
         let of = |done, total, s| Progress::new((done, total), Duration::from_secs(s)).to_string();
         assert_eq!(of(0, 0, 0), "0%");
         assert_eq!(of(41, 100, 0), "41%");
@@ -258,9 +258,9 @@ mod tests {
     }
 
     #[test]
-    fn a_phase_without_turns_lives_by_its_steps_on_the_disk() {
+    fn disk_operations_count_as_progress_while_loading() {
         let activity = Activity::default();
-        let is_alive = || activity.phase().goes_on(activity.silence());
+        let is_alive = || activity.phase().is_alive(activity.stall_time());
         let disk = activity.read();
         let long_ago = clock_ms() - 90_000;
         activity.turn(long_ago);

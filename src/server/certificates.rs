@@ -33,7 +33,7 @@ pub(super) fn watch(
         revocations,
         seen,
         changing: None,
-        told: None,
+        last_error: None,
         next_renewal: Instant::now(),
     };
     // Apply revocations before the first client connects.
@@ -51,7 +51,7 @@ struct Watcher {
     /// State of the files if the last poll found them changed. They may still be being written.
     changing: Option<Stamp>,
     /// The reload error that was logged last.
-    told: Option<String>,
+    last_error: Option<String>,
     /// Earliest time for the next renewal attempt.
     next_renewal: Instant,
 }
@@ -59,12 +59,12 @@ struct Watcher {
 impl Watcher {
     async fn run(mut self) {
         let mut hangups = signal(SignalKind::hangup()).ok();
-        let mut looks = interval(LOOK_EVERY);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticker = interval(POLL_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         warn(&self.keyring.current());
         loop {
             tokio::select! {
-                _ = looks.tick() => {
+                _ = ticker.tick() => {
                     let found = Stamp::of(&self.settings.certs, &self.settings.name);
                     if found == self.seen {
                         self.changing = None;
@@ -78,7 +78,7 @@ impl Watcher {
                 Ok(()) = self.revocations.changed() => self.revoke(),
                 Some(()) = async { hangups.as_mut()?.recv().await } => {
                     tracing::info!("received SIGHUP; reloading certificates");
-                    self.told = None;
+                    self.last_error = None;
                     self.reload().await;
                 }
             }
@@ -110,17 +110,17 @@ impl Watcher {
         // Disk I/O must not block the node's thread.
         let loaded = task::spawn_blocking(move || load_credentials(&settings)).await;
         let Ok(loaded) = loaded else { return };
-        match loaded.map_err(|error| error.to_string()).and_then(|new| self.take(new)) {
-            Ok(()) => self.told = None,
-            Err(why) if self.told.as_ref() == Some(&why) => {}
+        match loaded.map_err(|error| error.to_string()).and_then(|new| self.apply(new)) {
+            Ok(()) => self.last_error = None,
+            Err(why) if self.last_error.as_ref() == Some(&why) => {}
             Err(why) => {
                 tracing::warn!("cannot reload certificates, keeping the old ones: {why}");
-                self.told = Some(why);
+                self.last_error = Some(why);
             }
         }
     }
 
-    fn take(&self, new: Credentials) -> Result<(), String> {
+    fn apply(&self, new: Credentials) -> Result<(), String> {
         let old = self.keyring.current();
         let (ours, theirs) = (&old.identity().cluster, &new.identity().cluster);
         if ours != theirs {
@@ -133,7 +133,7 @@ impl Watcher {
             return Ok(());
         }
         let new = new.revoking(Arc::clone(&self.revocations.borrow()));
-        self.put_to_use(&new)?;
+        self.install(&new)?;
         let days = days_left(new.not_after());
         tracing::info!("reloaded certificates; this node's certificate expires in {days} days");
         warn(&new);
@@ -143,13 +143,13 @@ impl Watcher {
     /// Applies the cluster's current revocation list.
     fn revoke(&mut self) {
         let revocations = Arc::clone(&self.revocations.borrow_and_update());
-        if let Err(why) = self.put_to_use(&self.keyring.current().revoking(revocations)) {
+        if let Err(why) = self.install(&self.keyring.current().revoking(revocations)) {
             tracing::error!("cannot apply certificate revocations: {why}");
         }
     }
 
     /// Switches all listeners and connections to these credentials.
-    fn put_to_use(&self, new: &Credentials) -> Result<(), String> {
+    fn install(&self, new: &Credentials) -> Result<(), String> {
         for (kind, endpoint) in &self.endpoints {
             let reloaded = quic::reload(endpoint, *kind, new);
             reloaded.map_err(|error| error.to_string())?;
@@ -205,7 +205,7 @@ pub(super) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
 }
 
 /// Each poll costs four system calls. Files are reloaded once two polls see the same change.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -213,7 +213,7 @@ mod tests {
     use crate::pki::{Authority, Issue};
 
     #[test]
-    fn certificates_of_one_day_are_renewed_on_different_days_a_month_before_their_end() {
+    fn renewals_are_spread_over_several_days_a_month_before_expiry() {
         let dir = tempfile::tempdir().unwrap();
         Authority::create(dir.path(), "demo").unwrap().create_signer().unwrap();
         let signer = Authority::load(dir.path()).unwrap();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_certificate_comes_with_the_signers() {
+    fn a_certificate_renewed_by_the_intermediate_ca_keeps_its_identity() {
         let dir = tempfile::tempdir().unwrap();
         Authority::create(dir.path(), "demo").unwrap().create_signer().unwrap();
         let signer = Authority::load_signer(dir.path()).unwrap();

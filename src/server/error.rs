@@ -61,7 +61,7 @@ pub enum Error {
          directory lacks the member's votes and acknowledged entries: run `quicraft node \
          --rejoin` to replace it with a new member"
     )]
-    OtherData { by: String },
+    Superseded { by: String },
     /// A committed entry in this node's Raft log conflicts with another member's log.
     #[error(
         "{by} conflicts with the entry committed here at index {index}: one of the two nodes has \
@@ -74,7 +74,7 @@ pub enum Error {
         "restarting to load the snapshot at index {index}, which does not fit within store_max \
          alongside the current store"
     )]
-    NoRoomBeside { index: Index },
+    SnapshotNeedsRestart { index: Index },
     /// The Raft log contains a command from a newer version.
     #[error(
         "log entry {index} requires a newer quicraft than {}: no data is lost; start the node \
@@ -102,7 +102,7 @@ pub enum Error {
     NoRandomness,
     /// The node lost its data, and the cluster rejected a replacement member.
     #[error("cannot replace this member with a new one: {0}")]
-    NoSuccessor(String),
+    ReplacementRejected(String),
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Threads(std::io::Error),
@@ -120,7 +120,7 @@ impl Error {
 
     /// Whether another process is using one of the node's ports. It may be the node's previous
     /// process, if that has only just exited.
-    pub fn is_port_taken(&self) -> bool {
+    pub fn is_port_in_use(&self) -> bool {
         matches!(self, Error::Transport(quic::Error::AddressInUse { .. }))
     }
 }

@@ -26,13 +26,13 @@ pub(super) struct Joined {
     pub(super) replaces: bool,
     /// The cluster's members at the time of joining.
     #[serde(default)]
-    pub(super) members: Vec<Known>,
+    pub(super) members: Vec<KnownMember>,
 }
 
 /// A cluster member, as listed in a join response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Known {
+pub struct KnownMember {
     /// The member's name, as in its certificate.
     pub name: String,
     /// The peer address, as `host:port`.
@@ -107,10 +107,10 @@ mod tests {
     use crate::disk::MemDisk;
 
     #[test]
-    fn it_reads_back_what_it_wrote_and_refuses_anything_else() {
+    fn the_file_round_trips_and_malformed_content_is_rejected() {
         let (disk, data) = (MemDisk::new(), Path::new("/data/n4"));
         assert_eq!(Joined::read(&disk, data).unwrap(), None);
-        let known = |name: &str| Known {
+        let known = |name: &str| KnownMember {
             name: name.to_owned(),
             peer: format!("{name}:7101"),
             client: format!("{name}:7001"),

@@ -27,11 +27,11 @@ pub struct Membership {
     /// The revoked certificates.
     revocations: watch::Sender<Arc<Revocations>>,
     /// The reason this node must shut down, if another node has reported one.
-    ending: Mutex<Option<Error>>,
+    shutdown_reason: Mutex<Option<Error>>,
 }
 
 /// The remote node of a peer connection.
-pub(super) struct Speaker {
+pub(super) struct RemotePeer {
     pub(super) hello: PeerHello,
     /// The name in the remote node's certificate.
     pub(super) name: String,
@@ -44,33 +44,34 @@ impl Membership {
             admission: watch::Sender::new(Arc::new(admission)),
             leader: Mutex::default(),
             revocations: watch::Sender::default(),
-            ending: Mutex::default(),
+            shutdown_reason: Mutex::default(),
         }
     }
 
     /// Requests shutdown with this error. A peer's claim that this member is bound to another data
     /// directory is ignored if the local Raft log proves otherwise.
-    pub(super) fn ends(&self, ending: Error) {
-        if matches!(ending, Error::OtherData { .. }) && self.admission.borrow().is_bound() {
+    pub(super) fn shut_down(&self, shutdown_reason: Error) {
+        if matches!(shutdown_reason, Error::Superseded { .. }) && self.admission.borrow().is_bound()
+        {
             return;
         }
-        *self.ending.lock() = Some(ending);
+        *self.shutdown_reason.lock() = Some(shutdown_reason);
     }
 
     /// Whether this node is waiting for the other initial members to bootstrap the cluster. May
     /// also be true during a repair.
-    pub fn is_founding(&self) -> bool {
+    pub fn is_bootstrapping(&self) -> bool {
         self.admission.borrow().is_bootstrapping()
     }
 
     /// Requests shutdown because the other nodes bootstrapped the cluster without this one.
-    pub fn comes_too_late(&self) {
-        self.ends(Error::OtherData { by: "the already bootstrapped cluster".to_owned() });
+    pub fn missed_bootstrap(&self) {
+        self.shut_down(Error::Superseded { by: "the already bootstrapped cluster".to_owned() });
     }
 
     /// Takes the pending shutdown reason, if any.
-    pub(super) fn take_ending(&self) -> Option<Error> {
-        self.ending.lock().take()
+    pub(super) fn take_shutdown_reason(&self) -> Option<Error> {
+        self.shutdown_reason.lock().take()
     }
 
     /// Publishes the revocation list if it has changed.
@@ -100,7 +101,7 @@ impl Membership {
         let Who::Node { name } = who else { return std::future::pending().await };
         if admission.borrow_and_update().is_fenced(name) {
             // Allow time for one request, so that the node learns why it is rejected.
-            return tokio::time::sleep(FENCED_PATIENCE).await;
+            return tokio::time::sleep(FENCED_GRACE).await;
         }
         // The sender lives as long as self.
         let _ = admission.wait_for(|admission| admission.is_fenced(name)).await;
@@ -135,4 +136,4 @@ pub fn check_joining(name: &str, addresses: [&String; 2], who: &Who) -> Result<(
 }
 
 /// How long a new connection from a removed node stays open.
-const FENCED_PATIENCE: Duration = Duration::from_secs(2);
+const FENCED_GRACE: Duration = Duration::from_secs(2);

@@ -38,31 +38,32 @@ mod tokens;
 
 pub use activity::{Activity, Phase, Progress};
 pub use clients::caller::Caller;
-pub use clients::certificates::Right;
+pub use clients::certificates::StreamGrant;
 pub use clients::queries::{Position, process_usage};
 pub use clients::requests::Requests;
-pub use clients::retry::patiently;
+pub use clients::retry::retry_until;
 pub use clients::service::Service;
-pub use clients::snapshot_source::{Error as SourceError, Sending, Throttle};
-pub use clients::watch::Watching;
+pub use clients::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
+pub use clients::watch::ActiveWatch;
 pub use error::Error;
 pub use health::overview::Overview;
-pub use joined::Known;
+pub use joined::KnownMember;
 pub use lifecycle::Ended;
 pub use lifecycle::check::check;
 pub use lifecycle::run::run;
-pub use limits::budget::{Account, Connected, Window};
+pub use limits::budget::{Account, ConnectionGuard, Window};
 pub use limits::handshakes::Handshakes;
-pub use limits::places::{Busy, Place, Places};
-pub use members::dial_back::{DialBack, Waiting, has_free_ports};
+pub use limits::places::{RequestGuard, TcpLimiter, TcpPermit};
+pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use members::joining::{
-    Admitted, Ask, Asked, Joiner, ask_to_join, init, init_joined, is_foreign, own_place, restore,
+    JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,
+    prepare_join, restore,
 };
 pub use membership::check_joining;
 pub use monitoring::checks::{Alarms, Check, Condition, Facts};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
-pub use monitoring::traffic::{Passed, Peer as PeerTraffic, Traffic};
+pub use monitoring::traffic::{Peer as PeerTraffic, Traffic, TrafficTotals};
 pub use settings::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
 
 pub(crate) use self::{
@@ -70,12 +71,12 @@ pub(crate) use self::{
     limits::{budget::Accounts, gate::Gate, ports::Gates},
     membership::Membership,
     monitoring::{
-        checks::Round,
+        checks::ProbeCache,
         recorder::Recorder,
         syncs::SlowSyncs,
         traffic::Transfer,
         trends::Trends,
-        undelivered::{Undelivered, Way},
+        undelivered::{Direction, TransferFailures},
     },
     published::Published,
     tokens::Tokens,

@@ -12,7 +12,7 @@ pub(crate) struct Published {
     pub(crate) status: Status,
     pub(crate) members: Vec<MemberInfo>,
     /// The read view for local reads; `None` during a WAL repair.
-    pub(crate) ticket: Option<ReadView>,
+    pub(crate) view: Option<ReadView>,
     /// The etcd API's users; `None` during a WAL repair.
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) numbers: Stats,
@@ -25,7 +25,7 @@ impl Published {
             Opening::Ready(opened) => Published {
                 status: opened.node.status(),
                 members: opened.node.member_infos(),
-                ticket: Some(opened.node.read_view()),
+                view: Some(opened.node.read_view()),
                 users: Some(Arc::clone(opened.node.users())),
                 numbers: opened.node.stats(),
             },

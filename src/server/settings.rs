@@ -117,9 +117,9 @@ pub struct Settings {
     /// Virtual address space reserved for each store arena.
     pub store_address_bytes: u64,
     /// Size above which a store shard may be split.
-    pub store_part_bytes: u64,
+    pub store_shard_bytes: u64,
     /// Maximum memory for the store plus the copy of a shard that is being split.
-    pub store_division_bytes_max: u64,
+    pub store_split_bytes_max: u64,
     /// The I/O method for WAL writes.
     pub log_io: LogIo,
     /// Whether the leader may serve reads under its leader lease.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
-use super::joined::{Joined, Known};
+use super::joined::{Joined, KnownMember};
 use super::{Error, Member, Settings};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
@@ -78,7 +78,7 @@ pub(super) fn open_options(
             let id = joined.id.ok_or_else(|| Error::NotJoined(settings.name.clone()))?;
             (NodeId(id), DataId(joined.data))
         }
-        None => (NodeId(own_member(settings)?.id), draw_data()?),
+        None => (NodeId(own_member(settings)?.id), generate_data_id()?),
     };
     let ticks = |time: Duration| {
         u32::try_from(time.as_millis() / TICK.as_millis()).unwrap_or(u32::MAX).max(1)
@@ -88,8 +88,9 @@ pub(super) fn open_options(
     let cluster = &credentials.identity().cluster;
     let secret = credentials.derive_secret(b"quicraft store hash");
     // Initial members use the configured IDs. A node that joined was assigned a different one.
-    let founders = settings.members.iter().filter(|_| joined.is_none());
-    let founders = founders.map(|member| (NodeId(member.id), member.name.clone())).collect();
+    let initial_members = settings.members.iter().filter(|_| joined.is_none());
+    let initial_members =
+        initial_members.map(|member| (NodeId(member.id), member.name.clone())).collect();
     Ok(OpenOptions {
         dir: settings.data.clone(),
         disk: Arc::new(OsDisk),
@@ -103,8 +104,8 @@ pub(super) fn open_options(
             hash_seed: u64::from_le_bytes(
                 *secret.first_chunk().expect("the secret has at least 8 bytes"),
             ),
-            shard_bytes: settings.store_part_bytes,
-            split_bytes_max: settings.store_division_bytes_max,
+            shard_bytes: settings.store_shard_bytes,
+            split_bytes_max: settings.store_split_bytes_max,
             chunk_bytes: store::CHUNK_BYTES,
         },
         raft: Config {
@@ -128,36 +129,36 @@ pub(super) fn open_options(
             store_bytes_max: settings.store_bytes_max,
             snapshot_log_bytes: settings
                 .snapshot_log_bytes
-                .min(disk::disk_bytes(&settings.data).unwrap_or(u64::MAX) / SNAPSHOT_DISK_PART),
+                .min(disk::disk_bytes(&settings.data).unwrap_or(u64::MAX) / SNAPSHOT_DISK_DIVISOR),
             retention: crate::node::Retention {
                 revisions: settings.history_revisions,
                 age_ms: u64::try_from(settings.history_age.as_millis()).unwrap_or(u64::MAX),
             },
             levels: Levels::OWN,
         },
-        initial_members: founders,
+        initial_members,
         has_others: joined.is_some() || settings.members.len() > 1,
     })
 }
 
 /// Member addresses from the join response, overridden by those in the configuration.
 fn configured(settings: &Settings, joined: Option<&Joined>) -> BTreeMap<String, Contact> {
-    let told = joined.into_iter().flat_map(|joined| &joined.members);
-    let told = told.map(|Known { name, peer, client }| [name, peer, client]);
+    let from_join = joined.into_iter().flat_map(|joined| &joined.members);
+    let from_join = from_join.map(|KnownMember { name, peer, client }| [name, peer, client]);
     let configured = settings.members.iter();
     let configured = configured.map(|it| [&it.name, &it.peer_address, &it.client_address]);
     let contact = |all: [&String; 3]| {
         let [name, peer_address, client_address] = all.map(String::clone);
         (name.clone(), Contact { name, peer_address, client_address })
     };
-    told.chain(configured).map(contact).collect()
+    from_join.chain(configured).map(contact).collect()
 }
 
 /// Generates a random ID for a new data directory.
 ///
 /// # Errors
 /// If the system's random number generator fails.
-pub(super) fn draw_data() -> Result<DataId, Error> {
+pub(super) fn generate_data_id() -> Result<DataId, Error> {
     let mut bytes = [0; 8];
     SystemRandom::new().fill(&mut bytes).map_err(|_| Error::NoRandomness)?;
     Ok(DataId(u64::from_le_bytes(bytes).max(1)))
@@ -168,7 +169,7 @@ pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
 
 /// A snapshot is due once the WAL has grown by the disk size divided by this. The disk must hold up
 /// to 8 times that much WAL, plus two snapshots and a third being written.
-const SNAPSHOT_DISK_PART: u64 = 32;
+const SNAPSHOT_DISK_DIVISOR: u64 = 32;
 /// Maximum size of the entries in one `AppendEntries` message.
 const APPEND_BYTES_MAX: u64 = 256 << 10;
 /// Maximum number of entries in one `AppendEntries` message.

@@ -36,9 +36,9 @@ impl Service {
     }
 
     /// Sets the state that local reads see.
-    pub(crate) fn publish(&self, ticket: ReadView) {
-        self.published().ticket = Some(ticket.clone());
-        self.watches.hub.advance(&ticket.reader, ticket.at);
+    pub(crate) fn publish(&self, view: ReadView) {
+        self.published().view = Some(view.clone());
+        self.watches.hub.advance(&view.reader, view.at);
     }
 
     /// Takes the requests that would go to the node.

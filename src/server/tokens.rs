@@ -31,22 +31,22 @@ impl Tokens {
     ///
     /// # Errors
     /// If there are too many tokens, or the random number generator fails.
-    pub(crate) fn draw(
+    pub(crate) fn issue(
         &self,
         identity: Identity,
         revoked: Option<SystemTime>,
         now: Instant,
     ) -> Result<String, Refusal> {
-        let letters = draw_token().ok_or_else(|| {
+        let secret = draw_token().ok_or_else(|| {
             let reason = "the system's random number generator failed".to_owned();
             Refusal::Invalid { reason }
         })?;
-        let token = format!("{PREFIX}{letters}");
+        let token = format!("{PREFIX}{secret}");
         let mut all = self.0.lock();
         all.retain(|_, holder| now < holder.until);
         let own = all.iter().filter(|(_, holder)| holder.identity == identity);
         let own: Vec<_> = own.map(|(digest, holder)| (holder.until, *digest)).collect();
-        if own.len() >= TOKENS_EACH_MAX
+        if own.len() >= TOKENS_PER_CLIENT_MAX
             && let Some((_, oldest)) = own.iter().min()
         {
             all.remove(oldest);
@@ -70,7 +70,7 @@ const PREFIX: &str = "qct_";
 /// Lifetime of a UI token.
 pub(crate) const TTL: Duration = Duration::from_secs(3600);
 /// Maximum tokens per client. Issuing another one evicts the oldest.
-const TOKENS_EACH_MAX: usize = 16;
+const TOKENS_PER_CLIENT_MAX: usize = 16;
 /// Maximum tokens across all clients.
 const TOKENS_MAX: usize = 4096;
 
@@ -80,22 +80,22 @@ mod tests {
     use crate::pki::Role;
 
     #[test]
-    fn a_token_ends_after_an_hour_or_when_its_client_has_many_newer_ones() {
-        let (tokens, begin) = (Tokens::default(), Instant::now());
+    fn a_token_expires_after_an_hour_or_is_evicted_by_newer_ones() {
+        let (tokens, start) = (Tokens::default(), Instant::now());
         let client = |name| Identity::client("demo-00c0ffee", name, Role::ReadOnly);
-        let first = tokens.draw(client("ann"), None, begin).unwrap();
-        let others = tokens.draw(client("bob"), None, begin).unwrap();
+        let first = tokens.issue(client("ann"), None, start).unwrap();
+        let other_token = tokens.issue(client("bob"), None, start).unwrap();
         let finds = |token: &str, after: Duration| {
-            tokens.find(token, begin + after).map(|holder| holder.identity)
+            tokens.find(token, start + after).map(|holder| holder.identity)
         };
         assert_eq!(finds(&first, TTL - Duration::from_secs(1)), Some(client("ann")));
         assert_eq!(finds(&first, TTL), None);
         assert_eq!(finds(&first[1..], Duration::ZERO), None);
-        let later = begin + Duration::from_secs(1);
-        for _ in 0..TOKENS_EACH_MAX {
-            tokens.draw(client("ann"), None, later).unwrap();
+        let later = start + Duration::from_secs(1);
+        for _ in 0..TOKENS_PER_CLIENT_MAX {
+            tokens.issue(client("ann"), None, later).unwrap();
         }
         assert_eq!(finds(&first, Duration::ZERO), None);
-        assert_eq!(finds(&others, Duration::ZERO), Some(client("bob")));
+        assert_eq!(finds(&other_token, Duration::ZERO), Some(client("bob")));
     }
 }

@@ -27,7 +27,7 @@ pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
     lines.extend(EXIT_CODES.iter().map(|(code, _)| format!("exit code {code}")));
     lines.extend(Name::all().map(|name| format!("finding {}", name.as_str())));
     lines.extend(log_targets().map(|target| format!("log target {target}")));
-    let defaults = Config::gather(None, |_| None, &[], None).unwrap().to_toml();
+    let defaults = Config::load(None, |_| None, &[], None).unwrap().to_toml();
     lines.extend(defaults.lines().filter_map(|line| {
         let (setting, _) = line.split_once(" # ").filter(|(setting, _)| setting.contains('='))?;
         Some(format!("setting {setting}"))

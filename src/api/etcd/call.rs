@@ -17,7 +17,7 @@ use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::users::{AlarmKind, UsersOp};
-use crate::server::{Caller, Service, patiently};
+use crate::server::{Caller, Service, retry_until};
 use crate::store::{TxnOutcome, Users};
 
 /// The context of one etcd request.
@@ -114,7 +114,7 @@ impl Call {
             self.confirm().await?;
         }
         let ticket =
-            patiently(self.until, || self.service().read(&self.caller, accesses, consistency));
+            retry_until(self.until, || self.service().read(&self.caller, accesses, consistency));
         let ticket = ticket.await.map_err(errors::of_read)?;
         self.calm().await?;
         // If this node was lagging, the view may be newer than the auth state checked so far.
@@ -299,7 +299,7 @@ impl Call {
 
     /// Checks that the caller may perform this action on all keys.
     pub(super) fn may(&self, verb: Verb) -> Result<()> {
-        self.caller.may(&[Access::all(verb)]).map_err(errors::of_read)
+        self.caller.authorize(&[Access::all(verb)]).map_err(errors::of_read)
     }
 
     /// Applies a change to the auth state, and returns the state once this node has the change.
@@ -324,7 +324,8 @@ impl Call {
 
     /// Waits until the local store has reached an acknowledged revision.
     pub(super) async fn catch_up(&self, revision: Revision) -> Result<ReadView> {
-        let caught_up = patiently(self.until, || self.service().read_from(&self.caller, revision));
+        let caught_up =
+            retry_until(self.until, || self.service().read_from(&self.caller, revision));
         caught_up.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
     }
 }

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use super::http::Site;
 use super::port;
 use crate::quic::Keyring;
-use crate::server::{Phase, Places, Service, Settings};
+use crate::server::{Phase, Service, Settings, TcpLimiter};
 pub use endpoint::fuzz;
 use endpoint::routes;
 use shared::Shared;
@@ -69,10 +69,10 @@ impl Port {
         let activity = Arc::clone(&service.activity);
         let shared = Shared::new(service, site, &self.settings, keyring, routes::calls);
         let shared = Arc::new(shared);
-        let places = Places::of_etcd();
+        let places = TcpLimiter::for_etcd();
         let take = move || match activity.phase() {
             Phase::Stopping => None,
-            _ => places.take(),
+            _ => places.acquire(),
         };
         self.port.serve(("api", self.settings.etcd.threads), take, move |stream, place| {
             endpoint::connection::serve(stream, Arc::clone(&shared), place)

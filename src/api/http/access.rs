@@ -44,7 +44,7 @@ pub(super) fn admit<'a, B>(
         return Err(text(StatusCode::SERVICE_UNAVAILABLE, reason));
     };
     let admitted = match (token(request.headers()), visitor) {
-        (Some(token), _) => service.holder(token),
+        (Some(token), _) => service.token_holder(token),
         (None, Visitor::Somebody(chain)) => by_certificate(&service, chain),
         (None, Visitor::OfEtcd) => None,
     };

@@ -10,7 +10,7 @@ use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 
-use crate::server::Busy;
+use crate::server::RequestGuard;
 
 /// An HTTP response body, either complete or streamed.
 pub(crate) type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>;
@@ -18,7 +18,7 @@ pub(crate) type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Infalli
 /// A response body that keeps its connection marked as busy until the body has been sent.
 pub(in crate::api) struct Leaving<B> {
     pub(in crate::api) body: B,
-    pub(in crate::api) _busy: Busy,
+    pub(in crate::api) _busy: RequestGuard,
 }
 
 impl<B: HttpBody + Unpin> HttpBody for Leaving<B> {

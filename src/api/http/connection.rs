@@ -20,13 +20,13 @@ use super::answer::Leaving;
 use super::routes;
 use super::site::Site;
 use crate::api::tls::refuse_plain;
-use crate::server::Place;
+use crate::server::TcpPermit;
 
 /// Serves a connection until it is closed.
 pub(super) async fn serve(
     mut stream: TcpStream,
     site: Arc<Site>,
-    place: Arc<Place>,
+    place: Arc<TcpPermit>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     if site.acceptors.is_some() && refuse_plain(&mut stream).await? {
@@ -48,12 +48,12 @@ pub(super) async fn serve(
 async fn talk<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     stream: S,
     site: &Site,
-    place: &Place,
+    place: &TcpPermit,
     visitor: Visitor,
 ) -> io::Result<()> {
     let visitor = &visitor;
     let service = service_fn(|request| async move {
-        let busy = place.ask();
+        let busy = place.start_request();
         let response = routes::answer(site, visitor, &request).await;
         Ok::<_, Infallible>(response.map(|body| Leaving { body, _busy: busy }))
     });

@@ -25,7 +25,7 @@ pub(super) fn answer(facts: &Facts, query: Query<'_>) -> Response<Body> {
 fn problem(facts: &Facts, query: Query<'_>) -> Option<&'static str> {
     let node = &facts.condition;
     let is_local = query.is("serializable", "true");
-    let reads = if is_local { node.reads_own } else { node.reads_newest };
+    let reads = if is_local { node.local_read_ok } else { node.quorum_read_ok };
     for (alarm, is_raised, reason) in [
         ("NOSPACE", node.alarms.no_space, "ALARM NOSPACE"),
         ("CORRUPT", node.alarms.corrupt, "ALARM CORRUPT"),

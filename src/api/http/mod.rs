@@ -50,7 +50,7 @@ pub(super) use routes::answer;
 pub use site::Site;
 
 use super::port::{self, Port};
-use crate::server::{Places, Settings};
+use crate::server::{Settings, TcpLimiter};
 
 /// Binds and serves the HTTP port, if one is configured.
 ///
@@ -58,8 +58,8 @@ use crate::server::{Places, Settings};
 /// If the address cannot be bound, or the thread cannot be started.
 pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::Open>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
-    let (places, site) = (Places::of_http(), Arc::clone(site));
+    let (places, site) = (TcpLimiter::for_http(), Arc::clone(site));
     // One dedicated thread is enough, and it responds however busy the other frontends are.
     let door = move |stream, place| connection::serve(stream, Arc::clone(&site), place);
-    Port::bind(address, "HTTP")?.serve(("http", 1), move || places.take(), door).map(Some)
+    Port::bind(address, "HTTP")?.serve(("http", 1), move || places.acquire(), door).map(Some)
 }

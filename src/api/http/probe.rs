@@ -48,7 +48,7 @@ fn answer(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
     let is_excluded = |check: &Check| query.is("exclude", check.name());
     for check in checks.iter().copied() {
         let name = check.name();
-        match facts.judge(check) {
+        match facts.evaluate(check) {
             _ if is_excluded(&check) => lines += &format!("[+]{name} excluded: ok\n"),
             Ok(()) => lines += &format!("[+]{name} ok\n"),
             Err(why) => {

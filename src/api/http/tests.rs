@@ -25,18 +25,18 @@ fn only_a_process_that_hangs_is_dead_and_only_a_useful_node_is_ready() {
     let good = Condition {
         has_leader: true,
         is_learner: false,
-        reads_own: true,
-        reads_newest: true,
+        local_read_ok: true,
+        quorum_read_ok: true,
         alarms,
     };
-    let alone = Condition { has_leader: false, reads_newest: false, ..good };
+    let alone = Condition { has_leader: false, quorum_read_ok: false, ..good };
     let alarmed = |alarms| Condition { alarms, ..good };
     let full = alarmed(Alarms { no_space: true, ..alarms });
     let corrupt = alarmed(Alarms { corrupt: true, ..alarms });
     let expired = alarmed(Alarms { certificate_expired: true, ..alarms });
     let learner = Condition { is_learner: true, ..good };
     // A stuck node still knows its leader, but cannot complete a quorum read.
-    let hung = Condition { reads_newest: false, ..good };
+    let hung = Condition { quorum_read_ok: false, ..good };
     let none = Condition::default();
     use Phase::{Joining, Reading, Repairing, Replaying, Running, Stopping};
     for (state, phase, silence_s, condition, expected) in [
@@ -57,15 +57,15 @@ fn only_a_process_that_hangs_is_dead_and_only_a_useful_node_is_ready() {
         ("replaying", Replaying, 0, alone, [200, 503, 503, 503]),
         ("hung replay", Replaying, 30, alone, [503, 503, 503, 503]),
     ] {
-        let facts = Facts { phase, silence: Duration::from_secs(silence_s), condition };
+        let facts = Facts { phase, stall_time: Duration::from_secs(silence_s), condition };
         assert_eq!(codes(&facts), expected, "{state}");
     }
 }
 
 #[test]
 fn checks_can_be_left_out_and_asked_for_alone() {
-    let condition = Condition { reads_own: true, has_leader: true, ..Condition::default() };
-    let facts = Facts { phase: Phase::Running, silence: Duration::ZERO, condition };
+    let condition = Condition { local_read_ok: true, has_leader: true, ..Condition::default() };
+    let facts = Facts { phase: Phase::Running, stall_time: Duration::ZERO, condition };
     let code = |only, query| probe::readyz(&facts, only, Query(query)).status().as_u16();
     assert_eq!(code(None, ""), 503);
     assert_eq!(code(None, "exclude=linearizable_read"), 200);

@@ -79,9 +79,9 @@ fn add_peers(families: &mut Families, service: &Service, status: &Status) {
         add_each(families, family, &peers, id, value);
     };
     add("etcd_network_peer_round_trip_time_seconds", |peer| Value::times(peer.rtt, peer.rtt_sum));
-    add("etcd_network_peer_sent_bytes_total", |peer| peer.passed.sent_bytes.into());
+    add("etcd_network_peer_sent_bytes_total", |peer| peer.totals.sent_bytes.into());
     add("etcd_network_peer_sent_failures_total", |peer| peer.failures.into());
-    add("etcd_network_peer_received_bytes_total", |peer| peer.passed.received_bytes.into());
+    add("etcd_network_peer_received_bytes_total", |peer| peer.totals.received_bytes.into());
 }
 
 /// Adds the gRPC metrics, which exist only if the etcd port is enabled.
@@ -92,7 +92,7 @@ fn add_calls(families: &mut Families, calls: &Calls) {
     for (form, version, count) in calls.versions.counts() {
         versions.set([form, version], count);
     }
-    let labels = |method: &Method| [method.name, method.service, method.form];
+    let labels = |method: &Method| [method.name, method.service, method.call_type];
     let started = families.add("grpc_server_started_total");
     for method in &calls.methods {
         started.set(labels(method), method.started.get());

@@ -17,10 +17,10 @@ pub(super) fn add(families: &mut Families, service: &Service, status: &Status) {
     };
     add("quicraft_peer_connected", |peer| peer.is_connected.into());
     add("quicraft_peer_rtt_seconds", |peer| Value::times(peer.rtt, peer.rtt_sum));
-    add("quicraft_peer_sent_bytes_total", |peer| peer.passed.sent_bytes.into());
-    add("quicraft_peer_received_bytes_total", |peer| peer.passed.received_bytes.into());
+    add("quicraft_peer_sent_bytes_total", |peer| peer.totals.sent_bytes.into());
+    add("quicraft_peer_received_bytes_total", |peer| peer.totals.received_bytes.into());
     add("quicraft_peer_send_failures_total", |peer| peer.failures.into());
-    add("quicraft_peer_lost_packets_total", |peer| peer.passed.lost_packets.into());
+    add("quicraft_peer_lost_packets_total", |peer| peer.totals.lost_packets.into());
     add("quicraft_peer_congestion_window_bytes", |peer| peer.window_bytes.into());
     let lag = families.add("quicraft_peer_lag_entries");
     // Skip peers whose match index a new leader has not learned yet.

@@ -55,6 +55,6 @@ fn add_snapshots(families: &mut Families, service: &Service, status: &Status) {
         .add("quicraft_snapshot_transfers_total")
         .set(["sent"], events.snapshots_sent.get())
         .set(["lost"], events.snapshots_lost.get())
-        .set(["no_room"], events.snapshots_without_room.get())
+        .set(["no_room"], events.snapshots_no_space.get())
         .set(["received"], events.snapshots_received.get());
 }

@@ -4,7 +4,7 @@
 use super::gets::reply;
 use super::metric_labels::end;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
-use crate::metrics::{End, Op};
+use crate::metrics::{Op, RequestResult};
 use crate::node::Response;
 use crate::proto::client::Reply;
 use crate::raft::NodeId;
@@ -37,7 +37,7 @@ fn answer(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
     let told = mail.iter().filter(is_short).count();
     let requests = &stream.service.metrics.requests;
     if told > 0 {
-        requests.count(Op::Write, End::Ok, told);
+        requests.count(Op::Write, RequestResult::Ok, told);
         // Ignore the error: the client has disconnected.
         let _ = stream.push(|buffer| {
             for (number, answer) in &*mail {
@@ -58,7 +58,7 @@ fn answer(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
             Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
             Response::ReadView(ticket) => match stream.take_waiting(number) {
                 Some(gets) => {
-                    requests.count(Op::Get, End::Ok, gets.left());
+                    requests.count(Op::Get, RequestResult::Ok, gets.left());
                     stream.read(gets, &ticket);
                 }
                 None => stream.answered(1),

@@ -12,7 +12,7 @@ use crate::proto::closing::Closing;
 use crate::proto::greeting::VERSIONS;
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
-use crate::server::{Caller, Connected, Window};
+use crate::server::{Caller, ConnectionGuard, Window};
 use crate::task;
 
 /// Accepts clients until the endpoint is closed.
@@ -34,9 +34,9 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     let mut caller = service.caller(identity);
     caller.certificate = quic::certificate_of(&connection).ok();
     let caller = Arc::new(caller);
-    let _connected = Connected::new(&caller.account);
+    let _connected = ConnectionGuard::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());
-    let half_frames = PartialFrames::new(Arc::clone(&caller.account.halves));
+    let half_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
     // Wake readers that wait for memory, or they would miss the close and keep their buffers.
     let _end = scopeguard::guard(Arc::clone(&half_frames), |half_frames| half_frames.end());
     let frame_bytes_max = service.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
@@ -112,7 +112,7 @@ fn begin(
 
 /// Grows a connection's flow-control windows as far as the memory limits allow.
 fn widen(window: &mut Window, connection: &Connection) {
-    if window.widen() {
+    if window.grow() {
         connection.set_receive_window(window.bytes().into());
         connection.set_send_window(window.bytes().into());
     }

@@ -38,7 +38,7 @@ impl Gets {
     /// Charges the batch's memory to the account until the batch is dropped.
     pub(super) fn count_for(&mut self, account: &Account) {
         let bytes = self.keys.len() + self.asked.len() * size_of::<Asked>();
-        self.weight = Some(account.held.track(bytes));
+        self.weight = Some(account.deferred.track(bytes));
     }
 
     /// The ID of the batch: the request ID of its first get.

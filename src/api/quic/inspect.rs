@@ -23,13 +23,15 @@ use crate::task;
 /// The rejection to send to the client.
 pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
     let (caller, service) = (Arc::clone(&stream.caller), Arc::clone(&stream.service));
-    caller.may(&[accesses::of_inspect(&question)])?;
+    caller.authorize(&[accesses::of_inspect(&question)])?;
     let done = Reply::Managed { id: service.node_id() };
     match question {
         Inspect::Health => reply_later(number, stream, async move {
             Ok(Reply::Health(findings(&service.facts().await)))
         }),
-        Inspect::Pass => stream.answer_alone(number, &Reply::Pass(service.draw_token(&caller)?)),
+        Inspect::Pass => {
+            stream.answer_alone(number, &Reply::Pass(service.issue_ui_token(&caller)?))
+        }
         Inspect::Invite { name, role } => reply_later(number, stream, async move {
             service.invite(name, role.as_deref()).await.map(Reply::Pass)
         }),
@@ -47,7 +49,7 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
             reply_later(number, stream, async move {
                 let addresses = (peer_address, client_address);
                 let (credentials, dials) = (service.credentials(), &service.dial_back);
-                let found = dials.find(&credentials, &name, addresses, shown).await;
+                let found = dials.verify(&credentials, &name, addresses, shown).await;
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });
         }
@@ -135,7 +137,7 @@ fn json(name: &'static str, content: &impl Serialize) -> File {
 fn findings(facts: &Facts) -> Vec<Finding> {
     let all = Check::READY.iter().map(|&check| Finding {
         check: check.name().to_owned(),
-        problem: facts.judge(check).err().map(str::to_owned),
+        problem: facts.evaluate(check).err().map(str::to_owned),
     });
     all.collect()
 }
@@ -143,5 +145,5 @@ fn findings(facts: &Facts) -> Vec<Finding> {
 /// Returns this process's diagnostics, which retain its recent log messages.
 fn own() -> Result<&'static Diagnostics, Refusal> {
     let reason = "this process does not retain its logs".to_owned();
-    diagnostics::own().ok_or(Refusal::Invalid { reason })
+    diagnostics::global().ok_or(Refusal::Invalid { reason })
 }

@@ -1,6 +1,6 @@
 //! Maps request types and rejections to metric labels.
 
-use crate::metrics::{End, Op};
+use crate::metrics::{Op, RequestResult};
 use crate::proto::client::Refusal;
 use crate::proto::frame::FrameKind;
 
@@ -18,16 +18,16 @@ pub(super) fn op(kind: FrameKind) -> Op {
 }
 
 /// Returns the `code` label for a rejected request.
-pub(super) fn end(refusal: &Refusal) -> End {
+pub(super) fn end(refusal: &Refusal) -> RequestResult {
     match refusal {
-        Refusal::NotLeader { .. } => End::NotLeader,
-        Refusal::Busy { .. } => End::Busy,
-        Refusal::TooLarge { .. } => End::TooLarge,
-        Refusal::NoSpace => End::NoSpace,
-        Refusal::Unknown => End::Unknown,
-        Refusal::Compacted { .. } => End::Compacted,
-        Refusal::Denied { .. } => End::Denied,
-        Refusal::Invalid { .. } => End::Invalid,
-        Refusal::LevelTooLow { .. } => End::LevelTooLow,
+        Refusal::NotLeader { .. } => RequestResult::NotLeader,
+        Refusal::Busy { .. } => RequestResult::Busy,
+        Refusal::TooLarge { .. } => RequestResult::TooLarge,
+        Refusal::NoSpace => RequestResult::NoSpace,
+        Refusal::Unknown => RequestResult::Unknown,
+        Refusal::Compacted { .. } => RequestResult::Compacted,
+        Refusal::Denied { .. } => RequestResult::Denied,
+        Refusal::Invalid { .. } => RequestResult::Invalid,
+        Refusal::LevelTooLow { .. } => RequestResult::LevelTooLow,
     }
 }

@@ -8,7 +8,7 @@ use super::metric_labels::{end, op};
 use super::streams::Stream;
 use super::{inspect, scan, snapshot, txn, watch};
 use crate::auth::{Access, Verb};
-use crate::metrics::{End, Op};
+use crate::metrics::{Op, RequestResult};
 use crate::node::{Request, RequestBody};
 use crate::pki::{Identity, Who};
 use crate::proto;
@@ -93,7 +93,9 @@ impl Asking {
                 _ => self.request(frame),
             };
             match asked {
-                Ok(()) if op == Op::Status => service.metrics.requests.count(op, End::Ok, 1),
+                Ok(()) if op == Op::Status => {
+                    service.metrics.requests.count(op, RequestResult::Ok, 1)
+                }
                 // Other requests are counted when they are replied to.
                 Ok(()) => {}
                 Err(refusal) => stream.finish(request_id, op, Some(Reply::Refused(refusal))),
@@ -110,11 +112,11 @@ impl Asking {
                 Request { responder: asker, body: RequestBody::Read },
             );
         }
-        service.ask(&mut self.requests);
+        service.submit(&mut self.requests);
         if local.left() > 0 {
             local.count_for(account);
             let read = service.read_now();
-            let ended = read.as_ref().map_or_else(end, |_| End::Ok);
+            let ended = read.as_ref().map_or_else(end, |_| RequestResult::Ok);
             service.metrics.requests.count(Op::Get, ended, local.left());
             match read {
                 Ok(ticket) => stream.read(local, &ticket),
@@ -151,11 +153,11 @@ impl Asking {
                     return Ok(());
                 };
                 decode::<Hello>(&frame, "hello")?;
-                caller.may(&[Access::all(Verb::Look)])?;
+                caller.authorize(&[Access::all(Verb::Look)])?;
                 stream.answer_alone(number, &Reply::Hello(hello(service, version)));
             }
             FrameKind::Status => {
-                caller.may(&[Access::all(Verb::Look)])?;
+                caller.authorize(&[Access::all(Verb::Look)])?;
                 stream.answer_alone(number, &Reply::Status(Box::new(service.status())));
             }
             FrameKind::Inspect => {
@@ -194,8 +196,8 @@ fn get(
     if !key_is_valid(get.key) {
         return Err(Refusal::TooLarge { limit: KEY_BYTES_MAX as u64 });
     }
-    stream.caller.may(&[Access::key(Verb::Read, get.key)])?;
-    if stream.caller.account.held.is_full() {
+    stream.caller.authorize(&[Access::key(Verb::Read, get.key)])?;
+    if stream.caller.account.deferred.is_full() {
         stream.service.accounts.count_busy();
         return Err(Refusal::BUSY);
     }

@@ -10,7 +10,7 @@ use tokio::time::interval;
 use super::streams::Stream;
 use crate::metrics::Op;
 use crate::proto::client::{Refusal, Reply};
-use crate::server::{Sending, SourceError};
+use crate::server::{SnapshotReader, SourceError};
 
 /// Sends a snapshot as soon as the node has a recent enough one, and then closes the stream.
 pub(super) async fn run(request_id: u64, stream: Arc<Stream>) {
@@ -34,11 +34,11 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
         }
     };
     let tell_damage = |error: &SourceError| {
-        if error.is_damage() {
-            stream.service.inbox.tell(|input| input.snapshot_is_corrupt = true);
+        if error.is_corruption() {
+            stream.service.inbox.update(|input| input.snapshot_is_corrupt = true);
         }
     };
-    let mut file = Sending::open(snapshots, index).await.map_err(|error| {
+    let mut file = SnapshotReader::open(snapshots, index).await.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
         tell_damage(&error);
         // The client retries and gets a different snapshot.

@@ -19,7 +19,7 @@ use super::gets::{Gets, reply};
 use super::metric_labels::end;
 use super::stream_limits::StreamLimits;
 use crate::lock::Mutex;
-use crate::metrics::{End, Op};
+use crate::metrics::{Op, RequestResult};
 use crate::node::{Mailbox, ReadView};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
@@ -108,7 +108,7 @@ impl Streams {
     fn tell_slow(&self, stream: &Stream) {
         let waited = stream.writer.take_longest_wait();
         let client = &stream.caller.identity;
-        self.service.slow_clients.waited(client, Awaited::Answer, waited);
+        self.service.slow_clients.waited(client, Awaited::Response, waited);
     }
 
     /// Resets streams whose client has left replies unread, or a request incomplete, for too long.
@@ -119,10 +119,10 @@ impl Streams {
             self.tell_slow(stream);
             let Some(code) = stream.stuck(now) else { continue };
             let is_not_taken = code == STREAM_REPLIES_UNREAD;
-            let count = if is_not_taken { &counts.not_taken } else { &counts.half_frames };
+            let count = if is_not_taken { &counts.unread_streams } else { &counts.frame_timeouts };
             count.fetch_add(1, Ordering::Relaxed);
             // Report the wait here: it never completes, so nothing else measures it.
-            let awaited = if is_not_taken { Awaited::Answer } else { Awaited::Request };
+            let awaited = if is_not_taken { Awaited::Response } else { Awaited::Request };
             let client = &stream.caller.identity;
             self.service.slow_clients.waited(client, awaited, STUCK_PATIENCE);
             stream.writer.abort(code);
@@ -155,13 +155,13 @@ impl Stream {
     /// The number of additional pending requests that the stream and its principal may have.
     pub(super) fn request_room(&self) -> usize {
         let own = STREAM_REQUESTS_MAX.saturating_sub(self.state.lock().pending);
-        own.min(self.caller.account.request_room())
+        own.min(self.caller.account.request_capacity())
     }
 
     /// Counts new requests as pending.
     pub(super) fn asked(&self, questions: usize) {
         self.state.lock().pending += questions;
-        self.caller.account.asked(questions);
+        self.caller.account.charge_requests(questions);
     }
 
     /// Queues a batch of gets until the node grants it a read view.
@@ -250,7 +250,7 @@ impl Stream {
             let room = self.writer.available_bytes(STREAM_REPLY_BYTES);
             let room = room.min(self.caller.account.replies.available_bytes());
             if room == 0 && !self.writer.is_closed() {
-                let held = &self.service.accounts.counts.held_reads;
+                let held = &self.service.accounts.counts.deferred_reads;
                 held.fetch_add(gets.left() as u64, Ordering::Relaxed);
                 return self.state.lock().held.push_back(gets);
             }
@@ -273,7 +273,7 @@ impl Stream {
     pub(super) fn read_held(&self) {
         let held = std::mem::take(&mut self.state.lock().held);
         for gets in held {
-            let count = &self.service.accounts.counts.held_reads;
+            let count = &self.service.accounts.counts.deferred_reads;
             count.fetch_sub(gets.left() as u64, Ordering::Relaxed);
             match self.service.read_now() {
                 Ok(ticket) => self.read(gets, &ticket),
@@ -310,7 +310,11 @@ impl Stream {
     /// Completes a request with its final reply and records the result in the metrics. `last` is
     /// `None` if the reply has already been sent or the client has disconnected.
     pub(super) fn finish(&self, request_id: u64, op: Op, last: Option<Reply<'_>>) {
-        let ended = if let Some(Reply::Refused(refusal)) = &last { end(refusal) } else { End::Ok };
+        let ended = if let Some(Reply::Refused(refusal)) = &last {
+            end(refusal)
+        } else {
+            RequestResult::Ok
+        };
         self.service.metrics.requests.count(op, ended, 1);
         if let Some(last) = last {
             // Ignore the error: the client has disconnected.
@@ -334,7 +338,7 @@ impl Stream {
         state.pending -= questions;
         let is_over = state.ending && state.pending == 0;
         drop(state);
-        self.caller.account.answered(questions);
+        self.caller.account.release_requests(questions);
         if is_over {
             self.writer.close();
             self.mailbox.notifier().notify_one();

@@ -77,7 +77,7 @@ impl Door {
     }
 
     fn held(&self) -> (u64, usize) {
-        (self.service.status().doors.held_reads, self.caller.account.held.bytes())
+        (self.service.status().doors.held_reads, self.caller.account.deferred.bytes())
     }
 }
 
@@ -189,10 +189,10 @@ async fn gets_that_wait_are_limited_and_go_with_their_stream() {
     let (door, _dir) = Door::new();
     let mut open = door.open(true);
     let account = Arc::clone(&door.caller.account);
-    account.held.add(8 << 20);
+    account.deferred.add(8 << 20);
     open.ask([get(1, b"k", Consistency::Linearizable)]);
     assert_eq!((door.answer(), door.service.status().doors.busy), (0, 1));
-    account.held.remove(8 << 20);
+    account.deferred.remove(8 << 20);
     account.replies.add(16 << 20);
     open.ask([get(2, b"k", Consistency::Linearizable)]);
     assert_eq!(door.answer(), 1);
@@ -209,17 +209,17 @@ async fn gets_that_wait_are_limited_and_go_with_their_stream() {
 async fn questions_count_until_they_are_answered_also_when_the_node_drops_them() {
     let (door, _dir) = Door::new();
     let mut open = door.open(true);
-    let all = door.caller.account.request_room();
+    let all = door.caller.account.request_capacity();
     open.ask((0..STREAM_REQUESTS_MAX as u64).map(open_session));
     open.ask([open_session(1 << 20)]);
     assert_eq!(door.service.status().doors.busy, 1, "one too many");
     open.stream.writer.close();
     open.stream.end();
     settle().await;
-    assert!(door.caller.account.request_room() < all, "the requests are still in the inbox");
+    assert!(door.caller.account.request_capacity() < all, "the requests are still in the inbox");
     door.service.take_input(&mut Input::default());
     settle().await;
-    assert_eq!(door.caller.account.request_room(), all);
+    assert_eq!(door.caller.account.request_capacity(), all);
     assert_eq!((Arc::strong_count(&open.stream.mailbox), door.streams.count()), (1, 0));
 }
 

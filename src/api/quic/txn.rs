@@ -26,7 +26,7 @@ use crate::store::{self, TxnOutcome};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
-    let (request_id, held) = (asked.request_id, &stream.caller.account.held);
+    let (request_id, held) = (asked.request_id, &stream.caller.account.deferred);
     let answered = if held.is_full() {
         stream.service.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
@@ -174,7 +174,7 @@ fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consi
     }
     txn.check(service.txn_operations_max)
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
-    caller.may(&accesses::of_txn(&txn))?;
+    caller.authorize(&accesses::of_txn(&txn))?;
     Ok(consistency)
 }
 

@@ -50,7 +50,7 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
         if stream.room(QUEUED_BYTES_MAX).await.is_err() {
             break;
         }
-        let turn = service.turn_to_report().await;
+        let turn = service.watch_permit().await;
         subscription.read(service, |news| {
             let is_time = !news.more && last.elapsed() >= PROGRESS_EVERY;
             let has_news = !news.changes.is_empty() || news.ends_fragments;

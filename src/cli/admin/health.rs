@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use crate::cli::tools::{Failure, Result};
 use crate::client::{Client, Look, NodeStatus};
-use crate::health::{Facts, Judgement, Seen, Silence, judge};
+use crate::health::{Evaluation, Facts, MemberView, Unreachable, evaluate};
 use crate::proto::report::Report;
 
 /// Queries all members. If their reports contradict each other, waits and queries them again.
@@ -17,7 +17,7 @@ pub(crate) async fn look(client: &Client) -> Facts {
     }
     sleep(CONTRADICTION_LASTS).await;
     let mut facts = look_once(client).await;
-    facts.believe_members();
+    facts.trust_members();
     facts
 }
 
@@ -26,19 +26,19 @@ async fn look_once(client: &Client) -> Facts {
     Facts { own: None, members: looks.into_iter().map(seen).collect() }
 }
 
-fn seen(look: Look) -> Seen {
+fn seen(look: Look) -> MemberView {
     let Look { status: NodeStatus { member, status }, facts, is_closed, .. } = look;
     let told = facts.as_deref().map(serde_json::from_slice::<Report>);
     // An older node version reports only its status.
     let told = told.and_then(Result::ok).unwrap_or_default();
     let report = status.map(|status| Report { status, ..told });
-    let report = report.map_err(|error| Silence { is_closed, why: error.to_string() });
-    Seen { member, report, round_trip: None }
+    let report = report.map_err(|error| Unreachable { is_closed, why: error.to_string() });
+    MemberView { member, report, round_trip: None }
 }
 
 /// Converts a health evaluation to a command result: exit code 3 if writes are blocked, and 4 for
 /// any other problem.
-pub(crate) fn check(judgement: &Judgement) -> Result {
+pub(crate) fn check(judgement: &Evaluation) -> Result {
     let problem = judgement.problem().map(|finding| finding.text.clone()).unwrap_or_default();
     match judgement.code() {
         0 => Ok(()),
@@ -56,7 +56,7 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     {
         return failure;
     }
-    let judgement = judge(&look(client).await);
+    let judgement = evaluate(&look(client).await);
     match judgement.problem() {
         Some(problem) if !judgement.takes_writes => {
             let then = match (reads, code) {

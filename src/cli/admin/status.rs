@@ -19,7 +19,7 @@ use crate::cli::tools::{
     wrap,
 };
 use crate::client::{Client, MemberKind, RoleName, Status};
-use crate::health::{Facts, Finding, Judgement, Name, Seen, Severity, judge};
+use crate::health::{Evaluation, Facts, Finding, MemberView, Name, Severity, evaluate};
 use crate::text;
 
 /// Arguments of `quicraft status`.
@@ -72,12 +72,12 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
 }
 
 /// Queries and evaluates all nodes. If `waits` is set, polls until a pending election has finished.
-async fn ask(client: &Client, waits: bool, before: &Facts) -> (Facts, Judgement) {
+async fn ask(client: &Client, waits: bool, before: &Facts) -> (Facts, Evaluation) {
     let deadline = Instant::now() + client.timeout();
     loop {
         let mut facts = health::look(client).await;
         facts.remember(before);
-        let judgement = judge(&facts);
+        let judgement = evaluate(&facts);
         let is_over = judgement.takes_writes || !judgement.can_elect || Instant::now() >= deadline;
         if is_over || !waits {
             return (facts, judgement);
@@ -118,7 +118,7 @@ fn more(finding: &Finding) -> impl Iterator<Item = String> {
 
 /// Formats the status table, followed by the lines in `more`.
 fn text(facts: &Facts, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
-    let row = |node: &Seen| {
+    let row = |node: &MemberView| {
         let name = terminal_text(node.member.name.as_bytes());
         let Some(status) = node.status() else { return vec![name, "unreachable".to_owned()] };
         vec![
@@ -153,10 +153,10 @@ fn moment(since_1970_s: u64) -> String {
 /// Returns the status of all nodes as JSON.
 pub(crate) async fn json(client: &Client) -> Json {
     let facts = health::look(client).await;
-    json_nodes(&facts, &judge(&facts))
+    json_nodes(&facts, &evaluate(&facts))
 }
 
-fn json_nodes(facts: &Facts, judgement: &Judgement) -> Json {
+fn json_nodes(facts: &Facts, judgement: &Evaluation) -> Json {
     let nodes = facts.members.iter().map(|node| {
         let mut json = match &node.report {
             Ok(report) => json_status(&report.status),
@@ -175,7 +175,7 @@ fn json_nodes(facts: &Facts, judgement: &Judgement) -> Json {
     json!({
         "takes_writes": judgement.takes_writes,
         // Null while writes are blocked, because the disk state is then unknown.
-        "disks_have_room": judgement.takes_writes.then_some(judgement.disks_have_room),
+        "disks_have_room": judgement.takes_writes.then_some(judgement.has_disk_space),
         "problem": judgement.problem().map(|problem| &problem.text),
         "writes": judgement.writes,
         "findings": judgement.findings,

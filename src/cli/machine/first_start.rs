@@ -232,7 +232,7 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
         ("peer_listen", peer.to_string()),
         ("client_listen", client.to_string()),
     ];
-    Ok(config.first_file(&keys, &[member]))
+    Ok(config.initial_file(&keys, &[member]))
 }
 
 /// Formats `HOST:PORT`, with brackets around an IPv6 address.

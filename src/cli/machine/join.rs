@@ -16,7 +16,9 @@ use crate::disk::OsDisk;
 use crate::node;
 use crate::proto::address::check_address;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
-use crate::server::{self, Admitted, Asked, Known, Member, Overview, Phase, Settings, Waiting};
+use crate::server::{
+    self, JoinFuture, JoinListener, JoinResponse, KnownMember, Member, Overview, Phase, Settings,
+};
 use crate::task::LocalBoxed;
 
 /// The released log target, which differs from the module path.
@@ -42,7 +44,7 @@ pub(crate) fn join(
             );
             return Err(Failure::new(EXIT_NO_PLACE, text));
         }
-        let Some(node) = server::ask_to_join(settings, rejoins, is_foreign)? else {
+        let Some(node) = server::prepare_join(settings, rejoins, is_foreign)? else {
             info!(
                 target: LOG_TARGET,
                 "{} is already a member; starting with its existing data",
@@ -67,7 +69,7 @@ pub(crate) fn join(
             try_addresses(settings, own, &endpoints).await?;
         }
         let give_up = Instant::now() + PATIENCE;
-        let admitted = ask_until(options(settings, endpoints), &node.question, Some(give_up)).await;
+        let admitted = ask_until(options(settings, endpoints), &node.request, Some(give_up)).await;
         let admitted = admitted.map_err(refused)?;
         let id = admitted.id;
         server::init_joined(settings, &node, admitted)?;
@@ -96,12 +98,12 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
 /// Listens on this node's advertised addresses and has the leader dial them. Retries for a while,
 /// because a new DNS name may not resolve immediately.
 async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) -> Result {
-    let waiting = Waiting::open(settings).await?;
+    let waiting = JoinListener::open(settings).await?;
     let question = Inspect::DialBack {
         name: own.name.clone(),
         peer_address: own.peer_address.clone(),
         client_address: own.client_address.clone(),
-        nonce: waiting.number,
+        nonce: waiting.nonce,
     };
     let mut reported = None;
     let mut give_up = None;
@@ -156,7 +158,7 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
 /// Checks with the other members that this member is not already running elsewhere, for example
 /// from a copy of its data directory. If no member responds, the node may start.
 pub(crate) async fn check_single(settings: &Settings) -> Result {
-    let Some((id, others)) = server::own_place(settings)? else { return Ok(()) };
+    let Some((id, others)) = server::local_member(settings)? else { return Ok(()) };
     // If the ports are taken on this machine, binding them reports a clearer error later.
     if others.is_empty() || !server::has_free_ports(settings) {
         return Ok(());
@@ -265,7 +267,7 @@ pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Resu
     }
     match ended {
         server::Error::Data(node::Error::Empty(_)) => Ok(server::init(settings)?),
-        server::Error::OtherData { .. } => Err(Failure::new(
+        server::Error::Superseded { .. } => Err(Failure::new(
             1,
             "this member is registered with a different data directory, and there is no leader to \
              admit it again; it will retry on the next start",
@@ -284,11 +286,11 @@ pub(crate) async fn watch_founder(settings: Settings, overview: Arc<Overview>) {
         // A node that is repairing its data does not know the membership.
         let is_running = overview.activity().phase() == Phase::Running;
         let Some(service) = overview.service().filter(|_| is_running) else { continue };
-        if !service.membership.is_founding() {
+        if !service.membership.is_bootstrapping() {
             return;
         }
         if are_founded {
-            return service.membership.comes_too_late();
+            return service.membership.missed_bootstrap();
         }
         drop(service);
         // Wait one more round: this node may have just voted for that leader and hear from it soon.
@@ -309,7 +311,7 @@ async fn has_leader(settings: &Settings) -> bool {
 }
 
 /// Returns the callback that rejoins a node after data loss. It retries without a deadline.
-pub(crate) fn ask(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> Asked {
+pub(crate) fn ask(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> JoinFuture {
     let settings = settings.clone();
     move |question, endpoints| {
         let options = options(&settings, endpoints);
@@ -345,16 +347,16 @@ async fn ask_until(
     options: Options,
     question: &Manage,
     give_up: Option<Instant>,
-) -> Result<Admitted, ClientError> {
+) -> Result<JoinResponse, ClientError> {
     // Retrying is safe, because the join request is idempotent.
     repeat(options, give_up, async |client: &Client| {
         let id = client.manage(question).await?;
-        let members = client.members().into_iter().map(|member| Known {
+        let members = client.members().into_iter().map(|member| KnownMember {
             name: member.name,
             peer: member.peer_address,
             client: member.client_address,
         });
-        Ok(Admitted { id, members: members.collect() })
+        Ok(JoinResponse { id, members: members.collect() })
     })
     .await
 }

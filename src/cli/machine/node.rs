@@ -110,7 +110,7 @@ pub(crate) fn run(args: NodeArgs) -> ExitCode {
     let ended = serve(args);
     let code = ended.as_ref().err().map_or(0, Failure::code);
     stop::end_soon(move || process::exit(code.into()));
-    let is_told = ended.as_ref().is_err_and(|error| diagnostics::tell_end(error));
+    let is_told = ended.as_ref().is_err_and(|error| diagnostics::log_exit(error));
     diagnostics::finish();
     if let Err(error) = ended
         && !is_told
@@ -168,7 +168,7 @@ fn serve(args: NodeArgs) -> Result {
     }
     end_at_panics();
     diagnostics::start(about(&config), config.log_format, config.log_level);
-    install_sigbus_handler(diagnostics::last_words(BUS_ERROR)).map_err(no_runtime)?;
+    install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(no_runtime)?;
     let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(no_runtime)?;
     config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
     config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
@@ -187,9 +187,9 @@ fn no_port(error: io::Error) -> Failure {
     Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
 }
 
-fn about(config: &Config) -> diagnostics::About {
+fn about(config: &Config) -> diagnostics::NodeInfo {
     let (name, data) = (config.settings.name.clone(), config.settings.data.clone());
-    diagnostics::About { name, data, config: config.to_toml() + "\n" }
+    diagnostics::NodeInfo { name, data, config: config.to_toml() + "\n" }
 }
 
 /// Bootstraps or joins as the flags request, then checks that this member is not already running
@@ -251,10 +251,10 @@ fn run_lives(
             let may_join = args.init_or_join && lives == 0 && !is_stopping;
             match ended {
                 Ok(Ended::Stopped) => return Ok(()),
-                Ok(Ended::Again | Ended::WithSnapshot) if is_stopping => return Ok(()),
+                Ok(Ended::Restart | Ended::WithSnapshot) if is_stopping => return Ok(()),
                 Ok(Ended::WithSnapshot) => (lives, patience) = (lives.max(1), PORT_TRIES),
-                Ok(Ended::Again) => (lives, patience) = (lives + 1, PORT_TRIES),
-                Err(error) if error.is_port_taken() && lives > 0 && patience > 0 => {
+                Ok(Ended::Restart) => (lives, patience) = (lives + 1, PORT_TRIES),
+                Err(error) if error.is_port_in_use() && lives > 0 && patience > 0 => {
                     patience -= 1;
                     tokio::select! {
                         () = tokio::time::sleep(PORT_PAUSE) => {}
@@ -287,7 +287,7 @@ fn run_lives(
 fn has_no_place(error: &server::Error) -> bool {
     matches!(
         error,
-        server::Error::OtherData { .. }
+        server::Error::Superseded { .. }
             | server::Error::Removed { .. }
             | server::Error::Data(crate::node::Error::Empty(_))
     )
@@ -349,7 +349,7 @@ fn end_at_panics() {
         stop::end_soon(|| {
             process::abort();
         });
-        let is_told = diagnostics::tell_panic(panic);
+        let is_told = diagnostics::log_panic(panic);
         diagnostics::finish();
         if !is_told {
             report(panic);

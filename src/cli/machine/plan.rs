@@ -68,7 +68,7 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
             client_address: with_port(host, CLIENT_PORT),
         })
         .collect();
-    let config = Config::gather(None, |_| None, &[], None)?;
+    let config = Config::load(None, |_| None, &[], None)?;
     let office = output.join("ca");
     let authority = Authority::create(&office, CLUSTER_NAME)?;
     authority.create_signer()?;
@@ -90,7 +90,7 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
             ("peer_listen", listen(PEER_PORT)),
             ("client_listen", listen(CLIENT_PORT)),
         ];
-        write_text(&output.join(name).join("node.toml"), &config.first_file(&keys, &members))?;
+        write_text(&output.join(name).join("node.toml"), &config.initial_file(&keys, &members))?;
     }
     let certs = hand_out(&Identity::client(authority.cluster(), "client", Role::Admin), &[])?;
     for path in [&office, &certs].iter().flat_map(|dir| SIGNER.map(|file| dir.join(file))) {

@@ -243,7 +243,7 @@ fn server_code(error: &server::Error) -> u8 {
     use node::Error as Data;
     use server::Error as Server;
     match error {
-        _ if error.is_port_taken() => 2,
+        _ if error.is_port_in_use() => 2,
         _ if error.needs_newer() => EXIT_NEWER,
         // A transient error: the service manager should restart the node.
         Server::Credentials(error) if error.may_pass() => 1,
@@ -263,7 +263,7 @@ fn server_code(error: &server::Error) -> u8 {
         }
         Server::Diverged { .. }
         | Server::Contradicted { .. }
-        | Server::OtherData { .. }
+        | Server::Superseded { .. }
         | Server::Removed { .. } => EXIT_NO_PLACE,
         _ => 1,
     }

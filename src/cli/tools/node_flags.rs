@@ -34,7 +34,7 @@ impl NodeKeys {
     /// Builds the configuration from flags and environment variables only, for a first start that
     /// has yet to write the configuration file.
     pub(crate) fn load_without_file(&self) -> Result<Config, Error> {
-        Config::gather(None, |name| std::env::var_os(name), &self.keys.0, None)
+        Config::load(None, |name| std::env::var_os(name), &self.keys.0, None)
     }
 
     /// Loads the configuration from the file, environment variables and flags.
@@ -42,8 +42,7 @@ impl NodeKeys {
         let (file, is_there) = self.file();
         let file = Some(&*file).filter(|_| is_there || self.config.is_some());
         let variable = |name: &str| std::env::var_os(name);
-        let mut config =
-            Config::gather(file, variable, &self.keys.0, self.members_from.as_deref())?;
+        let mut config = Config::load(file, variable, &self.keys.0, self.members_from.as_deref())?;
         if file.is_none() {
             config.notes.push(format!(
                 "no {CONFIG_FILE} in the current directory: using flags, environment variables \

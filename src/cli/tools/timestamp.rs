@@ -6,7 +6,7 @@
 use std::time::{Duration, SystemTime};
 
 use crate::client::{Client, Error, Revision};
-use crate::config::{Form, REVISION, parse_time};
+use crate::config::{REVISION, ValueFormat, parse_time};
 
 /// A point in the store's history, as given to `--at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

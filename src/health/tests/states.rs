@@ -1,11 +1,11 @@
 //! Builds cluster states for tests, starting from a healthy cluster.
 
-use crate::health::{Facts, Finding, Seen, Silence, judge};
+use crate::health::{Facts, Finding, MemberView, Unreachable, evaluate};
 use crate::proto::client::{MemberInfo, MemberKind, PeerStatus, RoleName, Status};
 use crate::proto::report::{Behind, Peer, Report, Start};
 
 /// A healthy cluster with this many voters, and n1 as the leader.
-pub(super) fn well(all: u64) -> Facts {
+pub(super) fn healthy(all: u64) -> Facts {
     let seen = |id| {
         let others = || (1..=all).filter(move |other| *other != id);
         let peer = |id| Peer { id, is_reached: true, ..Peer::default() };
@@ -33,7 +33,7 @@ pub(super) fn well(all: u64) -> Facts {
         let name = format!("n{id}");
         let [peer_address, client_address] = ["7101", "7001"].map(|it| format!("10.0.0.{id}:{it}"));
         let member = MemberInfo { id, name, peer_address, client_address, kind: MemberKind::Voter };
-        Seen { member, report: Ok(report), round_trip: None }
+        MemberView { member, report: Ok(report), round_trip: None }
     };
     Facts { own: None, members: (1..=all).map(seen).collect() }
 }
@@ -47,7 +47,7 @@ impl Facts {
     pub(super) fn lose(mut self, id: u64, is_closed: bool) -> Facts {
         let why = if is_closed { "nothing is listening" } else { "timed out" };
         let why = why.to_owned();
-        self.members[id as usize - 1].report = Err(Silence { is_closed, why });
+        self.members[id as usize - 1].report = Err(Unreachable { is_closed, why });
         for report in self.members.iter_mut().filter_map(|seen| seen.report.as_mut().ok()) {
             report.status.peers.iter_mut().filter(|it| it.id == id).for_each(|it| it.alive = false);
             let peers = report.peers.iter_mut().flatten();
@@ -92,15 +92,15 @@ impl Facts {
 }
 
 /// Renders the write outcome, the exit code and the findings as text.
-pub(super) fn told(facts: &Facts) -> String {
-    let judgement = judge(facts);
-    let mut text = format!("{:?} {}", judgement.writes, judgement.code());
-    for finding in &judgement.findings {
+pub(super) fn render(facts: &Facts) -> String {
+    let evaluation = evaluate(facts);
+    let mut text = format!("{:?} {}", evaluation.writes, evaluation.code());
+    for finding in &evaluation.findings {
         let Finding { severity, name, text: sentence, reasons, .. } = finding;
         text += &format!("\n{severity:?} {name}: {sentence}");
         reasons.iter().for_each(|reason| text += &format!("\n  {reason}"));
-        if let (Some(command), Some(place)) = (&finding.command, &finding.place) {
-            text += &format!("\n  > {command} ({place})");
+        if let (Some(command), Some(location)) = (&finding.command, &finding.place) {
+            text += &format!("\n  > {command} ({location})");
         }
     }
     text
@@ -108,5 +108,5 @@ pub(super) fn told(facts: &Facts) -> String {
 
 #[track_caller]
 pub(super) fn check(facts: &Facts, expected: &str) {
-    assert_eq!(told(facts), expected);
+    assert_eq!(render(facts), expected);
 }

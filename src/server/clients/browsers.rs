@@ -15,8 +15,8 @@ impl Service {
     ///
     /// # Errors
     /// If the caller is not a client with read permission, or the HTTP port is disabled.
-    pub fn draw_token(&self, caller: &Caller) -> Result<Pass, Refusal> {
-        caller.may(&[Access::all(Verb::Read)])?;
+    pub fn issue_ui_token(&self, caller: &Caller) -> Result<Pass, Refusal> {
+        caller.authorize(&[Access::all(Verb::Read)])?;
         let no_port = "the HTTP port of this node is disabled: set http_listen in its node.toml";
         let address = self.http.listen.ok_or_else(|| invalid(no_port))?;
         let Who::Client { name, .. } = &caller.identity.who else {
@@ -24,13 +24,13 @@ impl Service {
         };
         let identity = Identity::client(&caller.identity.cluster, name, Role::ReadOnly);
         let revoked = self.revoked_before(&identity.who);
-        let token = self.tokens.draw(identity, revoked, Instant::now())?;
+        let token = self.tokens.issue(identity, revoked, Instant::now())?;
         let (is_tls, ttl_s) = (self.http.is_tls, TTL.as_secs() as u32);
         Ok(Pass { is_tls, address: address.to_string(), token, ttl_s })
     }
 
     /// Returns the client that a valid token was issued to, and the token's expiry time.
-    pub fn holder(&self, token: &str) -> Option<(Caller, Instant)> {
+    pub fn token_holder(&self, token: &str) -> Option<(Caller, Instant)> {
         let Holder { identity, revoked, until } = self.tokens.find(token, Instant::now())?;
         if self.has_revoked_since(revoked, &identity.who) {
             // Revoking a client's certificates also invalidates its earlier UI tokens.

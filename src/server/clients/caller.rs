@@ -49,7 +49,7 @@ impl Caller {
     ///
     /// # Errors
     /// [`Refusal::Denied`] if a permission is missing.
-    pub fn may(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
+    pub fn authorize(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
         authorise(&self.principal, accesses).map_err(denied)
     }

@@ -25,19 +25,20 @@ impl Service {
         caller: &Caller,
         public_key: Vec<u8>,
     ) -> Result<[String; 2], Refusal> {
-        let shown = caller.certificate.as_ref().filter(|it| it.is_auto_renewed());
-        let shown = shown.filter(|_| !caller.identity.is_node()).ok_or_else(|| {
+        let presented = caller.certificate.as_ref().filter(|it| it.is_auto_renewed());
+        let presented = presented.filter(|_| !caller.identity.is_node()).ok_or_else(|| {
             invalid("the certificate was issued manually: renew it with `quicraft cert renew`")
         })?;
         // Take the issue time first, so that revocations not yet applied here cover the new one.
-        let made = SystemTime::now().max(shown.issued_at());
-        self.catch_up(&self.registrar(), Instant::now() + PATIENCE).await?;
+        let issued_at = SystemTime::now().max(presented.issued_at());
+        self.catch_up(&self.registrar(), Instant::now() + TIMEOUT).await?;
         let revoked = self.revoked_before(&caller.identity.who);
-        if revoked.is_some_and(|before| shown.is_issued_before(before)) {
+        if revoked.is_some_and(|before| presented.is_issued_before(before)) {
             return Err(invalid("the certificate has been revoked"));
         }
         let (service, who) = (Arc::clone(self), caller.identity.who.clone());
-        let new = task::spawn_blocking(move || service.desk.certify(who, &[], &public_key, made));
+        let new =
+            task::spawn_blocking(move || service.issuer.certify(who, &[], &public_key, issued_at));
         let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
         Ok([new.authorities, new.certificate])
     }
@@ -53,9 +54,9 @@ impl Service {
     }
 
     /// Grants the caller a streaming response until the deadline or its next revocation.
-    pub fn right_of(&self, caller: &Caller, until: Instant) -> Right {
+    pub fn stream_grant(&self, caller: &Caller, until: Instant) -> StreamGrant {
         let who = caller.identity.who.clone();
-        Right { until, revoked: self.revoked_before(&who), who }
+        StreamGrant { until, revoked: self.revoked_before(&who), who }
     }
 
     /// Revokes all existing certificates of this owner on all nodes. The caller must already be
@@ -90,7 +91,7 @@ impl Service {
             let before_ms = milliseconds(SystemTime::now()).max(known.unwrap_or_default());
             let (owner, revocation) = (owner.clone(), Revocation { before_ms, until_ms });
             let op = Op::Users(UsersOp::RevokeCertificates { owner, revocation });
-            let outcome = self.apply(caller, &op, Instant::now() + PATIENCE).await?;
+            let outcome = self.apply(caller, &op, Instant::now() + TIMEOUT).await?;
             if matches!(outcome, Outcome::UsersRefused(_)) {
                 return Err(invalid(
                     "the revocation list is full: rotate the CA (`quicraft ca`), which \
@@ -106,7 +107,7 @@ impl Service {
     /// # Errors
     /// [`Refusal::Invalid`] if the step cannot be performed.
     pub fn change_authority(&self, step: &AuthorityStep) -> Result<Authorities, Refusal> {
-        let state = self.desk.rotate_ca(&self.credentials(), step).map_err(invalid)?;
+        let state = self.issuer.rotate_ca(&self.credentials(), step).map_err(invalid)?;
         let users = self.users();
         let revoked = users.iter().flat_map(|users| users.enrollment.revocations.iter());
         let revoked =
@@ -116,15 +117,15 @@ impl Service {
 }
 
 /// Authorization for a streaming response, valid until a deadline or the owner's next revocation.
-pub struct Right {
+pub struct StreamGrant {
     until: Instant,
     who: Who,
     revoked: Option<SystemTime>,
 }
 
-impl Right {
+impl StreamGrant {
     /// Whether the authorization is still valid on this node.
-    pub fn holds(&self, service: &Service) -> bool {
+    pub fn is_valid(&self, service: &Service) -> bool {
         Instant::now() < self.until && !service.has_revoked_since(self.revoked, &self.who)
     }
 }
@@ -147,4 +148,4 @@ fn milliseconds(moment: SystemTime) -> u64 {
 }
 
 /// Timeout for each step that needs a quorum.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);

@@ -18,9 +18,9 @@ use crate::wal::Batch;
 /// The input queue of the event loop.
 pub(crate) struct Inbox {
     /// The queued input; `None` once the inbox is closed.
-    waiting: Mutex<Option<Waiting>>,
+    queued: Mutex<Option<Queued>>,
     /// Notified when there is new input.
-    pub(crate) bell: Notify,
+    pub(crate) notifier: Notify,
     /// Notified when a turn has drained the input.
     drained: Notify,
     /// Number of requests rejected because the queue was full.
@@ -28,7 +28,7 @@ pub(crate) struct Inbox {
 }
 
 #[derive(Default)]
-struct Waiting {
+struct Queued {
     input: Input,
     /// Requests held back from the next turn, to batch them with others that are about to arrive.
     gathered: Vec<Request>,
@@ -37,7 +37,7 @@ struct Waiting {
     gathered_ns: u64,
 }
 
-impl Waiting {
+impl Queued {
     /// Moves the gathered requests into the next turn's input.
     fn admit(&mut self) {
         let Input { requests, request_bytes, arrived_ns, .. } = &mut self.input;
@@ -50,17 +50,17 @@ impl Waiting {
 
     /// Whether adding this many requests and bytes would exceed the limits.
     fn is_full(&self, requests: usize, bytes: usize) -> bool {
-        let waiting = self.input.requests.len() + self.gathered.len();
-        let waiting_bytes = self.input.request_bytes + self.gathered_bytes;
-        waiting + requests > REQUESTS_MAX || waiting_bytes + bytes > REQUEST_BYTES_MAX
+        let queued = self.input.requests.len() + self.gathered.len();
+        let queued_bytes = self.input.request_bytes + self.gathered_bytes;
+        queued + requests > REQUESTS_MAX || queued_bytes + bytes > REQUEST_BYTES_MAX
     }
 }
 
 impl Default for Inbox {
     fn default() -> Inbox {
         Inbox {
-            waiting: Mutex::new(Some(Waiting::default())),
-            bell: Notify::new(),
+            queued: Mutex::new(Some(Queued::default())),
+            notifier: Notify::new(),
             drained: Notify::new(),
             busy: AtomicU64::new(0),
         }
@@ -74,11 +74,11 @@ impl Inbox {
         // Take both out before the swap, or the swapped-in buffer would deliver them again.
         let (ticks, transfer) =
             (std::mem::take(&mut input.ticks), std::mem::take(&mut input.transfer));
-        if let Some(waiting) = &mut *self.waiting.lock() {
-            if ticks > 0 && !waiting.gathered.is_empty() {
-                waiting.admit();
+        if let Some(queued) = &mut *self.queued.lock() {
+            if ticks > 0 && !queued.gathered.is_empty() {
+                queued.admit();
             }
-            std::mem::swap(&mut waiting.input, input);
+            std::mem::swap(&mut queued.input, input);
         }
         input.ticks += ticks;
         input.transfer |= transfer;
@@ -88,7 +88,7 @@ impl Inbox {
     /// Rejects all queued and future requests, after the last turn. A task left waiting would keep
     /// the node's ports open and prevent a restart.
     pub(crate) fn close(&self) {
-        let rest = self.waiting.lock().take();
+        let rest = self.queued.lock().take();
         self.drained.notify_waiters();
         if let Some(mut rest) = rest {
             rest.admit();
@@ -97,72 +97,72 @@ impl Inbox {
     }
 
     /// Modifies the queued input and wakes the event loop.
-    pub(crate) fn tell(&self, change: impl FnOnce(&mut Input)) {
-        if let Some(waiting) = &mut *self.waiting.lock() {
-            change(&mut waiting.input);
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Input)) {
+        if let Some(queued) = &mut *self.queued.lock() {
+            change(&mut queued.input);
         }
-        self.bell.notify_one();
+        self.notifier.notify_one();
     }
 
     /// Queues a peer's messages. Waits while the queue is full, which applies backpressure.
     pub(crate) async fn receive(&self, messages: &mut Vec<(Message, Option<Batch>)>) {
         loop {
             let drained = self.drained.notified();
-            let waiting = self.waiting.lock().as_ref().map_or(0, |it| it.input.messages.len());
-            if waiting < PEER_MESSAGES_MAX {
+            let queued = self.queued.lock().as_ref().map_or(0, |it| it.input.messages.len());
+            if queued < PEER_MESSAGES_MAX {
                 break;
             }
             drained.await;
         }
-        self.tell(|input| input.messages.append(messages));
+        self.update(|input| input.messages.append(messages));
     }
 
     /// Queues a peer's state hash, dropping the oldest one if the queue is full.
-    pub(crate) fn hear_state_hash(&self, from: NodeId, told: StateHash) {
-        let mut waiting = self.waiting.lock();
-        let Some(Waiting { input, .. }) = &mut *waiting else { return };
+    pub(crate) fn push_state_hash(&self, from: NodeId, hash: StateHash) {
+        let mut queued = self.queued.lock();
+        let Some(Queued { input, .. }) = &mut *queued else { return };
         if input.state_hashes.len() >= STATE_HASHES_MAX {
             input.state_hashes.remove(0);
         }
-        input.state_hashes.push((from, told));
+        input.state_hashes.push((from, hash));
     }
 
     /// Queues a batch of requests with a total size of `bytes`, or rejects the whole batch.
     pub(crate) fn request(&self, requests: &mut Vec<Request>, bytes: usize) {
-        let is_added = self.add(requests, bytes, |waiting, requests| {
-            if waiting.input.requests.is_empty() {
-                waiting.input.arrived_ns = clock_ns();
+        let is_added = self.add(requests, bytes, |queued, requests| {
+            if queued.input.requests.is_empty() {
+                queued.input.arrived_ns = clock_ns();
             }
-            waiting.input.request_bytes += bytes;
-            waiting.input.requests.append(requests);
+            queued.input.request_bytes += bytes;
+            queued.input.requests.append(requests);
         });
         if is_added.is_some() {
-            self.bell.notify_one();
+            self.notifier.notify_one();
         }
     }
 
     /// Like [`Inbox::request`], but does not wake the event loop until [`Inbox::flush`]. Returns
     /// true for the first caller of a batch, which is responsible for flushing it.
     pub(crate) fn gather(&self, requests: &mut Vec<Request>, bytes: usize) -> bool {
-        let is_first = self.add(requests, bytes, |waiting, requests| {
-            let is_first = waiting.gathered.is_empty();
+        let is_first = self.add(requests, bytes, |queued, requests| {
+            let is_first = queued.gathered.is_empty();
             if is_first {
-                waiting.gathered_ns = clock_ns();
+                queued.gathered_ns = clock_ns();
             }
-            waiting.gathered_bytes += bytes;
-            waiting.gathered.append(requests);
+            queued.gathered_bytes += bytes;
+            queued.gathered.append(requests);
             is_first
         });
         is_first.unwrap_or(false)
     }
 
     /// Wakes the event loop for the gathered requests, if any.
-    pub(crate) fn depart(&self) {
-        if let Some(waiting) = &mut *self.waiting.lock()
-            && !waiting.gathered.is_empty()
+    pub(crate) fn flush(&self) {
+        if let Some(queued) = &mut *self.queued.lock()
+            && !queued.gathered.is_empty()
         {
-            waiting.admit();
-            self.bell.notify_one();
+            queued.admit();
+            self.notifier.notify_one();
         }
     }
 
@@ -171,14 +171,14 @@ impl Inbox {
         &self,
         requests: &mut Vec<Request>,
         bytes: usize,
-        add: impl FnOnce(&mut Waiting, &mut Vec<Request>) -> R,
+        add: impl FnOnce(&mut Queued, &mut Vec<Request>) -> R,
     ) -> Option<R> {
         if requests.is_empty() {
             return None;
         }
-        let refusal = match &mut *self.waiting.lock() {
-            Some(waiting) if !waiting.is_full(requests.len(), bytes) => {
-                return Some(add(waiting, requests));
+        let refusal = match &mut *self.queued.lock() {
+            Some(queued) if !queued.is_full(requests.len(), bytes) => {
+                return Some(add(queued, requests));
             }
             Some(_) => Refusal::BUSY,
             None => Refusal::NotLeader { leader: None },
@@ -230,27 +230,27 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_find_no_room_are_refused_and_leave_nothing_behind() {
+    fn requests_beyond_the_limit_are_rejected_and_not_queued() {
         let inbox = Inbox::default();
-        let ask = |bytes| {
-            let (asker, mut answer) = Responder::oneshot();
-            inbox.request(&mut vec![Request { responder: asker, body: RequestBody::Read }], bytes);
-            answer.try_recv()
+        let submit = |bytes| {
+            let (responder, mut response) = Responder::oneshot();
+            inbox.request(&mut vec![Request { responder, body: RequestBody::Read }], bytes);
+            response.try_recv()
         };
-        assert!(ask(REQUEST_BYTES_MAX - 1).is_err(), "the request is queued");
-        assert!(matches!(ask(2), Ok(Response::Refused(Refusal::Busy { .. }))));
+        assert!(submit(REQUEST_BYTES_MAX - 1).is_err(), "the request is queued");
+        assert!(matches!(submit(2), Ok(Response::Refused(Refusal::Busy { .. }))));
         let mut input = Input::default();
         inbox.take(&mut input);
         assert_eq!((input.requests.len(), inbox.busy()), (1, 1));
     }
 
     #[tokio::test]
-    async fn after_the_end_nobody_waits() {
+    async fn closing_releases_all_waiters() {
         let inbox = Inbox::default();
-        let ask = || {
-            let (asker, answer) = Responder::oneshot();
-            inbox.request(&mut vec![Request { responder: asker, body: RequestBody::Read }], 1);
-            answer
+        let submit = || {
+            let (responder, response) = Responder::oneshot();
+            inbox.request(&mut vec![Request { responder, body: RequestBody::Read }], 1);
+            response
         };
         let message = || Message {
             from: NodeId(2),
@@ -261,7 +261,7 @@ mod tests {
         };
         let many = || (0..PEER_MESSAGES_MAX).map(|_| (message(), None)).collect();
         inbox.receive(&mut many()).await;
-        let before = ask();
+        let before = submit();
         let (mut more, mut later) = (many(), many());
         let held_back = inbox.receive(&mut more);
         let mut held_back = std::pin::pin!(held_back);
@@ -273,8 +273,8 @@ mod tests {
         inbox.close();
         held_back.await;
         inbox.receive(&mut later).await;
-        for answer in [before, ask()] {
-            let Ok(Response::Refused(Refusal::NotLeader { leader: None })) = answer.await else {
+        for response in [before, submit()] {
+            let Ok(Response::Refused(Refusal::NotLeader { leader: None })) = response.await else {
                 panic!("an unprocessed request must be retryable on any node")
             };
         }

@@ -37,7 +37,7 @@ impl Service {
             check_leaf_name(name).map_err(|error| invalid(error.to_string()))?;
         }
         let credentials = self.credentials();
-        let token = self.desk.generate_token(joins, credentials.signer()).map_err(invalid)?;
+        let token = self.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
         let (role, until_ms) = (role.map(|role| role.to_string()), wall_clock_ms() + INVITATION_MS);
         let invitation = Invitation { name, role, signer, until_ms, joiner: None };
@@ -45,7 +45,7 @@ impl Service {
             digest: token_digest(token.secret()),
             invitation: Box::new(invitation),
         };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         match self.apply(&self.registrar(), &Op::Users(op), until).await? {
             Outcome::UsersRefused(_) => {
                 Err(invalid("too many outstanding tokens (each expires after 1 hour)"))
@@ -63,14 +63,14 @@ impl Service {
     ///
     /// # Errors
     /// A message for the operator of the joining machine.
-    pub async fn welcome(&self, request: &Request) -> Result<Welcome, String> {
+    pub async fn enroll(&self, request: &Request) -> Result<Welcome, String> {
         check_clock(request)?;
         // Take the issue time first, so that a concurrent revocation covers this certificate.
-        let begun = SystemTime::now();
-        let (who, revoked) = self.admit(request, Instant::now() + PATIENCE).await?;
+        let started = SystemTime::now();
+        let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT).await?;
         // Date the certificate after any earlier revocation, regardless of clock skew.
-        let made = revoked.map_or(begun, |before| begun.max(before + CLOCK_SKEW_MAX));
-        let files = self.desk.issue_files(request, who, made)?;
+        let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
+        let files = self.issuer.issue_files(request, who, issued_at)?;
         let members = self.members().0;
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
         Ok(Welcome { files, endpoints })
@@ -78,7 +78,7 @@ impl Service {
 
     /// Redeems a join token. Returns the identity that it grants, and the latest revocation of
     /// earlier certificates with that name.
-    async fn admit(
+    async fn redeem(
         &self,
         request: &Request,
         until: Instant,
@@ -92,26 +92,26 @@ impl Service {
             let invitations = &users.enrollment.invitations;
             let known = invitations.get(&digest).ok_or(UNKNOWN)?;
             if wall_clock_ms() >= known.until_ms {
-                return Err(ENDED.to_owned());
+                return Err(EXPIRED.to_owned());
             }
             if self.credentials().signer().map(token_digest) != Some(known.signer) {
-                return Err(REPLACED.to_owned());
+                return Err(CA_ROTATED.to_owned());
             }
             let name = match &known.joiner {
-                Some(newcomer) if newcomer.key != key => return Err(TAKEN.to_owned()),
-                Some(newcomer) => newcomer.name.clone(),
+                Some(joiner) if joiner.key != key => return Err(USED.to_owned()),
+                Some(joiner) => joiner.name.clone(),
                 None => {
                     let members = self.members().0;
                     let is_taken = |name: &str| {
                         let who = Who::Node { name: name.to_owned() };
-                        let newcomers = invitations.values().filter_map(|it| it.joiner.as_ref());
+                        let joiners = invitations.values().filter_map(|it| it.joiner.as_ref());
                         members.iter().any(|member| member.name == name)
                             || self.membership.is_fenced(&who)
-                            || newcomers.into_iter().any(|newcomer| newcomer.name == name)
+                            || joiners.into_iter().any(|joiner| joiner.name == name)
                     };
                     let name = name_for(known, request, is_taken)?;
-                    let newcomer = Box::new(Joiner { key, name: name.clone() });
-                    let op = UsersOp::Admit { digest, joiner: newcomer, now_ms: wall_clock_ms() };
+                    let joiner = Box::new(Joiner { key, name: name.clone() });
+                    let op = UsersOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
                     match self.apply(&registrar, &Op::Users(op), until).await {
                         Ok(Outcome::UsersRefused(
                             UsersRefusal::NameTaken | UsersRefusal::InvitationTaken,
@@ -140,13 +140,13 @@ impl Service {
 }
 
 const UNKNOWN: &str = "unknown token: create a new one with `quicraft token`";
-const ENDED: &str =
+const EXPIRED: &str =
     "the token has expired (tokens are valid for 1 hour): create a new one with `quicraft token`";
-const REPLACED: &str =
+const CA_ROTATED: &str =
     "the CA was rotated after the token was issued: create a new token with `quicraft token`";
-const TAKEN: &str = "the token was already used by another machine (tokens are single-use): \
+const USED: &str = "the token was already used by another machine (tokens are single-use): \
                      create a new one with `quicraft token`";
 const LEADERLESS: &str =
     "cannot enroll because the cluster has no leader: run the same command again once it has one";
 /// Timeout for committing or redeeming a token.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);

@@ -31,7 +31,7 @@ impl Service {
     pub fn position(&self) -> Position {
         let published = self.published();
         let (term, leader) = (published.status.term, published.status.leader);
-        let newest = published.ticket.as_ref().map(|ticket| ticket.reader.latest().0);
+        let newest = published.view.as_ref().map(|view| view.reader.latest().0);
         Position { term, leader, revision: newest.unwrap_or(published.status.revision) }
     }
 
@@ -43,17 +43,17 @@ impl Service {
     }
 
     /// Connection counters of the QUIC ports, and the memory used by buffered requests.
-    pub(crate) fn doors(&self) -> Doors {
+    pub(crate) fn listener_stats(&self) -> Doors {
         let counts = &self.accounts.counts;
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Doors {
-            client: self.gates.client.door(),
-            peer: self.gates.peer.door(),
+            client: self.gates.client.stats(),
+            peer: self.gates.peer.stats(),
             reply_bytes: self.accounts.replies.bytes() as u64,
-            half_frame_bytes: self.accounts.halves.bytes() as u64,
-            held_reads: count(&counts.held_reads),
-            not_taken: count(&counts.not_taken),
-            half_frames: count(&counts.half_frames),
+            half_frame_bytes: self.accounts.partial_frames.bytes() as u64,
+            held_reads: count(&counts.deferred_reads),
+            not_taken: count(&counts.unread_streams),
+            half_frames: count(&counts.frame_timeouts),
             busy: count(&counts.busy) + self.inbox.busy(),
         }
     }
@@ -68,9 +68,12 @@ impl Service {
     /// # Errors
     /// The refusal, if the request is rejected.
     pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
-        match self.ask_one(|asked, asker| asked.add_lease(caller, asker, request, false)).await {
+        match self
+            .request_with(|batch, responder| batch.add_lease(caller, responder, request, false))
+            .await
+        {
             Response::Refused(refusal) => Err(refusal),
-            answer => Ok(answer),
+            response => Ok(response),
         }
     }
 
@@ -81,7 +84,7 @@ impl Service {
     pub async fn manage(&self, caller: &Caller, manage: Manage) -> Result<NodeId, Refusal> {
         let accesses = [Access::all(Verb::Manage)];
         let body = RequestBody::Manage { manage, client: Some(caller.uri()) };
-        match self.ask_alone(caller, &accesses, body).await {
+        match self.request(caller, &accesses, body).await {
             Response::Managed(id) => Ok(id),
             Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),

@@ -21,18 +21,24 @@ pub struct Requests {
 impl Requests {
     /// Adds a request if the caller is authorized for these accesses, and rejects it otherwise.
     pub fn add(&mut self, caller: &Caller, accesses: &[Access<'_>], request: Request) {
-        self.add_judged(caller.may(accesses), request, 0);
+        self.add_authorized(caller.authorize(accesses), request, 0);
     }
 
     /// Adds a client-encoded command. If `anywhere` is set, a follower forwards it to the leader.
-    pub fn add_write(&mut self, caller: &Caller, asker: Responder, command: Bytes, anywhere: bool) {
-        let judged = judge_command(caller, &command);
+    pub fn add_write(
+        &mut self,
+        caller: &Caller,
+        responder: Responder,
+        command: Bytes,
+        anywhere: bool,
+    ) {
+        let authorized = authorize_command(caller, &command);
         let (owner, bytes) = (caller.owner(), command.len());
         let body = match anywhere {
             true => RequestBody::WriteAnywhere { owner, command, client: caller.uri() },
             false => RequestBody::Write { owner, command },
         };
-        self.add_judged(judged, Request { responder: asker, body }, bytes);
+        self.add_authorized(authorized, Request { responder, body }, bytes);
     }
 
     /// Adds a lease request, which is always handled by the leader. `forwarded` is set if the
@@ -40,7 +46,7 @@ impl Requests {
     pub fn add_lease(
         &mut self,
         caller: &Caller,
-        asker: Responder,
+        responder: Responder,
         request: LeaseRequest,
         forwarded: bool,
     ) {
@@ -49,12 +55,12 @@ impl Requests {
         self.add(
             caller,
             &[access],
-            Request { responder: asker, body: RequestBody::Lease { request, client } },
+            Request { responder, body: RequestBody::Lease { request, client } },
         );
     }
 
-    fn add_judged(&mut self, judged: Result<(), Refusal>, request: Request, bytes: usize) {
-        match judged {
+    fn add_authorized(&mut self, authorized: Result<(), Refusal>, request: Request, bytes: usize) {
+        match authorized {
             Ok(()) => {
                 self.bytes += bytes + REQUEST_OVERHEAD_BYTES;
                 self.requests.push(request);
@@ -65,15 +71,15 @@ impl Requests {
 }
 
 /// Checks that the caller is authorized to run this command.
-fn judge_command(caller: &Caller, command: &[u8]) -> Result<(), Refusal> {
+fn authorize_command(caller: &Caller, command: &[u8]) -> Result<(), Refusal> {
     let decoded: Command<'_> = crate::proto::decode(command, "command")
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
     match decoded {
         // Fast path for single-key writes, which avoids allocating a list of accesses.
         Command::Write { ref op, .. } if let Some(key) = op.key() => {
-            caller.may(&[Access::key(Verb::Write, key)])
+            caller.authorize(&[Access::key(Verb::Write, key)])
         }
-        _ => caller.may(&accesses::of_command(&decoded)),
+        _ => caller.authorize(&accesses::of_command(&decoded)),
     }
 }
 

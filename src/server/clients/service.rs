@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::caller::Caller;
 use super::inbox::Inbox;
 use super::requests::Requests;
-use super::retry::patiently;
+use super::retry::retry_until;
 use super::session_pool::SessionPool;
 use super::snapshot_source::Source;
 use super::watches::Watches;
@@ -34,8 +34,8 @@ use crate::proto::report::Start;
 use crate::quic::Keyring;
 use crate::raft::Index;
 use crate::server::{
-    Accounts, Activity, DialBack, Findings, Gates, HttpPort, Membership, Published, Recorder,
-    Round, SlowClients, SlowSyncs, Tokens, Traffic, Trends, Undelivered, certificates,
+    Accounts, Activity, DialBack, Findings, Gates, HttpPort, Membership, ProbeCache, Published,
+    Recorder, SlowClients, SlowSyncs, Tokens, Traffic, TransferFailures, Trends, certificates,
 };
 use crate::store::Users;
 use crate::wal::Batch;
@@ -69,7 +69,7 @@ pub struct Service {
     pub(crate) session_pool: SessionPool,
     pub(crate) watches: Watches,
     /// Deduplicates log messages about failed snapshot transfers.
-    pub undelivered: Undelivered,
+    pub undelivered: TransferFailures,
     pub metrics: Arc<Metrics>,
     /// Detects clients that send requests or read responses slowly.
     pub slow_clients: SlowClients,
@@ -80,7 +80,7 @@ pub struct Service {
     /// The node's lifecycle phase and liveness.
     pub activity: Arc<Activity>,
     /// The cached result of the last readiness check.
-    pub(crate) round: Round,
+    pub(crate) probe_cache: ProbeCache,
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// The URL that this node advertises to etcd clients.
@@ -98,16 +98,16 @@ pub struct Service {
     /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
     /// Issues join tokens and certificates.
-    pub desk: Issuer,
+    pub issuer: Issuer,
 }
 
 /// Flushes the gathered requests on drop, so that they are sent even if the call is cancelled. If
 /// the call stalls, the next tick flushes them.
-struct Departure<'a>(&'a Inbox);
+struct FlushGuard<'a>(&'a Inbox);
 
-impl Drop for Departure<'_> {
+impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
-        self.0.depart();
+        self.0.flush();
     }
 }
 
@@ -118,39 +118,45 @@ impl Service {
     }
 
     /// Submits the requests for the node's next turn, or rejects them if the queue is full.
-    pub fn ask(&self, asked: &mut Requests) {
-        self.inbox.request(&mut asked.requests, std::mem::take(&mut asked.bytes));
+    pub fn submit(&self, batch: &mut Requests) {
+        self.inbox.request(&mut batch.requests, std::mem::take(&mut batch.bytes));
     }
 
     /// Submits one request and waits for the response.
-    pub(crate) async fn ask_alone(
+    pub(crate) async fn request(
         &self,
         caller: &Caller,
         accesses: &[Access<'_>],
         body: RequestBody,
     ) -> Response {
-        self.ask_one(|asked, asker| asked.add(caller, accesses, Request { responder: asker, body }))
-            .await
+        self.request_with(|batch, responder| {
+            batch.add(caller, accesses, Request { responder, body })
+        })
+        .await
     }
 
     /// Submits the request that `add` builds, and waits for the response. Concurrent calls are
     /// batched into one turn, because a turn costs more than a request.
-    pub(super) async fn ask_one(&self, add: impl FnOnce(&mut Requests, Responder)) -> Response {
-        let (mut asked, (asker, answer)) = (Requests::default(), Responder::oneshot());
-        add(&mut asked, asker);
-        if self.inbox.gather(&mut asked.requests, asked.bytes) {
-            let departure = Departure(&self.inbox);
+    pub(super) async fn request_with(
+        &self,
+        add: impl FnOnce(&mut Requests, Responder),
+    ) -> Response {
+        let (mut batch, (responder, response)) = (Requests::default(), Responder::oneshot());
+        add(&mut batch, responder);
+        if self.inbox.gather(&mut batch.requests, batch.bytes) {
+            let guard = FlushGuard(&self.inbox);
             for _ in 0..YIELDS {
                 yield_now().await;
             }
-            drop(departure);
+            drop(guard);
         }
-        answer.await.unwrap_or(Response::Refused(Refusal::Unknown))
+        response.await.unwrap_or(Response::Refused(Refusal::Unknown))
     }
 
     /// Submits a write and waits for its outcome. If `anywhere` is set, a follower forwards it.
     pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Response {
-        self.ask_one(|asked, asker| asked.add_write(caller, asker, command, anywhere)).await
+        self.request_with(|batch, responder| batch.add_write(caller, responder, command, anywhere))
+            .await
     }
 
     /// Returns a read view with the given consistency, if the caller may read these ranges.
@@ -164,11 +170,11 @@ impl Service {
         consistency: Consistency,
     ) -> Result<ReadView, Refusal> {
         if consistency == Consistency::Local {
-            caller.may(accesses)?;
+            caller.authorize(accesses)?;
             return self.read_now();
         }
-        match self.ask_alone(caller, accesses, RequestBody::Read).await {
-            Response::ReadView(ticket) => Ok(ticket),
+        match self.request(caller, accesses, RequestBody::Read).await {
+            Response::ReadView(view) => Ok(view),
             Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
@@ -185,7 +191,7 @@ impl Service {
         revision: Revision,
     ) -> Result<ReadView, Refusal> {
         match self.read_now() {
-            Ok(ticket) if ticket.at >= revision => Ok(ticket),
+            Ok(view) if view.at >= revision => Ok(view),
             // This node lags behind the leader.
             Ok(_) | Err(_) => self.read(caller, &[], Consistency::Linearizable).await,
         }
@@ -198,7 +204,7 @@ impl Service {
     pub async fn catch_up(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
         // Read twice: a turn publishes its state after it responds, but before the next turn does.
         for _ in 0..2 {
-            patiently(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
+            retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
         }
         self.has_caught_up.store(true, Ordering::Release);
         Ok(())
@@ -217,8 +223,8 @@ impl Service {
     /// [`Refusal::NotLeader`] while the node has no readable state.
     pub fn read_now(&self) -> Result<ReadView, Refusal> {
         self.was_read.store(true, Ordering::Relaxed);
-        let ticket = self.published().ticket.clone();
-        let ReadView { reader, users, .. } = ticket.ok_or(Refusal::NotLeader { leader: None })?;
+        let view = self.published().view.clone();
+        let ReadView { reader, users, .. } = view.ok_or(Refusal::NotLeader { leader: None })?;
         // Use the latest revision: a write can be acknowledged before its turn publishes.
         Ok(ReadView { at: reader.latest(), reader, users })
     }
@@ -229,7 +235,7 @@ impl Service {
     /// The refusal, if the request is rejected.
     pub async fn snapshot(&self, caller: &Caller) -> Result<Index, Refusal> {
         let accesses = [Access::all(Verb::Read)];
-        match self.ask_alone(caller, &accesses, RequestBody::Snapshot).await {
+        match self.request(caller, &accesses, RequestBody::Snapshot).await {
             Response::Snapshot(index) => Ok(index),
             Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
@@ -238,7 +244,7 @@ impl Service {
 
     /// Reads log entries that another node is missing. Returns `None` if the request queue is full.
     pub(crate) async fn fetch(&self, want: FetchEntries) -> Option<Option<Batch>> {
-        match self.ask_at_once(RequestBody::Fetch(want), FETCH_BYTES_MAX).await {
+        match self.request_internal(RequestBody::Fetch(want), FETCH_BYTES_MAX).await {
             Response::Fetched(found) => Some(found),
             _ => None,
         }
@@ -246,10 +252,10 @@ impl Service {
 
     /// Submits an internal request, without authorization or batching, and waits for the response.
     /// `bytes` is charged against the queue limit.
-    pub(crate) async fn ask_at_once(&self, body: RequestBody, bytes: usize) -> Response {
-        let (asker, answer) = Responder::oneshot();
-        self.inbox.request(&mut vec![Request { responder: asker, body }], bytes);
-        answer.await.unwrap_or(Response::Refused(Refusal::Unknown))
+    pub(crate) async fn request_internal(&self, body: RequestBody, bytes: usize) -> Response {
+        let (responder, response) = Responder::oneshot();
+        self.inbox.request(&mut vec![Request { responder, body }], bytes);
+        response.await.unwrap_or(Response::Refused(Refusal::Unknown))
     }
 
     /// The node's current certificate and key.
@@ -277,7 +283,7 @@ impl Service {
         let status = self.published().status.clone();
         let certificates = certificates::status(&self.keyring.current());
         let watches = self.watches.hub.watchers() as u64;
-        Status { doors: self.doors(), certificates, watches, ..status }
+        Status { doors: self.listener_stats(), certificates, watches, ..status }
     }
 
     /// Locks the published state. A panic cannot leave it partially updated.
@@ -303,15 +309,15 @@ mod tests {
     use crate::pki::{Authority, Issue, Role};
 
     #[tokio::test]
-    async fn calls_share_a_turn_and_none_relies_on_another() {
+    async fn calls_are_batched_even_if_the_first_stalls_or_is_cancelled() {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "demo").unwrap();
         authority.issue_node("n1", &[], Issue::default()).unwrap();
         let keyring = Keyring::new(Credentials::load(dir.path(), "n1").unwrap());
         let service = Service::without_node(keyring);
         let caller = service.caller(Identity::client("demo-1", "a", Role::Admin));
-        let mut first = pin!(service.ask_alone(&caller, &[], RequestBody::Read));
-        let mut second = pin!(service.ask_alone(&caller, &[], RequestBody::Read));
+        let mut first = pin!(service.request(&caller, &[], RequestBody::Read));
+        let mut second = pin!(service.request(&caller, &[], RequestBody::Read));
         tokio::select! {
             biased;
             _ = &mut first => panic!("unexpected response"),
@@ -326,14 +332,14 @@ mod tests {
         service.take_input(&mut input);
         assert_eq!(input.requests.len(), 2);
         {
-            let mut third = pin!(service.ask_alone(&caller, &[], RequestBody::Read));
+            let mut third = pin!(service.request(&caller, &[], RequestBody::Read));
             tokio::select! {
                 biased;
                 _ = &mut third => panic!("unexpected response"),
                 () = ready(()) => {}
             }
         }
-        let rung = timeout(Duration::from_secs(10), service.inbox.bell.notified()).await;
-        assert!(rung.is_ok(), "a cancelled call flushes its batch");
+        let notified = timeout(Duration::from_secs(10), service.inbox.notifier.notified()).await;
+        assert!(notified.is_ok(), "a cancelled call flushes its batch");
     }
 }

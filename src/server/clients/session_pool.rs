@@ -43,13 +43,13 @@ struct Numbers {
 pub(crate) struct Number<'a> {
     shared: &'a SharedSession,
     pub(crate) seq: u64,
-    pub(crate) answered_below: u64,
+    pub(crate) acked_below: u64,
 }
 
 impl SessionPool {
     pub(crate) fn of(&self, principal: Principal) -> Arc<SharedSession> {
         let mut all = self.0.lock();
-        if all.len() >= LENT_MAX && !all.contains_key(&principal) {
+        if all.len() >= POOLED_MAX && !all.contains_key(&principal) {
             all.retain(|_, shared| Arc::strong_count(shared) > 1);
         }
         Arc::clone(all.entry(principal).or_default())
@@ -84,8 +84,8 @@ impl SharedSession {
         numbers.last += 1;
         let seq = numbers.last;
         numbers.open.insert(seq);
-        let answered_below = *numbers.open.first().expect("one was just added");
-        Some(Number { shared: self, seq, answered_below })
+        let acked_below = *numbers.open.first().expect("one was just added");
+        Some(Number { shared: self, seq, acked_below })
     }
 }
 
@@ -108,7 +108,7 @@ impl Drop for Number<'_> {
 }
 
 /// Number of pooled sessions above which idle ones are discarded.
-const LENT_MAX: usize = 4096;
+const POOLED_MAX: usize = 4096;
 
 #[cfg(test)]
 mod tests {
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_write_that_is_tried_again_holds_the_window_though_others_are_answered() {
+    async fn a_retried_write_blocks_the_window_although_later_writes_complete() {
         let shared = SharedSession::default();
         let refused = shared.number().await;
         for _ in 1..SESSION_IN_FLIGHT_MAX {

@@ -42,7 +42,7 @@ pub enum Error {
 
 impl Error {
     /// Whether the snapshot is corrupt and must be retaken. A removed snapshot is not corrupt.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             Error::Store(store::Error::Disk(error)) if error.is_not_found() => false,
             Error::Store(error) => error.is_lost(),
@@ -52,23 +52,23 @@ impl Error {
 }
 
 /// Reads a snapshot file in chunks, starting at an offset.
-pub struct Sending {
+pub struct SnapshotReader {
     file: Arc<Outgoing>,
     pub(crate) offset: u64,
     /// The read-ahead buffer, and its file offset.
     ahead: (Vec<u8>, u64),
 }
 
-impl Sending {
+impl SnapshotReader {
     /// Opens the snapshot at this index, positioned at its start.
     ///
     /// # Errors
     /// If the snapshot does not exist or cannot be read.
-    pub async fn open(source: &Source, index: Index) -> Result<Sending, Error> {
+    pub async fn open(source: &Source, index: Index) -> Result<SnapshotReader, Error> {
         let dir = source.dir.clone();
         let opened = blocking(move || Outgoing::open(&dir, index)).await;
         let file = opened.map_err(Error::Stopped)??.ok_or(Error::None)?;
-        Ok(Sending { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
+        Ok(SnapshotReader { file: Arc::new(file), offset: 0, ahead: (Vec::new(), 0) })
     }
 
     /// Index of the last log entry that the snapshot covers.
@@ -115,10 +115,10 @@ impl Throttle {
         if let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.rate) {
             // The rate is a limit, not a target, so only a little unused time is carried over.
             let now = Instant::now();
-            let begin = self.next.max(now.checked_sub(LATE_MAX).unwrap_or(now));
-            self.next = begin + Duration::from_nanos(nanos);
-            if begin > now {
-                sleep_until(begin).await;
+            let start = self.next.max(now.checked_sub(LATE_MAX).unwrap_or(now));
+            self.next = start + Duration::from_nanos(nanos);
+            if start > now {
+                sleep_until(start).await;
             }
         }
     }

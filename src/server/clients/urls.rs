@@ -18,7 +18,7 @@ use crate::server::membership::check_contact;
 use crate::text;
 
 /// This node's advertised URL, if remote clients can use it.
-pub(crate) fn own(port: &EtcdPort) -> Option<String> {
+pub(crate) fn advertised(port: &EtcdPort) -> Option<String> {
     let url = port.url()?;
     if let Err(why) = check(&url) {
         tracing::warn!("not advertising this node to etcd clients: {why}; set etcd_advertise");
@@ -41,11 +41,11 @@ pub(crate) async fn run(service: Arc<Service>) {
     let caller = service.caller(Identity::client(&cluster, WRITER, Role::Admin));
     // Catch up eagerly: afterwards the node can serve etcd clients without a leader, and the leader
     // may be gone by the time their first request arrives.
-    while service.catch_up(&caller, Instant::now() + PATIENCE).await.is_err() {
-        sleep(EVERY).await;
+    while service.catch_up(&caller, Instant::now() + TIMEOUT).await.is_err() {
+        sleep(INTERVAL).await;
     }
     loop {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         // This node may lag behind the log, so it catches up before it writes.
         if service.outdated_url().is_some()
             && service.catch_up(&caller, until).await.is_ok()
@@ -54,7 +54,7 @@ pub(crate) async fn run(service: Arc<Service>) {
             // On failure, the next iteration finds the same outdated URL and retries.
             let _ = service.apply(&caller, &Op::Users(op), until).await;
         }
-        sleep(EVERY).await;
+        sleep(INTERVAL).await;
     }
 }
 
@@ -87,7 +87,7 @@ impl Service {
     /// the original, whose URLs would direct clients to the old nodes.
     fn url_number(&self, member: u64) -> u64 {
         let admission = self.membership.admission.borrow();
-        let origin = admission.bootstrap().map_or([0; 16], |founding| founding.origin);
+        let origin = admission.bootstrap().map_or([0; 16], |bootstrap| bootstrap.origin);
         u64::from_le_bytes(*origin.first_chunk().expect("the origin has at least 8 bytes"))
             .wrapping_add(member)
     }
@@ -96,6 +96,6 @@ impl Service {
 /// The client name that owns the session for URL updates.
 const WRITER: &str = "etcd-urls";
 /// How often a node checks whether the replicated URLs are outdated.
-const EVERY: Duration = Duration::from_millis(200);
+const INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for one attempt.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);

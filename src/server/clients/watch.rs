@@ -15,17 +15,17 @@ use crate::proto::command::Revision;
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::End;
 use crate::proto::txn::range_is_valid;
-use crate::server::limits::budget::WatchPlace;
-use crate::server::limits::pace::Turn;
+use crate::server::limits::budget::WatchPermit;
+use crate::server::limits::pace::Permit;
 use crate::watch::{Notifier, WatchSpec, Watcher};
 
 /// An active watch, which holds part of its client's watch quota.
-pub struct Watching {
+pub struct ActiveWatch {
     /// Reads the watch's events.
     pub watcher: Watcher,
     /// The first revision that the watch reports.
     pub from: Revision,
-    _place: WatchPlace,
+    _permit: WatchPermit,
 }
 
 impl Service {
@@ -38,9 +38,9 @@ impl Service {
         &self,
         caller: &Caller,
         watch: &Watch<'_>,
-        bell: Arc<Notifier>,
+        notifier: Arc<Notifier>,
         number: u64,
-    ) -> Result<Watching, Refusal> {
+    ) -> Result<ActiveWatch, Refusal> {
         let Watch { keys, from, previous, kinds } = *watch;
         let end_bytes = if let End::Before(end) = keys.to { end.len() } else { 0 };
         // A range bound just after the longest possible key is one byte longer than that key.
@@ -54,8 +54,9 @@ impl Service {
             return Err(invalid("the range is empty: its end must be greater than its start"));
         }
         let accesses = [Access::range(Verb::Read, keys)];
-        caller.may(&accesses)?;
-        let Some(place) = WatchPlace::take(&caller.account, keys.from.len() + end_bytes) else {
+        caller.authorize(&accesses)?;
+        let Some(permit) = WatchPermit::acquire(&caller.account, keys.from.len() + end_bytes)
+        else {
             self.accounts.count_busy();
             return Err(Refusal::BUSY);
         };
@@ -64,8 +65,8 @@ impl Service {
             None => self.read(caller, &accesses, Consistency::Linearizable).await?.at.next(),
         };
         let watched = WatchSpec { keys, from, kinds, previous };
-        let watcher = Watcher::new(&self.watches.hub, &watched, bell, number);
-        Ok(Watching { watcher, from, _place: place })
+        let watcher = Watcher::new(&self.watches.hub, &watched, notifier, number);
+        Ok(ActiveWatch { watcher, from, _permit: permit })
     }
 
     /// Number of revisions by which the slowest watch is behind.
@@ -74,8 +75,8 @@ impl Service {
     }
 
     /// Waits for a permit to build a watch response, so that watches do not slow down writes.
-    pub async fn turn_to_report(&self) -> Turn<'_> {
-        self.watches.pace.turn().await
+    pub async fn watch_permit(&self) -> Permit<'_> {
+        self.watches.pacer.acquire().await
     }
 
     /// Returns a read view from which watches read their events.
@@ -83,8 +84,8 @@ impl Service {
     /// # Errors
     /// [`Refusal::NotLeader`] if all watches on this node must be cancelled.
     pub fn read_changes(&self) -> Result<ReadView, Refusal> {
-        let ticket = self.published().ticket.clone();
-        let is_cut_off = self.watches.is_cut_off();
-        ticket.filter(|_| !is_cut_off).ok_or(Refusal::NotLeader { leader: None })
+        let view = self.published().view.clone();
+        let is_leaderless = self.watches.is_leaderless();
+        view.filter(|_| !is_leaderless).ok_or(Refusal::NotLeader { leader: None })
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::caller::Caller;
-use super::retry::{Pause, passes};
+use super::retry::{Backoff, is_transient};
 use super::service::Service;
 use super::session_pool::Number;
 use crate::node::Response;
@@ -35,10 +35,9 @@ impl Service {
             let opened = shared.id.get_or_try_init(|| self.open_session(caller, until)).await;
             let session = *opened?;
             let number = timeout_at(until, shared.number()).await.map_err(|_| Refusal::BUSY)?;
-            let Number { seq, answered_below, .. } = number;
-            let command =
-                Command::Write { session, seq, acked_below: answered_below, op: op.clone() };
-            match self.insist(caller, encode(&command), until).await? {
+            let Number { seq, acked_below, .. } = number;
+            let command = Command::Write { session, seq, acked_below, op: op.clone() };
+            match self.write_with_retry(caller, encode(&command), until).await? {
                 Some(outcome) => return Ok(outcome),
                 None => self.session_pool.forget(caller.owner(), &shared),
             }
@@ -47,16 +46,16 @@ impl Service {
     }
 
     /// Resends a command until its outcome is known. Returns `None` if its session had expired.
-    async fn insist(
+    async fn write_with_retry(
         &self,
         caller: &Caller,
         command: Bytes,
         until: Instant,
     ) -> Result<Option<Outcome>, Refusal> {
-        let (mut may_be_applied, mut pause) = (false, Pause::default());
+        let (mut may_be_applied, mut backoff) = (false, Backoff::default());
         loop {
-            let answer = timeout_at(until, self.write(caller, command.clone(), true)).await;
-            let refusal = match answer.unwrap_or(Response::Refused(Refusal::Unknown)) {
+            let response = timeout_at(until, self.write(caller, command.clone(), true)).await;
+            let refusal = match response.unwrap_or(Response::Refused(Refusal::Unknown)) {
                 Response::Applied(Outcome::SessionUnknown) if !may_be_applied => return Ok(None),
                 Response::Applied(Outcome::SessionUnknown | Outcome::SequenceStale) => {
                     return Err(Refusal::Unknown);
@@ -67,14 +66,14 @@ impl Service {
                 _ => Refusal::Unknown,
             };
             may_be_applied |= refusal == Refusal::Unknown;
-            if !passes(&refusal) || !pause.take(until).await {
+            if !is_transient(&refusal) || !backoff.wait(until).await {
                 return Err(if may_be_applied { Refusal::Unknown } else { refusal });
             }
         }
     }
 
     async fn open_session(&self, caller: &Caller, until: Instant) -> Result<SessionId, Refusal> {
-        match self.insist(caller, encode(&Command::OpenSession), until).await {
+        match self.write_with_retry(caller, encode(&Command::OpenSession), until).await {
             Ok(Some(Outcome::SessionOpened(id))) => Ok(id),
             // Safe to retry, because the operation itself has not been sent.
             Ok(_) | Err(Refusal::Unknown) => Err(Refusal::NotLeader { leader: None }),

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use crate::node::{RequestBody, Response};
 use crate::proto::client::{MemberKind, Refusal};
 use crate::proto::users::AlarmKind;
-use crate::server::clients::retry::patiently;
-use crate::server::monitoring::checks::MAJORITY_PATIENCE;
+use crate::server::clients::retry::retry_until;
+use crate::server::monitoring::checks::QUORUM_TIMEOUT;
 use crate::server::{Alarms, Condition, Facts, Phase, Service};
 use crate::task;
 
@@ -21,7 +21,7 @@ impl Service {
             // Skip the quorum read: the node may exit before it completes.
             self.condition(true)
         } else {
-            self.round.answer(Instant::now(), || service.examine()).await
+            self.probe_cache.get_or_probe(Instant::now(), || service.check_readiness()).await
         };
         Facts { condition, ..Facts::of(&self.activity) }
     }
@@ -45,15 +45,15 @@ impl Service {
         numbers.is_disk_full || numbers.is_store_full
     }
 
-    async fn examine(self: Arc<Service>) -> Condition {
-        let until = Instant::now() + MAJORITY_PATIENCE;
-        let reads_newest = patiently(until, || self.probe()).await.is_ok();
+    async fn check_readiness(self: Arc<Service>) -> Condition {
+        let until = Instant::now() + QUORUM_TIMEOUT;
+        let quorum_read_ok = retry_until(until, || self.probe()).await.is_ok();
         // The node's thread may hang while holding the published state, so lock it elsewhere.
-        let condition = task::spawn_blocking(move || self.condition(reads_newest)).await;
+        let condition = task::spawn_blocking(move || self.condition(quorum_read_ok)).await;
         condition.unwrap_or_default()
     }
 
-    fn condition(&self, reads_newest: bool) -> Condition {
+    fn condition(&self, quorum_read_ok: bool) -> Condition {
         let alarms = self.alarms();
         let published = self.published();
         let own = published.status.node_id;
@@ -61,15 +61,15 @@ impl Service {
         Condition {
             has_leader: published.status.leader.is_some(),
             is_learner: members.any(|it| it.id == own && it.kind == MemberKind::Learner),
-            reads_own: published.ticket.is_some(),
-            reads_newest,
+            local_read_ok: published.view.is_some(),
+            quorum_read_ok,
             alarms,
         }
     }
 
     /// Checks that a linearizable read is possible.
     async fn probe(&self) -> Result<(), Refusal> {
-        match self.ask_at_once(RequestBody::Probe, PROBE_BYTES).await {
+        match self.request_internal(RequestBody::Probe, PROBE_BYTES).await {
             Response::ReadView(_) => Ok(()),
             Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),

@@ -10,14 +10,14 @@ use crate::server::Service;
 
 /// Runs the housekeeping loop until dropped.
 pub(crate) async fn run(service: Arc<Service>) {
-    let mut ticker = interval(EVERY);
+    let mut ticker = interval(INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        service.accounts.ring();
+        service.accounts.notify_all();
         service.traffic.sample();
         service.record();
     }
 }
 
-const EVERY: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::health::{Finding, Severity, judge};
+use crate::health::{Finding, Severity, evaluate};
 use crate::server::Service;
 use crate::text;
 
@@ -19,34 +19,34 @@ use crate::text;
 const LOG_TARGET: &str = "quicraft::server::health::judgement";
 
 /// Evaluates health periodically until dropped. The log state survives repairs of the node.
-pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<Lines>>) {
-    let mut ticker = interval(EVERY);
+pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
+    let mut ticker = interval(INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut lines = lines.lock().await;
     loop {
         ticker.tick().await;
-        let facts = service.look(Duration::ZERO).await;
-        let judgement = judge(&facts);
+        let facts = service.collect_reports(Duration::ZERO).await;
+        let evaluation = evaluate(&facts);
         let status = service.status();
-        let tells_all = status.leader.is_none_or(|leader| leader == status.node_id);
-        let answers = |name: &str| {
+        let logs_all = status.leader.is_none_or(|leader| leader == status.node_id);
+        let is_reachable = |name: &str| {
             let mut members = facts.members.iter();
             members.any(|seen| seen.report.is_ok() && text::part(&seen.member.name) == name)
         };
         let is_ours = |finding: &&Finding| match &finding.members[..] {
-            [one] if answers(one) => *one == text::part(&status.name),
-            _ => tells_all,
+            [one] if is_reachable(one) => *one == text::part(&status.name),
+            _ => logs_all,
         };
-        for line in lines.next(&judgement.findings, is_ours, Instant::now()) {
+        for line in lines.next(&evaluation.findings, is_ours, Instant::now()) {
             line.log();
         }
-        service.findings.take(&facts, judgement);
+        service.findings.update(&facts, evaluation);
     }
 }
 
 /// Tracks which findings have been logged.
 #[derive(Default)]
-pub(crate) struct Lines(BTreeMap<Key, State>);
+pub(crate) struct FindingLog(BTreeMap<Key, State>);
 
 /// Identifies a finding by its name and members, ignoring the numbers in its text.
 type Key = (String, Vec<String>);
@@ -55,17 +55,17 @@ struct State {
     since: Instant,
     /// Number of consecutive evaluations that disagree with the logged state.
     differ: u32,
-    told: Option<Instant>,
+    logged: Option<Instant>,
 }
 
 /// A log message about a finding.
 #[derive(Debug, PartialEq, Eq)]
 enum Line {
-    Begins(Finding),
-    Ends { name: String, members: Vec<String>, after_s: u64 },
+    Raised(Finding),
+    Resolved { name: String, members: Vec<String>, after_s: u64 },
 }
 
-impl Lines {
+impl FindingLog {
     /// Returns the messages to log for a new evaluation. A logged finding is resolved only when it
     /// disappears entirely, even if another node has become responsible for logging it.
     fn next(
@@ -75,38 +75,39 @@ impl Lines {
         now: Instant,
     ) -> Vec<Line> {
         let key = |finding: &Finding| (finding.name.clone(), finding.members.clone());
-        let worth = all.iter().filter(is_ours).filter(|finding| finding.severity != Severity::Good);
-        let present: BTreeMap<Key, &Finding> =
-            worth.map(|finding| (key(finding), finding)).collect();
+        let notable =
+            all.iter().filter(is_ours).filter(|finding| finding.severity != Severity::Good);
+        let current: BTreeMap<Key, &Finding> =
+            notable.map(|finding| (key(finding), finding)).collect();
         let mut lines = Vec::new();
-        for (key, finding) in &present {
-            let fresh = || State { since: now, differ: 0, told: None };
+        for (key, finding) in &current {
+            let fresh = || State { since: now, differ: 0, logged: None };
             let state = self.0.entry(key.clone()).or_insert_with(fresh);
-            let is_due = match state.told {
-                None => state.differ + 1 >= IN_A_ROW,
-                Some(told) => now >= told + AGAIN,
+            let is_due = match state.logged {
+                None => state.differ + 1 >= CONSECUTIVE,
+                Some(logged) => now >= logged + REPEAT_AFTER,
             };
-            state.differ = if state.told.is_some() || is_due { 0 } else { state.differ + 1 };
+            state.differ = if state.logged.is_some() || is_due { 0 } else { state.differ + 1 };
             if is_due {
-                state.told = Some(now);
-                lines.push(Line::Begins((*finding).clone()));
+                state.logged = Some(now);
+                lines.push(Line::Raised((*finding).clone()));
             }
         }
         self.0.retain(|key, state| {
-            if present.contains_key(key) {
+            if current.contains_key(key) {
                 return true;
             }
-            if state.told.is_some() && all.iter().any(|finding| is_of(finding, key)) {
+            if state.logged.is_some() && all.iter().any(|finding| continues(finding, key)) {
                 state.differ = 0;
                 return true;
             }
             state.differ += 1;
-            if state.told.is_some() && state.differ < IN_A_ROW {
+            if state.logged.is_some() && state.differ < CONSECUTIVE {
                 return true;
             }
             let after_s = now.duration_since(state.since).as_secs();
             let (name, members) = key.clone();
-            lines.extend(state.told.map(|_| Line::Ends { name, members, after_s }));
+            lines.extend(state.logged.map(|_| Line::Resolved { name, members, after_s }));
             false
         });
         lines
@@ -116,10 +117,10 @@ impl Lines {
 impl Line {
     fn log(&self) {
         match self {
-            Line::Begins(Finding { name, text, .. }) => {
+            Line::Raised(Finding { name, text, .. }) => {
                 tracing::warn!(target: LOG_TARGET, finding = %name, "{text}");
             }
-            Line::Ends { name, members, after_s } => {
+            Line::Resolved { name, members, after_s } => {
                 let mut what = name.replace('_', " ");
                 if !members.is_empty() {
                     what += &format!(" ({})", members.join(", "));
@@ -135,27 +136,27 @@ impl Line {
 }
 
 /// Whether a finding continues a logged one, for example after a second voter has gone down.
-fn is_of(finding: &Finding, (name, members): &Key) -> bool {
+fn continues(finding: &Finding, (name, members): &Key) -> bool {
     let is_down = |name: &str| ["voter_down", "majority_down"].contains(&name);
     let is_same = finding.name == *name || is_down(&finding.name) && is_down(name);
     is_same
         && (finding.members == *members || members.iter().any(|it| finding.members.contains(it)))
 }
 
-const EVERY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
 /// Consecutive evaluations required. A finding that appears only once may be just an election.
-const IN_A_ROW: u32 = 2;
+const CONSECUTIVE: u32 = 2;
 /// Interval at which a persistent finding is logged again.
-const AGAIN: Duration = Duration::from_secs(86_400);
+const REPEAT_AFTER: Duration = Duration::from_secs(86_400);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_finding_that_lasts_is_logged_once_and_once_at_its_end() {
-        let begun = Instant::now();
-        let (mut lines, mut told) = (Lines::default(), Vec::new());
+    fn a_persistent_finding_is_logged_when_raised_and_when_resolved() {
+        let started = Instant::now();
+        let (mut lines, mut logged) = (FindingLog::default(), Vec::new());
         let (name, members) = ("voter_down".to_owned(), vec!["n3".to_owned()]);
         let finding = |text: &str| Finding {
             name: name.clone(),
@@ -168,13 +169,13 @@ mod tests {
         for (round, is) in (0..).zip("1..12345..6.7.....8".chars()) {
             let found = (is != '.').then(|| finding(&is.to_string()));
             let found: Vec<Finding> = found.into_iter().collect();
-            for line in lines.next(&found, |_| true, begun + EVERY * round) {
-                told.push(match line {
-                    Line::Begins(finding) => format!("{round}: {}", finding.text),
-                    Line::Ends { after_s, .. } => format!("{round}: resolved after {after_s}"),
+            for line in lines.next(&found, |_| true, started + INTERVAL * round) {
+                logged.push(match line {
+                    Line::Raised(finding) => format!("{round}: {}", finding.text),
+                    Line::Resolved { after_s, .. } => format!("{round}: resolved after {after_s}"),
                 });
             }
         }
-        assert_eq!(told, ["4: 2", "9: resolved after 12"]);
+        assert_eq!(logged, ["4: 2", "9: resolved after 12"]);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::judgement::Lines;
+use super::judgement::FindingLog;
 use crate::lock::Mutex;
 use crate::proto::report::Start;
 use crate::server::{Activity, Facts, Service, Tokens};
@@ -20,7 +20,7 @@ pub struct Overview {
     /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
     /// The findings that have been logged.
-    pub(crate) lines: Arc<tokio::sync::Mutex<Lines>>,
+    pub(crate) finding_log: Arc<tokio::sync::Mutex<FindingLog>>,
 }
 
 impl Overview {
@@ -48,7 +48,7 @@ impl Overview {
     }
 
     /// Sets or clears the current service.
-    pub(crate) fn serve(&self, service: Option<Arc<Service>>) {
+    pub(crate) fn set_service(&self, service: Option<Arc<Service>>) {
         let before = std::mem::replace(&mut *self.service.lock(), service);
         // Dropping the old service can be slow, so do it outside the lock.
         drop(before);

@@ -6,34 +6,34 @@ use crate::{node, quic, wal};
 
 /// Checks each startup precondition without changing anything, and returns one result for each. The
 /// flag specifies whether the data directory must already exist.
-pub fn check(settings: &Settings, is_made: bool) -> Vec<Result<String, Error>> {
+pub fn check(settings: &Settings, must_exist: bool) -> Vec<Result<String, Error>> {
     let credentials = match load_credentials(settings) {
         Ok(credentials) => credentials,
         // The data directory cannot be verified without the identity in the certificates.
         Err(error) => return [Err(error)].into_iter().chain(ports(settings)).collect(),
     };
-    let mut found = vec![Ok(format!("certificates of {}", credentials.identity()))];
+    let mut results = vec![Ok(format!("certificates of {}", credentials.identity()))];
     let data = settings.data.display();
-    let checked = match is_made {
+    let checked = match must_exist {
         true => open_options(settings, &credentials)
             .and_then(|options| Ok(node::check(&options)?))
             .map(|()| format!("data directory {data}")),
         false => node::holds_data(&crate::disk::OsDisk, &settings.data)
-            .map(|is_there| match is_there {
+            .map(|exists| match exists {
                 true => format!("data directory {data} (already exists)"),
                 false => format!("data directory {data} (not created yet)"),
             })
             .map_err(Error::from),
     };
     if let Err(Error::Data(node::Error::Log(wal::Error::Locked { .. }))) = checked {
-        found.push(Ok(format!(
+        results.push(Ok(format!(
             "data directory {data} (in use by a running node, as are the ports)"
         )));
-        return found;
+        return results;
     }
-    found.push(checked);
-    found.extend(ports(settings));
-    found
+    results.push(checked);
+    results.extend(ports(settings));
+    results
 }
 
 fn ports(settings: &Settings) -> impl Iterator<Item = Result<String, Error>> {

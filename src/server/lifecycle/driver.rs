@@ -18,10 +18,10 @@ use crate::proto::client::Status;
 use crate::proto::level::Levels;
 use crate::raft::{Index, NodeId, RoleKind};
 use crate::server::activity::wall_clock_ms;
-use crate::server::monitoring::slow::lasting::LastingCauses;
+use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
-use crate::server::peers::forward::Road;
+use crate::server::peers::forward::Forwarder;
 use crate::server::peers::links::Links;
 use crate::server::peers::{discovery, snapshots};
 use crate::server::setup::TICK;
@@ -36,7 +36,7 @@ pub(crate) struct Driver {
     pub(crate) service: Arc<Service>,
     pub(crate) links: Links,
     /// Forwards client writes when another node is the leader.
-    pub(crate) road: Road,
+    pub(crate) forwarder: Forwarder,
     pub(crate) leader: Option<NodeId>,
     /// The membership version that peer links and admission currently reflect.
     pub(crate) members: Option<MembersVersion>,
@@ -44,7 +44,7 @@ pub(crate) struct Driver {
     pub(crate) notices: Notices,
     pub(crate) timing: Timing,
     pub(crate) syncs: LogSyncs,
-    pub(crate) causes: LastingCauses,
+    pub(crate) causes: SustainedCauses,
     /// The commit index at startup; `None` once it has been applied.
     pub(crate) replays: Option<Index>,
 }
@@ -61,18 +61,18 @@ impl Driver {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (mut input, mut output) = (Input::default(), Output::default());
         let mut shutdown = std::pin::pin!(shutdown);
-        let mut give_up: Option<Instant> = None;
+        let mut stop_deadline: Option<Instant> = None;
         loop {
             tokio::select! {
-                () = self.service.inbox.bell.notified() => {}
+                () = self.service.inbox.notifier.notified() => {}
                 due = ticker.tick() => {
                     input.ticks += 1;
                     self.timing.ticked(due);
                 }
-                () = &mut shutdown, if give_up.is_none() => {
+                () = &mut shutdown, if stop_deadline.is_none() => {
                     self.replays = None;
                     self.service.activity.enter(Phase::Stopping);
-                    give_up = Some(Instant::now() + STOP_PATIENCE);
+                    stop_deadline = Some(Instant::now() + STOP_TIMEOUT);
                     input.transfer = true;
                 }
             }
@@ -85,12 +85,12 @@ impl Driver {
                 self.threads.stop(false);
                 return Err(error);
             }
-            if self.timing.has_answers() {
+            if self.timing.has_responses() {
                 // Yield so that the frontends can write the responses.
                 tokio::task::yield_now().await;
                 self.timing.written(&self.node, &self.service.accounts);
             }
-            if let Some(deadline) = give_up
+            if let Some(deadline) = stop_deadline
                 && (!self.is_needed() || Instant::now() >= deadline)
             {
                 break;
@@ -123,8 +123,8 @@ impl Driver {
         if let Some(error) = reports.failure {
             return Err(Error::Log(error));
         }
-        if let Some(ending) = self.service.membership.take_ending() {
-            return Err(ending);
+        if let Some(reason) = self.service.membership.take_shutdown_reason() {
+            return Err(reason);
         }
         input.persisted = reports.persisted;
         self.syncs.ended_ns = self.syncs.ended_ns.max(reports.persisted_ns);
@@ -139,28 +139,28 @@ impl Driver {
 
     async fn turn(&mut self, input: &mut Input, output: &mut Output) -> Result<(), Error> {
         self.gather(input)?;
-        let begun_ns = clock_ns();
-        input.clock_ms = begun_ns / 1_000_000;
+        let started_ns = clock_ns();
+        input.clock_ms = started_ns / 1_000_000;
         let arrived_ns = std::mem::take(&mut input.arrived_ns);
         self.service.activity.turn(input.clock_ms);
         self.node.step_in(input, output);
         self.threads.sync(std::mem::take(&mut output.log_work));
         self.follow_members();
         let sends = !output.messages.is_empty() || !output.forwards.is_empty();
-        self.tell_sync_time(begun_ns);
+        self.send_sync_time(started_ns);
         self.timing.sending(&output.messages);
         self.links.send(output.messages.drain(..));
         for to in output.send_snapshots.drain(..) {
             let (service, connection) = (Arc::clone(&self.service), self.links.connection(to));
             let newest = self.node.newest_snapshot().map(|at| at.index);
             let (term, name) = (self.node.term(), self.node.name_of(to));
-            let order = snapshots::Order { to, name, term, newest };
+            let order = snapshots::SendRequest { to, name, term, newest };
             snapshots::send(service, connection, order);
         }
         if !output.forwards.is_empty() {
-            self.road.send(&self.links, &mut output.forwards);
+            self.forwarder.send(&self.links, &mut output.forwards);
         }
-        self.timing.taken(&self.node, output, (arrived_ns, begun_ns), &self.service.slow_syncs);
+        self.timing.stepped(&self.node, output, (arrived_ns, started_ns), &self.service.slow_syncs);
         if sends {
             // Let the peer tasks send first, so that replication never waits for apply.
             for _ in 0..YIELDS {
@@ -169,17 +169,17 @@ impl Driver {
         }
         self.timing.applying(&self.node);
         self.node.step_out(output);
-        self.timing.applied(&self.node, begun_ns);
+        self.timing.applied(&self.node, started_ns);
         self.publish();
-        self.hand_on(output);
+        self.dispatch(output);
         self.report(output);
-        self.notices.tell(&self.node);
+        self.notices.log_due(&self.node);
         let Service { metrics, traffic, slow_syncs, .. } = &*self.service;
-        self.causes.look(begun_ns, &self.node, metrics, traffic, slow_syncs);
-        self.look_around();
-        self.judge(output)?;
+        self.causes.update(started_ns, &self.node, metrics, traffic, slow_syncs);
+        self.check_leaderless();
+        self.check_consistency(output)?;
         if std::mem::take(&mut output.again) {
-            self.service.inbox.bell.notify_one();
+            self.service.inbox.notifier.notify_one();
             // Awaiting an already signaled notifier does not yield to other tasks or timers.
             // Without this yield, the node would be unresponsive until a long backlog is applied.
             tokio::task::yield_now().await;
@@ -195,18 +195,18 @@ impl Driver {
     }
 
     /// Reports a slow fsync to the leader, ahead of the acknowledgement that it delayed.
-    fn tell_sync_time(&mut self, now_ns: u64) {
+    fn send_sync_time(&mut self, now_ns: u64) {
         let core = self.node.core();
         let slow = self.syncs.turn(core.last_index(), core.durable_index(), now_ns);
         let Some(time) = slow else { return };
-        self.service.slow_syncs.hear(core.id(), time);
+        self.service.slow_syncs.record(core.id(), time);
         if let Some(leader) = core.leader() {
-            self.links.tell_sync_time(leader, time);
+            self.links.send_sync_time(leader, time);
         }
     }
 
     /// Dispatches work to the checkpoint thread, and sends the state hash to peers.
-    fn hand_on(&self, output: &mut Output) {
+    fn dispatch(&self, output: &mut Output) {
         // Free unused memory before the next compaction allocates more.
         self.threads.free(std::mem::take(&mut output.unread));
         if let Some(job) = output.compaction.take() {
@@ -215,31 +215,31 @@ impl Driver {
         if let Some(job) = output.checkpoint.take() {
             self.threads.checkpoint(job);
         }
-        if let Some(part) = output.catch_up.take() {
-            self.threads.catch_up(part);
+        if let Some(shard) = output.catch_up.take() {
+            self.threads.catch_up(shard);
         }
         if let Some(hash) = output.state_hash.take() {
-            self.links.tell_state_hash(hash);
+            self.links.send_state_hash(hash);
         }
     }
 
     /// Publishes the state after this turn, and then wakes the watches.
     fn publish(&mut self) {
         self.node.refresh(&mut self.status);
-        let (ticket, numbers) = (self.node.read_view(), self.node.stats());
-        let (mut newest, mut users) = (Some(ticket.clone()), Some(Arc::clone(self.node.users())));
+        let (view, numbers) = (self.node.read_view(), self.node.stats());
+        let (mut newest, mut users) = (Some(view.clone()), Some(Arc::clone(self.node.users())));
         self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
         {
             // Frontends and probes contend for this lock, so new values are built before taking it
             // and old values are dropped after releasing it.
             let mut published = self.service.published();
             std::mem::swap(&mut published.status, &mut self.status);
-            std::mem::swap(&mut published.ticket, &mut newest);
+            std::mem::swap(&mut published.view, &mut newest);
             std::mem::swap(&mut published.users, &mut users);
             published.numbers = numbers;
         }
         drop((newest, users));
-        self.service.watches.hub.advance(&ticket.reader, ticket.at);
+        self.service.watches.hub.advance(&view.reader, view.at);
         if let Some(last) = self.replays {
             let (applied, _) = self.node.applied();
             self.service.activity.replayed(applied);
@@ -254,7 +254,7 @@ impl Driver {
     fn follow_members(&mut self) {
         let leader = self.node.leader().map(|leader| (leader, self.node.term()));
         *self.service.membership.leader.lock() = leader;
-        self.road.follow(self.node.leader());
+        self.forwarder.follow(self.node.leader());
         let version = self.node.members_version();
         if self.members != Some(version) {
             self.members = Some(version);
@@ -264,37 +264,37 @@ impl Driver {
             self.service.membership.admission.send_replace(Arc::new(Admission::of(&self.node)));
             if self.node.core().is_superseded() {
                 let by = "the replicated log".to_owned();
-                self.service.membership.ends(Error::OtherData { by });
+                self.service.membership.shut_down(Error::Superseded { by });
             }
         }
     }
 
     /// While there is no leader, queries peers for the membership, since the local log may not
     /// include the leader. Also logs which initial members a new cluster is waiting for.
-    fn look_around(&mut self) {
+    fn check_leaderless(&mut self) {
         let (now, leaderless) = (Instant::now(), &mut self.leaderless);
         let has_leader = self.node.leader().is_some();
-        if !has_leader || now >= leaderless.since + leaderless.patience {
+        if !has_leader || now >= leaderless.since + leaderless.timeout {
             // The etcd users may have changed in the meantime, also if this process was suspended.
             self.service.knows_users.store(false, Ordering::Relaxed);
         }
         if has_leader {
             leaderless.since = now;
-            return self.service.watches.set_cut_off(false);
+            return self.service.watches.set_leaderless(false);
         }
-        self.service.watches.set_cut_off(now >= leaderless.since + WATCHES_PATIENCE);
+        self.service.watches.set_leaderless(now >= leaderless.since + LEADERLESS_WATCH_TIMEOUT);
         let membership = self.node.core().membership();
-        let (is_blank, is_founding) =
+        let (is_blank, is_bootstrapping) =
             (membership.members().is_empty(), membership.is_bootstrapping());
-        let is_time = is_blank || now >= leaderless.since + leaderless.patience;
-        if is_time && now >= leaderless.next_question {
-            leaderless.next_question = now + QUESTION_EVERY;
+        let is_time = is_blank || now >= leaderless.since + leaderless.timeout;
+        if is_time && now >= leaderless.next_discovery {
+            leaderless.next_discovery = now + DISCOVERY_INTERVAL;
             for (name, addresses) in self.node.known_nodes() {
-                task::spawn(discovery::ask(Arc::clone(self.links.common()), name, addresses));
+                task::spawn(discovery::query(Arc::clone(self.links.common()), name, addresses));
             }
         }
-        if is_founding && now >= leaderless.next_word {
-            leaderless.next_word = now + WORD_EVERY;
+        if is_bootstrapping && now >= leaderless.next_log {
+            leaderless.next_log = now + LOG_INTERVAL;
             let missing = self.links.missing().join(", ");
             if !missing.is_empty() {
                 tracing::warn!(
@@ -306,7 +306,7 @@ impl Driver {
     }
 
     /// Returns an error, which stops the node, if its log or store conflicts with its peers'.
-    fn judge(&self, output: &mut Output) -> Result<(), Error> {
+    fn check_consistency(&self, output: &mut Output) -> Result<(), Error> {
         if let Some((peer, index)) = output.conflicts.drain(..).next() {
             return Err(Error::Contradicted { by: self.node.name_of(peer), index });
         }
@@ -361,13 +361,13 @@ impl Driver {
 }
 
 /// How long shutdown waits for a leadership transfer and for pending etcd requests.
-const STOP_PATIENCE: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node without a leader keeps its watches open.
-const WATCHES_PATIENCE: Duration = Duration::from_secs(2);
+const LEADERLESS_WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node without a leader queries its peers for the membership.
-const QUESTION_EVERY: Duration = Duration::from_secs(1);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the missing initial members of a new cluster are logged.
-const WORD_EVERY: Duration = Duration::from_secs(30);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Number of yields to other tasks before a turn.
 const YIELDS_BEFORE: usize = 2;
 /// Number of yields to other tasks between sending messages and applying entries.

@@ -7,20 +7,20 @@ use tokio::time::Instant;
 /// Tracks how long the node has been without a leader.
 pub(crate) struct Leaderless {
     /// How long to wait without a leader before querying peers for the membership.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// When the node last had a leader.
     pub(crate) since: Instant,
-    pub(crate) next_question: Instant,
+    pub(crate) next_discovery: Instant,
     /// When to next log the initial members that are unreachable.
-    pub(crate) next_word: Instant,
+    pub(crate) next_log: Instant,
 }
 
 impl Leaderless {
-    pub(crate) fn new(patience: Duration) -> Leaderless {
+    pub(crate) fn new(timeout: Duration) -> Leaderless {
         let now = Instant::now();
-        Leaderless { patience, since: now, next_question: now, next_word: now + FOUNDERS_PATIENCE }
+        Leaderless { timeout, since: now, next_discovery: now, next_log: now + BOOTSTRAP_GRACE }
     }
 }
 
 /// Delay before missing initial members are first logged. A normal bootstrap finishes sooner.
-const FOUNDERS_PATIENCE: Duration = Duration::from_secs(2);
+const BOOTSTRAP_GRACE: Duration = Duration::from_secs(2);

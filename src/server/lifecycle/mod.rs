@@ -18,7 +18,7 @@ pub enum Ended {
     /// Shutdown was requested.
     Stopped,
     /// Restart immediately: the data directory was repaired or recreated, or corruption was found.
-    Again,
+    Restart,
     /// Restart immediately to load a received snapshot.
     WithSnapshot,
 }

@@ -10,9 +10,9 @@ use crate::node::Admission;
 use crate::quic::Keyring;
 use crate::server::clients::urls;
 use crate::server::{
-    Accounts, DialBack, Findings, Gates, Inbox, Membership, Overview, Published, Recorder, Round,
-    Service, SessionPool, Settings, SlowClients, SlowSyncs, Source, Traffic, Trends, Undelivered,
-    Watches,
+    Accounts, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache, Published,
+    Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, Source, Traffic,
+    TransferFailures, Trends, Watches,
 };
 
 /// Builds the service from the node's initial state. `endpoint` is used for peer connections.
@@ -45,19 +45,19 @@ pub(crate) fn service(
         watches: Watches::new(hash_seed),
         slow_clients: SlowClients::new(settings.slow_request, &metrics, overview.activity()),
         slow_syncs: SlowSyncs::default(),
-        undelivered: Undelivered::default(),
+        undelivered: TransferFailures::default(),
         metrics,
         traffic: Traffic::default(),
         activity: Arc::clone(overview.activity()),
-        round: Round::default(),
+        probe_cache: ProbeCache::default(),
         store_bytes_max: settings.store_bytes_max,
-        etcd_url: urls::own(&settings.etcd),
+        etcd_url: urls::advertised(&settings.etcd),
         http: settings.http.clone(),
         tokens: Arc::clone(&overview.tokens),
         recorder: Recorder::default(),
         trends: Trends::default(),
         findings: Findings::default(),
         start: overview.start.clone(),
-        desk: Issuer::new(settings.certs.clone(), settings.certificate_life),
+        issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),
     }
 }

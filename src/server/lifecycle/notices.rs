@@ -15,7 +15,7 @@ use crate::server::{Member, Settings};
 
 /// Tracks which operator messages are still to be logged.
 pub(crate) struct Notices {
-    begun: Instant,
+    started: Instant,
     /// The last log index at startup; `None` once it has been applied.
     recovering: Option<Index>,
     /// The number of dropped log lines reported so far, and the time of the last attempt.
@@ -26,40 +26,40 @@ pub(crate) struct Notices {
 
 impl Notices {
     /// Takes the time at which recovery started, and the last log index that it found.
-    pub(crate) fn new(settings: &Settings, begun: Instant, last: Index) -> Notices {
+    pub(crate) fn new(settings: &Settings, started: Instant, last: Index) -> Notices {
         Notices {
-            begun,
+            started,
             // The first entry only lists the initial members, so it is not worth reporting.
             recovering: Some(last).filter(|last| *last > Index(1)),
-            lost_lines: (0, begun),
+            lost_lines: (0, started),
             configured: Some((settings.name.clone(), settings.members.clone())),
         }
     }
 
     /// Logs any messages that are due. Called after each turn.
-    pub(crate) fn tell(&mut self, node: &Node) {
+    pub(crate) fn log_due(&mut self, node: &Node) {
         if self.recovering.is_some_and(|last| node.applied().0 >= last) {
             self.recovering = None;
             let (index, keys) = (node.applied().0, node.status().keys);
-            let seconds = self.begun.elapsed().as_secs_f64();
+            let seconds = self.started.elapsed().as_secs_f64();
             tracing::info!("recovered {keys} keys at index {index} in {seconds:.1} s");
         }
-        self.tell_lost_lines();
-        if self.configured.is_some() && self.begun.elapsed() >= COMPARE_AFTER {
+        self.log_lost_lines();
+        if self.configured.is_some() && self.started.elapsed() >= COMPARE_AFTER {
             self.compare(node);
         }
     }
 
     /// Logs the number of dropped log lines, and retries later if this message is dropped too.
-    fn tell_lost_lines(&mut self) {
-        let (lost, (told, tried)) = (LOG_LINES_LOST.get(), self.lost_lines);
-        if lost == told || tried.elapsed() < LOST_LINES_EVERY {
+    fn log_lost_lines(&mut self) {
+        let (lost, (reported, tried)) = (LOG_LINES_LOST.get(), self.lost_lines);
+        if lost == reported || tried.elapsed() < LOST_LINES_INTERVAL {
             return;
         }
-        let count = lost - told;
+        let count = lost - reported;
         tracing::warn!("dropped {count} log lines: standard error did not accept them");
-        let is_told = LOG_LINES_LOST.get() == lost;
-        self.lost_lines = (if is_told { lost } else { told }, Instant::now());
+        let is_reported = LOG_LINES_LOST.get() == lost;
+        self.lost_lines = (if is_reported { lost } else { reported }, Instant::now());
     }
 
     /// Logs differences between the configured and the actual members, once those are known.
@@ -113,15 +113,15 @@ fn differences(
     }
     // A node that joined only needs to list itself.
     let is_list = listed.len() > 1;
-    let lacking =
+    let unlisted =
         known.iter().filter(|known| is_list && listed.iter().all(|it| it.name != **known));
-    wrong.extend(lacking.map(|name| format!("{name} is a member but is not listed")));
+    wrong.extend(unlisted.map(|name| format!("{name} is a member but is not listed")));
     wrong
 }
 
 /// How often dropped log lines are reported. While standard error is blocked, each attempt evicts
 /// an older line from the diagnostics buffer.
-const LOST_LINES_EVERY: Duration = Duration::from_secs(60);
+const LOST_LINES_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay that gives the other nodes time to advertise their addresses.
 const COMPARE_AFTER: Duration = Duration::from_secs(2);
 

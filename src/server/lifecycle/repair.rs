@@ -18,15 +18,15 @@ use crate::raft::NodeId;
 use crate::server::activity::clock_ms;
 use crate::server::joined::Joined;
 use crate::server::members::joining;
-use crate::server::members::joining::Successor;
+use crate::server::members::joining::Replacement;
 use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
-use crate::server::{Ask, Ended, Error, Inbox, Phase, Service, Settings};
+use crate::server::{Ended, Error, Inbox, JoinFn, Phase, Service, Settings};
 use crate::task;
 use crate::wal::Batch;
 
 /// Data received from a peer during a repair.
-enum Found {
+enum Received {
     /// The requested entries, or `None` if the peer does not have them.
     Entries(FetchEntries, Option<Batch>),
     /// An encoded message containing keys.
@@ -43,30 +43,30 @@ pub(crate) async fn run(
     mut links: Links,
     service: &Service,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
-    ask: &Ask<'_>,
+    join: &JoinFn<'_>,
 ) -> Result<Ended, Error> {
-    repair.corruptions().iter().for_each(|damage| tracing::warn!("{damage}"));
+    repair.corruptions().iter().for_each(|corruption| tracing::warn!("{corruption}"));
     links.follow(repair.peers());
-    let (begun, mut ticker) = (Instant::now(), interval(TICK));
-    let mut asked: Option<(NodeId, Receiver<Found>)> = None;
-    let mut successor: Option<Successor> = None;
-    let (mut next_word, mut told) = (Instant::now(), BTreeSet::new());
+    let (started, mut ticker) = (Instant::now(), interval(TICK));
+    let mut pending: Option<(NodeId, Receiver<Received>)> = None;
+    let mut replacement: Option<Replacement> = None;
+    let (mut next_log, mut logged) = (Instant::now(), BTreeSet::new());
     loop {
         tokio::select! {
-            () = service.inbox.bell.notified() => {}
+            () = service.inbox.notifier.notified() => {}
             _ = ticker.tick() => {}
-            Some((from, found)) = next_found(&mut asked) => {
-                let is_silent = found.is_none();
-                if !found.is_some_and(|found| take(&mut repair, from, found)) {
-                    asked = None;
+            Some((from, received)) = next_received(&mut pending) => {
+                let is_silent = received.is_none();
+                if !received.is_some_and(|received| take(&mut repair, from, received)) {
+                    pending = None;
                 }
                 // An unresponsive peer may come back, so it is queried again after a pause.
                 if is_silent {
                     continue;
                 }
             }
-            Some(given) = async { Some(successor.as_mut()?.await) } => {
-                return replace(given.map_err(Error::NoSuccessor)?, settings, service);
+            Some(given) = async { Some(replacement.as_mut()?.await) } => {
+                return replace(given.map_err(Error::ReplacementRejected)?, settings, service);
             }
             () = &mut *shutdown => {
                 service.activity.enter(Phase::Stopping);
@@ -74,39 +74,39 @@ pub(crate) async fn run(
             }
         }
         service.activity.turn(clock_ms());
-        match service.membership.take_ending() {
-            Some(Error::OtherData { by }) => repair.abandon(format!(
+        match service.membership.take_shutdown_reason() {
+            Some(Error::Superseded { by }) => repair.abandon(format!(
                 "even the data directory ID is unreadable: {by} has a different one on record"
             )),
-            Some(ending) => return Err(ending),
+            Some(reason) => return Err(reason),
             None => {}
         }
-        answer(&repair, &service.inbox);
+        serve_fetches(&repair, &service.inbox);
         let outcome = repair.outcome();
-        if Instant::now() >= next_word {
-            next_word = Instant::now() + WORD_EVERY;
+        if Instant::now() >= next_log {
+            next_log = Instant::now() + LOG_INTERVAL;
             report(&repair, &outcome);
         }
         match outcome {
-            Outcome::Repairable => return mend(repair),
+            Outcome::Repairable => return finish(repair),
             // The pending response may still contain the missing data.
-            Outcome::Lost(_) if asked.is_some() => {}
+            Outcome::Lost(_) if pending.is_some() => {}
             Outcome::Lost(why) => {
-                if told.insert(why.clone()) {
+                if logged.insert(why.clone()) {
                     tracing::warn!("{why}: requesting a new member to replace this one");
                 }
-                if successor.is_none() {
+                if replacement.is_none() {
                     let others = repair.others().map(|(_, contact)| contact.client_address.clone());
-                    successor = Some(joining::succeed(settings, others, ask)?);
+                    replacement = Some(joining::request_replacement(settings, others, join)?);
                 }
             }
-            Outcome::Incomplete if asked.is_none() && may_ask(&repair, &links, begun) => {
+            Outcome::Incomplete if pending.is_none() && may_fetch(&repair, &links, started) => {
                 if let Some((to, want)) = repair.next_request()
                     && let Some(connection) = links.connection(to)
                 {
-                    let (answers, answered) = mpsc::channel(1);
-                    asked = Some((to, answered));
-                    task::spawn(fetch_from(connection, want, answers));
+                    let (sender, receiver) = mpsc::channel(1);
+                    pending = Some((to, receiver));
+                    task::spawn(fetch_from(connection, want, sender));
                 }
             }
             Outcome::Incomplete => {}
@@ -116,19 +116,19 @@ pub(crate) async fn run(
 
 /// Whether fetching may start. Keys are considered lost once one peer lacks them and the rest do
 /// not respond, so all peers first get time to connect.
-fn may_ask(repair: &Repair, links: &Links, begun: Instant) -> bool {
+fn may_fetch(repair: &Repair, links: &Links, started: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
-    !repair.is_snapshot_repair() || begun.elapsed() >= CONNECTING || are_connected()
+    !repair.is_snapshot_repair() || started.elapsed() >= CONNECT_GRACE || are_connected()
 }
 
 /// Passes a peer's data to the repair. Returns whether more of the response is needed.
-fn take(repair: &mut Repair, from: NodeId, found: Found) -> bool {
-    match found {
-        Found::Entries(want, answer) => {
-            repair.on_entries(from, want, answer);
+fn take(repair: &mut Repair, from: NodeId, received: Received) -> bool {
+    match received {
+        Received::Entries(want, response) => {
+            repair.on_entries(from, want, response);
             false
         }
-        Found::Keys(body) => {
+        Received::Keys(body) => {
             let keys = proto::decode(&body, "key chunk");
             let keys =
                 keys.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}"));
@@ -138,11 +138,11 @@ fn take(repair: &mut Repair, from: NodeId, found: Found) -> bool {
 }
 
 /// Writes the repaired data. The next run opens it and reports the corruption.
-fn mend(repair: Box<Repair>) -> Result<Ended, Error> {
+fn finish(repair: Box<Repair>) -> Result<Ended, Error> {
     let what = if repair.is_snapshot_repair() { "snapshot" } else { "WAL" };
     repair.finish()?;
     tracing::warn!("the {what} was repaired; restarting the node");
-    Ok(Ended::Again)
+    Ok(Ended::Restart)
 }
 
 /// Replaces this member with a new one in the same data directory.
@@ -150,34 +150,35 @@ fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<Ended,
     new.write(&OsDisk, &settings.data)?;
     joining::finish_replacing(settings, &service.credentials())?;
     tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
-    Ok(Ended::Again)
+    Ok(Ended::Restart)
 }
 
 /// Fetches from a peer, and streams the response into the channel until the receiver is dropped.
 async fn fetch_from(
     connection: Connection,
     wanted: RepairRequest,
-    answers: Sender<Found>,
+    sender: Sender<Received>,
 ) -> Option<()> {
     match wanted {
-        RepairRequest::Entries(want) => {
-            answers.send(Found::Entries(want, fetch::ask(&connection, want).await?)).await.ok()
-        }
+        RepairRequest::Entries(want) => sender
+            .send(Received::Entries(want, fetch::request_entries(&connection, want).await?))
+            .await
+            .ok(),
         RepairRequest::Keys(want) => {
-            let mut answer = fetch::ask_keys(&connection, &want).await?;
+            let mut response = fetch::request_keys(&connection, &want).await?;
             loop {
-                answers.send(Found::Keys(answer.next().await?)).await.ok()?;
+                sender.send(Received::Keys(response.next().await?)).await.ok()?;
             }
         }
     }
 }
 
 /// Waits for the next item from the queried peer. The item is `None` at the end of the response.
-async fn next_found(
-    asked: &mut Option<(NodeId, Receiver<Found>)>,
-) -> Option<(NodeId, Option<Found>)> {
-    let (from, answers) = asked.as_mut()?;
-    Some((*from, answers.recv().await))
+async fn next_received(
+    pending: &mut Option<(NodeId, Receiver<Received>)>,
+) -> Option<(NodeId, Option<Received>)> {
+    let (from, receiver) = pending.as_mut()?;
+    Some((*from, receiver.recv().await))
 }
 
 fn report(repair: &Repair, outcome: &Outcome) {
@@ -200,12 +201,12 @@ fn report(repair: &Repair, outcome: &Outcome) {
 
 /// Serves queued fetch requests from the entries known to be intact, and rejects all other
 /// requests. Raft messages are dropped.
-fn answer(repair: &Repair, inbox: &Inbox) {
+fn serve_fetches(repair: &Repair, inbox: &Inbox) {
     // Simulate a tick, so that gathered requests are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
-    for Request { responder: asker, body } in input.requests {
-        asker.respond(match body {
+    for Request { responder, body } in input.requests {
+        responder.respond(match body {
             RequestBody::Fetch(want) => Response::Fetched(repair.fetch(&want)),
             _ => Response::Refused(Refusal::NotLeader { leader: None }),
         });
@@ -214,6 +215,6 @@ fn answer(repair: &Repair, inbox: &Inbox) {
 
 const TICK: Duration = Duration::from_millis(50);
 /// Time within which any running peer is expected to connect.
-const CONNECTING: Duration = Duration::from_secs(3);
+const CONNECT_GRACE: Duration = Duration::from_secs(3);
 /// How often repair progress is logged.
-const WORD_EVERY: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);

@@ -20,17 +20,17 @@ use crate::server::clients::urls;
 use crate::server::health::{housekeeping, judgement};
 use crate::server::limits::ports::Ports;
 use crate::server::members::joining;
-use crate::server::monitoring::slow::lasting::LastingCauses;
+use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
-use crate::server::peers::dialler::Common;
-use crate::server::peers::forward::Road;
+use crate::server::peers::dialler::LinkContext;
+use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::{accept, intake};
 use crate::server::setup::{open_options, own_member};
 use crate::server::{
-    Ask, Error, Gates, Overview, Phase, Published, Service, Settings, Source, certificates,
+    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, Source, certificates,
 };
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
@@ -44,9 +44,9 @@ use crate::wal::{self, Writer};
 /// See [`Error`]. No error loses an acknowledged write.
 pub async fn run(
     (settings, overview): (&Settings, &Overview),
-    open_door: impl FnOnce(Arc<Service>, Endpoint, Keyring),
+    start_frontends: impl FnOnce(Arc<Service>, Endpoint, Keyring),
     shutdown: &mut (impl Future<Output = ()> + Unpin),
-    ask: &Ask<'_>,
+    join: &JoinFn<'_>,
 ) -> Result<Ended, Error> {
     let (keyring, seen) = certificates::load(settings)?;
     let credentials = keyring.current();
@@ -60,7 +60,7 @@ pub async fn run(
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new();
     let ports = Ports::bind(settings, &credentials, &gates)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let opening = node::open(options)?;
     let (admission, promise_ms, receiver) = match &opening {
         Opening::Ready(opened) => {
@@ -79,10 +79,10 @@ pub async fn run(
         (admission, Published::of(&opening)),
         (Source { dir, rate: settings.transfer_rate }, store_options.hash_seed),
     ));
-    overview.serve(Some(Arc::clone(&service)));
+    overview.set_service(Some(Arc::clone(&service)));
     let (revocations, endpoints) = (service.membership.revocations(), ports.by_kind());
     let watch = certificates::watch(settings, (keyring.clone(), seen), endpoints, revocations);
-    let links = Links::new(Common {
+    let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
         own,
         data,
@@ -90,35 +90,35 @@ pub async fn run(
         promise_ms,
         service: Arc::clone(&service),
     });
-    let peers = accept::Door { receiver, service: Arc::clone(&service) };
+    let peers = accept::PeerListener { receiver, service: Arc::clone(&service) };
     task::spawn(Arc::new(peers).accept(ports.peer.clone()));
-    open_door(Arc::clone(&service), ports.client.clone(), keyring);
-    let mut upkeep = upkeep(&service, overview, watch);
+    start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
+    let mut background = spawn_background(&service, overview, watch);
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;
-            upkeep.spawn(Box::pin(outlast(promise)));
+            background.spawn(Box::pin(shorten_promise(promise)));
             let opened = (node, writer, notes);
-            let driver = driver(opened, settings, Arc::clone(&service), links, (cluster, begun))?;
+            let driver = driver(opened, settings, Arc::clone(&service), links, (cluster, started))?;
             let ended = driver.run(shutdown).await;
             after_run(ended, has_others || service.members().0.len() > 1)
         }
         Opening::Repair(repair) => {
             overview.activity().enter(Phase::Repairing);
-            repair::run(repair, settings, links, &service, shutdown, ask).await
+            repair::run(repair, settings, links, &service, shutdown, join).await
         }
     };
-    drop(upkeep);
+    drop(background);
     service.inbox.close();
     // The read view pins the old store, whose memory the next run needs.
-    service.published().ticket = None;
+    service.published().view = None;
     ports.close().await;
-    overview.serve(None);
+    overview.set_service(None);
     result
 }
 
 /// Spawns the background tasks, which are aborted when the returned set is dropped.
-fn upkeep(
+fn spawn_background(
     service: &Arc<Service>,
     overview: &Overview,
     certificates: Boxed<'static, ()>,
@@ -127,7 +127,7 @@ fn upkeep(
         certificates,
         Box::pin(housekeeping::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
-        Box::pin(judgement::run(Arc::clone(service), Arc::clone(&overview.lines))),
+        Box::pin(judgement::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
     work.into_iter().collect()
 }
@@ -139,9 +139,9 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<Ended, Error>
         Ok(()) => Ok(Ended::Stopped),
         Err(Error::Log(error @ wal::Error::Corrupt(_))) if has_others => {
             tracing::error!("{error}; restarting the node to repair it");
-            Ok(Ended::Again)
+            Ok(Ended::Restart)
         }
-        Err(error @ Error::NoRoomBeside { .. }) => {
+        Err(error @ Error::SnapshotNeedsRestart { .. }) => {
             tracing::info!("{error}");
             Ok(Ended::WithSnapshot)
         }
@@ -150,7 +150,7 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<Ended, Error>
 }
 
 /// Shortens the persisted lease promise once any longer promise from a previous run has expired.
-async fn outlast(promise: Promise) {
+async fn shorten_promise(promise: Promise) {
     let Some(rest) = promise.shorten_after() else { return };
     sleep(rest).await;
     let shortened = task::spawn_blocking(move || promise.shorten()).await;
@@ -167,17 +167,17 @@ fn driver(
     settings: &Settings,
     service: Arc<Service>,
     links: Links,
-    (cluster, begun): ([u8; 16], Instant),
+    (cluster, started): ([u8; 16], Instant),
 ) -> Result<Driver, Error> {
     for note in notes {
         tracing::warn!("{note}");
     }
-    let bell = {
+    let wake = {
         let service = Arc::clone(&service);
-        Arc::new(move || service.inbox.bell.notify_one())
+        Arc::new(move || service.inbox.notifier.notify_one())
     };
     let dir = service.snapshots.dir.clone();
-    let threads = Threads::start(writer, dir, cluster, bell, &service.metrics);
+    let threads = Threads::start(writer, dir, cluster, wake, &service.metrics);
     let threads = threads.map_err(Error::Threads)?;
     let last = node.core().last_index();
     tracing::info!(
@@ -188,7 +188,7 @@ fn driver(
     );
     let (applied, committed) = (node.applied().0, node.core().hard_state().commit_index);
     service.activity.replay(applied, committed);
-    let patience = settings.election_timeout * 2;
+    let timeout = settings.election_timeout * 2;
     let slow_ns = u64::try_from(settings.slow_request.as_nanos()).unwrap_or(u64::MAX);
     let timing = Timing::new(&service.metrics, slow_ns);
     Ok(Driver {
@@ -197,14 +197,14 @@ fn driver(
         threads,
         service,
         links,
-        road: Road::default(),
+        forwarder: Forwarder::default(),
         leader: None,
         members: None,
-        leaderless: Leaderless::new(patience),
-        notices: Notices::new(settings, begun, last),
+        leaderless: Leaderless::new(timeout),
+        notices: Notices::new(settings, started, last),
         timing,
         syncs: LogSyncs::default(),
-        causes: LastingCauses::new(slow_ns, node::run::clock_ns()),
+        causes: SustainedCauses::new(slow_ns, node::run::clock_ns()),
         replays: Some(committed),
     })
 }

@@ -23,11 +23,11 @@ use crate::quic::Meter;
 #[derive(Default)]
 pub struct Counts {
     /// Reads that were deferred until there was buffer space for their responses.
-    pub held_reads: AtomicU64,
+    pub deferred_reads: AtomicU64,
     /// Streams closed because the client did not read its responses.
-    pub not_taken: AtomicU64,
+    pub unread_streams: AtomicU64,
     /// Streams closed because a request did not arrive completely in time.
-    pub half_frames: AtomicU64,
+    pub frame_timeouts: AtomicU64,
     /// Requests rejected because their principal had too many pending.
     pub busy: AtomicU64,
 }
@@ -38,9 +38,9 @@ pub struct Accounts {
     pub counts: Counts,
     /// Bytes of unread responses across all principals.
     pub(crate) replies: Arc<Meter>,
-    pub(crate) halves: Arc<Meter>,
-    pub(crate) held: Arc<Meter>,
-    taken: Arc<Taken>,
+    pub(crate) partial_frames: Arc<Meter>,
+    pub(crate) deferred: Arc<Meter>,
+    usage: Arc<Usage>,
     by_principal: Mutex<BTreeMap<String, Weak<Account>>>,
 }
 
@@ -49,17 +49,17 @@ pub struct Account {
     /// Bytes of responses that QUIC has not yet accepted for sending.
     pub replies: Arc<Meter>,
     /// Bytes of partially received requests.
-    pub halves: Arc<Meter>,
+    pub partial_frames: Arc<Meter>,
     /// Bytes of reads that are waiting for their read index, or for response buffer space.
-    pub held: Arc<Meter>,
+    pub deferred: Arc<Meter>,
     connections: AtomicUsize,
-    taken: Taken,
-    taken_by_all: Arc<Taken>,
+    usage: Usage,
+    node_usage: Arc<Usage>,
 }
 
 /// Resource usage of one principal, or of the whole node.
 #[derive(Default)]
-struct Taken {
+struct Usage {
     /// Requests awaiting a response.
     requests: AtomicUsize,
     watches: AtomicUsize,
@@ -72,9 +72,9 @@ impl Accounts {
         Accounts {
             counts: Counts::default(),
             replies: Meter::new(NODE_REPLY_BYTES_MAX),
-            halves: Meter::new(NODE_HALF_BYTES_MAX),
-            held: Meter::new(NODE_HELD_BYTES_MAX),
-            taken: Arc::default(),
+            partial_frames: Meter::new(NODE_PARTIAL_BYTES_MAX),
+            deferred: Meter::new(NODE_DEFERRED_BYTES_MAX),
+            usage: Arc::default(),
             by_principal: Mutex::default(),
         }
     }
@@ -85,8 +85,8 @@ impl Accounts {
     }
 
     /// Counts a stream closed because the client did not read its responses.
-    pub fn count_not_taken(&self) {
-        self.counts.not_taken.fetch_add(1, Ordering::Relaxed);
+    pub fn count_unread_stream(&self) {
+        self.counts.unread_streams.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn of(&self, principal: &str) -> Arc<Account> {
@@ -97,11 +97,11 @@ impl Accounts {
         all.retain(|_, account| account.strong_count() > 0);
         let account = Arc::new(Account {
             replies: Meter::child_of(&self.replies, REPLY_BYTES_MAX),
-            halves: Meter::child_of(&self.halves, HALF_BYTES_MAX),
-            held: Meter::child_of(&self.held, HELD_BYTES_MAX),
+            partial_frames: Meter::child_of(&self.partial_frames, PARTIAL_BYTES_MAX),
+            deferred: Meter::child_of(&self.deferred, DEFERRED_BYTES_MAX),
             connections: AtomicUsize::new(0),
-            taken: Taken::default(),
-            taken_by_all: Arc::clone(&self.taken),
+            usage: Usage::default(),
+            node_usage: Arc::clone(&self.usage),
         });
         all.insert(principal.to_owned(), Arc::downgrade(&account));
         account
@@ -132,14 +132,14 @@ impl Accounts {
     }
 
     /// Wakes all tasks that are waiting for buffer space, so that they check again.
-    pub(crate) fn ring(&self) {
+    pub(crate) fn notify_all(&self) {
         let all = self.by_principal.lock();
         for account in all.values().filter_map(Weak::upgrade) {
-            for meter in [&account.replies, &account.halves, &account.held] {
+            for meter in [&account.replies, &account.partial_frames, &account.deferred] {
                 meter.notify();
             }
         }
-        for meter in [&self.replies, &self.halves, &self.held] {
+        for meter in [&self.replies, &self.partial_frames, &self.deferred] {
             meter.notify();
         }
     }
@@ -152,70 +152,70 @@ impl Account {
     }
 
     /// How many more pending requests the per-principal and node-wide limits allow.
-    pub fn request_room(&self) -> usize {
-        let [own, all] = self.taken().map(|taken| taken.requests.load(Ordering::Relaxed));
+    pub fn request_capacity(&self) -> usize {
+        let [own, all] = self.usage().map(|usage| usage.requests.load(Ordering::Relaxed));
         REQUESTS_MAX.saturating_sub(own).min(NODE_REQUESTS_MAX.saturating_sub(all))
     }
 
     /// Charges newly received requests to this account.
-    pub fn asked(&self, requests: usize) {
-        for taken in self.taken() {
-            taken.requests.fetch_add(requests, Ordering::Relaxed);
+    pub fn charge_requests(&self, requests: usize) {
+        for usage in self.usage() {
+            usage.requests.fetch_add(requests, Ordering::Relaxed);
         }
     }
 
     /// Releases requests that have received their responses.
-    pub fn answered(&self, requests: usize) {
-        for taken in self.taken() {
-            taken.requests.fetch_sub(requests, Ordering::Relaxed);
+    pub fn release_requests(&self, requests: usize) {
+        for usage in self.usage() {
+            usage.requests.fetch_sub(requests, Ordering::Relaxed);
         }
     }
 
     /// The usage of this principal, and the node-wide usage.
-    fn taken(&self) -> [&Taken; 2] {
-        [&self.taken, &self.taken_by_all]
+    fn usage(&self) -> [&Usage; 2] {
+        [&self.usage, &self.node_usage]
     }
 }
 
 /// Guard that includes a connection in its principal's connection count until dropped.
-pub struct Connected(Arc<Account>);
+pub struct ConnectionGuard(Arc<Account>);
 
-impl Connected {
-    pub fn new(account: &Arc<Account>) -> Connected {
+impl ConnectionGuard {
+    pub fn new(account: &Arc<Account>) -> ConnectionGuard {
         account.connections.fetch_add(1, Ordering::Relaxed);
-        Connected(Arc::clone(account))
+        ConnectionGuard(Arc::clone(account))
     }
 }
 
-impl Drop for Connected {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.connections.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// The quota held by one watch, released on drop.
-pub(crate) struct WatchPlace {
+pub(crate) struct WatchPermit {
     account: Arc<Account>,
     /// Quota units held. A watch with long keys takes several.
-    places: usize,
+    units: usize,
 }
 
-impl WatchPlace {
+impl WatchPermit {
     /// Acquires quota for a watch, or returns `None` if the principal or the node is at its limit.
-    pub(crate) fn take(account: &Arc<Account>, key_bytes: usize) -> Option<WatchPlace> {
-        let places = 1 + key_bytes / WATCH_BYTES;
+    pub(crate) fn acquire(account: &Arc<Account>, key_bytes: usize) -> Option<WatchPermit> {
+        let units = 1 + key_bytes / WATCH_BYTES;
         // Increment before checking, so that two concurrent callers cannot both take the last unit.
-        let place = WatchPlace { account: Arc::clone(account), places };
-        let taken = account.taken();
-        let [own, all] = taken.map(|taken| taken.watches.fetch_add(places, Ordering::Relaxed));
-        (own < WATCHES_MAX && all < NODE_WATCHES_MAX).then_some(place)
+        let permit = WatchPermit { account: Arc::clone(account), units };
+        let usage = account.usage();
+        let [own, all] = usage.map(|usage| usage.watches.fetch_add(units, Ordering::Relaxed));
+        (own < WATCHES_MAX && all < NODE_WATCHES_MAX).then_some(permit)
     }
 }
 
-impl Drop for WatchPlace {
+impl Drop for WatchPermit {
     fn drop(&mut self) {
-        for taken in self.account.taken() {
-            taken.watches.fetch_sub(self.places, Ordering::Relaxed);
+        for usage in self.account.usage() {
+            usage.watches.fetch_sub(self.units, Ordering::Relaxed);
         }
     }
 }
@@ -235,15 +235,15 @@ impl Window {
 
     /// Grows the window by a fraction of the free budget, leaving some for later connections.
     /// Returns whether the window grew.
-    pub fn widen(&mut self) -> bool {
-        let windows = self.account.taken().map(|taken| &taken.window_bytes);
+    pub fn grow(&mut self) -> bool {
+        let windows = self.account.usage().map(|usage| &usage.window_bytes);
         let [own, all] = windows.map(|bytes| bytes.load(Ordering::Relaxed));
         let left = NODE_WINDOW_BYTES_MAX.saturating_sub(all);
         // Both the principal's and the node's remaining budget apply.
         let own_left = WINDOW_BYTES_MAX.min(left).saturating_sub(own);
-        let may = (own_left / 8).min(left / 8);
+        let allowed = (own_left / 8).min(left / 8);
         let most = CONNECTION_WINDOW_BYTES_MAX - CONNECTION_WINDOW_BYTES_MIN;
-        let more = most.saturating_sub(self.extra).min(may);
+        let more = most.saturating_sub(self.extra).min(allowed);
         if more < CONNECTION_WINDOW_BYTES_MIN {
             return false;
         }
@@ -261,8 +261,8 @@ impl Window {
 
 impl Drop for Window {
     fn drop(&mut self) {
-        for taken in self.account.taken() {
-            taken.window_bytes.fetch_sub(self.extra, Ordering::Relaxed);
+        for usage in self.account.usage() {
+            usage.window_bytes.fetch_sub(self.extra, Ordering::Relaxed);
         }
     }
 }
@@ -278,13 +278,13 @@ const NAMES_MAX: usize = 1024;
 const NODE_REPLY_BYTES_MAX: usize = 64 << 20;
 /// Maximum bytes of partial requests per principal. One connection at a time may buffer as much
 /// again plus one request, so that every request can eventually complete.
-const HALF_BYTES_MAX: usize = 16 << 20;
+const PARTIAL_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes of partial requests per node.
-const NODE_HALF_BYTES_MAX: usize = 32 << 20;
+const NODE_PARTIAL_BYTES_MAX: usize = 32 << 20;
 /// Maximum bytes of deferred reads per principal, including keys. Further reads get `Busy`.
-const HELD_BYTES_MAX: usize = 8 << 20;
+const DEFERRED_BYTES_MAX: usize = 8 << 20;
 /// Maximum bytes of deferred reads per node.
-const NODE_HELD_BYTES_MAX: usize = 32 << 20;
+const NODE_DEFERRED_BYTES_MAX: usize = 32 << 20;
 /// Maximum pending requests per principal, enough for 8 full streams. Further ones get `Busy`.
 const REQUESTS_MAX: usize = 131_072;
 /// Maximum pending requests per node. Each uses a few hundred bytes.
@@ -316,37 +316,37 @@ mod tests {
     use crate::pki::Role;
 
     #[test]
-    fn windows_shrink_as_they_are_taken_and_never_pass_their_sum() {
+    fn later_windows_are_smaller_and_the_total_stays_in_budget() {
         let accounts = Accounts::new();
         let mut windows = Vec::new();
         for principal in ["a", "b", "c", "d", "e"] {
             for _ in 0..300 {
                 let mut window = Window::new(accounts.of(principal));
-                window.widen();
+                window.grow();
                 windows.push(window);
             }
         }
         assert_eq!(windows[0].bytes(), 2 << 20, "the first connection gets the maximum window");
         assert!(windows[1].bytes() > 1 << 20);
-        let granted = accounts.taken.window_bytes.load(Ordering::Relaxed);
+        let granted = accounts.usage.window_bytes.load(Ordering::Relaxed);
         assert!(granted <= NODE_WINDOW_BYTES_MAX, "{granted}");
         let of_one: usize = windows[..300].iter().map(|window| window.extra).sum();
         assert!(of_one <= WINDOW_BYTES_MAX, "{of_one}");
         let mut modest = Window::new(accounts.of("modest"));
-        assert!(modest.widen(), "budget remains for another principal");
+        assert!(modest.grow(), "budget remains for another principal");
         windows.clear();
         drop(modest);
-        assert_eq!(accounts.taken.window_bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(accounts.usage.window_bytes.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn an_account_is_one_principals_and_goes_with_its_last_connection() {
+    fn an_account_is_per_principal_and_dropped_with_its_last_connection() {
         let accounts = Accounts::new();
         let (first, second) = (accounts.of("a"), accounts.of("a"));
-        first.asked(REQUESTS_MAX - 1);
-        assert_eq!(second.request_room(), 1);
-        assert_eq!(accounts.of("b").request_room(), REQUESTS_MAX);
-        first.answered(REQUESTS_MAX - 1);
+        first.charge_requests(REQUESTS_MAX - 1);
+        assert_eq!(second.request_capacity(), 1);
+        assert_eq!(accounts.of("b").request_capacity(), REQUESTS_MAX);
+        first.release_requests(REQUESTS_MAX - 1);
         drop((first, second));
         accounts.of("c");
         assert_eq!(accounts.by_principal.lock().len(), 1);
@@ -357,8 +357,8 @@ mod tests {
         let accounts = Accounts::new();
         let account =
             |name| accounts.of(&Identity::client("demo-00c0ffee", name, Role::Admin).to_string());
-        let ann = Connected::new(&account("ann"));
-        let bobs = [(); 2].map(|()| Connected::new(&account("bob")));
+        let ann = ConnectionGuard::new(&account("ann"));
+        let bobs = [(); 2].map(|()| ConnectionGuard::new(&account("bob")));
         let names = || -> Vec<(String, u64)> {
             accounts.clients().into_iter().map(|it| (it.name, it.connections)).collect()
         };

@@ -32,27 +32,27 @@ pub struct Gate {
     per_principal_max: usize,
     state: Mutex<State>,
     /// Handshakes that were dropped at the socket, before reaching the gate.
-    unseen: Arc<AtomicU64>,
+    dropped: Arc<AtomicU64>,
 }
 
 #[derive(Default)]
 struct State {
-    half_open: Places,
-    by_address: BTreeMap<IpAddr, Places>,
+    half_open: HandshakeCounts,
+    by_address: BTreeMap<IpAddr, HandshakeCounts>,
     /// Start of the current one-second rate window.
-    second: Option<Instant>,
+    window_start: Option<Instant>,
     by_principal: BTreeMap<String, usize>,
-    door: Door,
+    stats: Door,
 }
 
 /// Handshake counts for one address, or for all addresses.
 #[derive(Clone, Copy, Default)]
-struct Places {
+struct HandshakeCounts {
     /// Handshakes in progress whose source address is not validated.
-    unproven: usize,
-    proven: usize,
+    unvalidated: usize,
+    validated: usize,
     /// Handshakes admitted in the current second.
-    begun: usize,
+    started: usize,
     /// Retry packets sent in the current second.
     retried: usize,
 }
@@ -75,11 +75,11 @@ pub struct Admitted {
 struct HalfOpen {
     gate: Arc<Gate>,
     address: IpAddr,
-    is_proven: bool,
+    is_validated: bool,
 }
 
 /// The permit for an established QUIC connection, released on drop.
-pub struct Place {
+pub struct ConnectionPermit {
     gate: Arc<Gate>,
     principal: String,
 }
@@ -94,18 +94,18 @@ impl Gate {
             connections_max,
             per_principal_max,
             state: Mutex::default(),
-            unseen: Arc::default(),
+            dropped: Arc::default(),
         }
     }
 
     /// Admits a handshake if the limits allow it. Otherwise sends a Retry or ignores it.
     pub fn admit(self: &Arc<Gate>, incoming: Incoming) -> Option<Admitted> {
-        let address = place_of(incoming.remote_address().ip());
-        let is_proven = incoming.remote_address_validated();
-        match self.state.lock().judge(address, is_proven, Instant::now()) {
+        let address = address_group(incoming.remote_address().ip());
+        let is_validated = incoming.remote_address_validated();
+        match self.state.lock().decide(address, is_validated, Instant::now()) {
             Verdict::Admit => {
                 let gate = Arc::clone(self);
-                Some(Admitted { incoming, half_open: HalfOpen { gate, address, is_proven } })
+                Some(Admitted { incoming, half_open: HalfOpen { gate, address, is_validated } })
             }
             Verdict::Retry => {
                 if let Err(error) = incoming.retry() {
@@ -121,24 +121,24 @@ impl Gate {
     }
 
     /// The counter for handshakes dropped before they reach the gate.
-    pub(crate) fn unseen(&self) -> &Arc<AtomicU64> {
-        &self.unseen
+    pub(crate) fn dropped(&self) -> &Arc<AtomicU64> {
+        &self.dropped
     }
 
     /// The port's handshake and connection counters.
-    pub(crate) fn door(&self) -> Door {
+    pub(crate) fn stats(&self) -> Door {
         let state = self.state.lock();
-        let half_open = state.half_open.unproven + state.half_open.proven;
-        let ignored = state.door.ignored + self.unseen.load(Ordering::Relaxed);
-        Door { half_open: half_open as u64, ignored, ..state.door.clone() }
+        let half_open = state.half_open.unvalidated + state.half_open.validated;
+        let ignored = state.stats.ignored + self.dropped.load(Ordering::Relaxed);
+        Door { half_open: half_open as u64, ignored, ..state.stats.clone() }
     }
 
     /// Counts a failed handshake, and logs a warning if this node rejected it.
     fn on_failed(&self, error: &quic::Error) {
         self.handshakes.failed(error);
         match error {
-            quic::Error::TimedOut { .. } => self.state.lock().door.timed_out += 1,
-            _ => self.state.lock().door.failed += 1,
+            quic::Error::TimedOut { .. } => self.state.lock().stats.timed_out += 1,
+            _ => self.state.lock().stats.failed += 1,
         }
         let text = format!("handshake failed on the {}: {error}", self.port);
         match error {
@@ -153,41 +153,46 @@ impl Gate {
     }
 
     /// Acquires a connection permit for this principal, if the limits allow it.
-    fn enter(self: &Arc<Gate>, principal: String) -> Option<Place> {
+    fn acquire(self: &Arc<Gate>, principal: String) -> Option<ConnectionPermit> {
         let mut state = self.state.lock();
-        let held = state.by_principal.get(&principal).copied().unwrap_or(0);
-        let is_full = state.door.connections >= self.connections_max as u64;
-        if is_full || held >= self.per_principal_max {
-            state.door.refused += 1;
+        let count = state.by_principal.get(&principal).copied().unwrap_or(0);
+        let is_full = state.stats.connections >= self.connections_max as u64;
+        if is_full || count >= self.per_principal_max {
+            state.stats.refused += 1;
             return None;
         }
-        state.door.connections += 1;
-        state.by_principal.insert(principal.clone(), held + 1);
-        Some(Place { gate: Arc::clone(self), principal })
+        state.stats.connections += 1;
+        state.by_principal.insert(principal.clone(), count + 1);
+        Some(ConnectionPermit { gate: Arc::clone(self), principal })
     }
 }
 
 impl State {
     /// Decides whether to admit a handshake, and updates the counts.
-    fn judge(&mut self, address: IpAddr, is_proven: bool, now: Instant) -> Verdict {
-        if self.second.is_none_or(|begun| now.duration_since(begun) >= Duration::from_secs(1)) {
-            self.second = Some(now);
-            (self.half_open.begun, self.half_open.retried) = (0, 0);
-            self.by_address.retain(|_, places| {
-                (places.begun, places.retried) = (0, 0);
-                places.unproven + places.proven > 0
+    fn decide(&mut self, address: IpAddr, is_validated: bool, now: Instant) -> Verdict {
+        if self
+            .window_start
+            .is_none_or(|started| now.duration_since(started) >= Duration::from_secs(1))
+        {
+            self.window_start = Some(now);
+            (self.half_open.started, self.half_open.retried) = (0, 0);
+            self.by_address.retain(|_, counts| {
+                (counts.started, counts.retried) = (0, 0);
+                counts.unvalidated + counts.validated > 0
             });
         }
         let all = self.half_open;
         let own = self.by_address.get(&address).copied().unwrap_or_default();
-        let is_crowded = all.begun >= BEGUN_MAX || own.begun >= BEGUN_PER_ADDRESS_MAX;
-        let verdict = if is_proven {
-            let is_full = all.proven >= PROVEN_MAX || own.proven >= PROVEN_PER_ADDRESS_MAX;
-            if is_full || is_crowded { Verdict::Ignore } else { Verdict::Admit }
+        let is_rate_limited = all.started >= STARTED_MAX || own.started >= STARTED_PER_ADDRESS_MAX;
+        let verdict = if is_validated {
+            let is_full =
+                all.validated >= VALIDATED_MAX || own.validated >= VALIDATED_PER_ADDRESS_MAX;
+            if is_full || is_rate_limited { Verdict::Ignore } else { Verdict::Admit }
         } else {
-            let is_full = all.unproven >= UNPROVEN_MAX || own.unproven >= UNPROVEN_PER_ADDRESS_MAX;
+            let is_full = all.unvalidated >= UNVALIDATED_MAX
+                || own.unvalidated >= UNVALIDATED_PER_ADDRESS_MAX;
             let is_flood = all.retried >= RETRIED_MAX || own.retried >= RETRIED_PER_ADDRESS_MAX;
-            match (is_full || is_crowded, is_flood) {
+            match (is_full || is_rate_limited, is_flood) {
                 (false, _) => Verdict::Admit,
                 (true, false) => Verdict::Retry,
                 (true, true) => Verdict::Ignore,
@@ -195,66 +200,66 @@ impl State {
         };
         match verdict {
             Verdict::Admit => {
-                for places in [&mut self.half_open, self.by_address.entry(address).or_default()] {
-                    places.begun += 1;
-                    *places.of(is_proven) += 1;
+                for counts in [&mut self.half_open, self.by_address.entry(address).or_default()] {
+                    counts.started += 1;
+                    *counts.of(is_validated) += 1;
                 }
             }
             Verdict::Retry => {
-                for places in [&mut self.half_open, self.by_address.entry(address).or_default()] {
-                    places.retried += 1;
+                for counts in [&mut self.half_open, self.by_address.entry(address).or_default()] {
+                    counts.retried += 1;
                 }
-                self.door.retried += 1;
+                self.stats.retried += 1;
             }
-            Verdict::Ignore => self.door.ignored += 1,
+            Verdict::Ignore => self.stats.ignored += 1,
         }
         verdict
     }
 }
 
-impl Places {
-    fn of(&mut self, is_proven: bool) -> &mut usize {
-        if is_proven { &mut self.proven } else { &mut self.unproven }
+impl HandshakeCounts {
+    fn of(&mut self, is_validated: bool) -> &mut usize {
+        if is_validated { &mut self.validated } else { &mut self.unvalidated }
     }
 }
 
 impl Admitted {
     /// Completes the handshake and acquires a connection permit. Logs the reason and returns `None`
     /// if either step fails.
-    pub async fn accept(self) -> Option<(Connection, Identity, Place)> {
+    pub async fn accept(self) -> Option<(Connection, Identity, ConnectionPermit)> {
         let Admitted { incoming, half_open } = self;
         let accepted = quic::accept(incoming).await;
         let gate = Arc::clone(&half_open.gate);
         drop(half_open);
         let (connection, identity) = accepted.inspect_err(|error| gate.on_failed(error)).ok()?;
-        let place = gate.enter(identity.to_string());
-        if place.is_none() {
+        let permit = gate.acquire(identity.to_string());
+        if permit.is_none() {
             let reason = format!("too many connections from {identity} or in total");
             connection.close(Closing::TooManyConnections.into(), reason.as_bytes());
             gate.refusals
                 .warn(&reason, format!("connection refused on the {}: {reason}", gate.port));
         }
-        place.map(|place| (connection, identity, place))
+        permit.map(|permit| (connection, identity, permit))
     }
 }
 
 impl Drop for HalfOpen {
     fn drop(&mut self) {
         let mut state = self.gate.state.lock();
-        *state.half_open.of(self.is_proven) -= 1;
-        if let Some(places) = state.by_address.get_mut(&self.address) {
-            *places.of(self.is_proven) -= 1;
+        *state.half_open.of(self.is_validated) -= 1;
+        if let Some(counts) = state.by_address.get_mut(&self.address) {
+            *counts.of(self.is_validated) -= 1;
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut state = self.gate.state.lock();
-        state.door.connections -= 1;
-        if let Some(held) = state.by_principal.get_mut(&self.principal) {
-            *held -= 1;
-            if *held == 0 {
+        state.stats.connections -= 1;
+        if let Some(count) = state.by_principal.get_mut(&self.principal) {
+            *count -= 1;
+            if *count == 0 {
                 state.by_principal.remove(&self.principal);
             }
         }
@@ -263,7 +268,7 @@ impl Drop for Place {
 
 /// The address under which handshakes are counted. IPv6 addresses are grouped by /64 prefix,
 /// because one host typically controls the whole prefix.
-fn place_of(address: IpAddr) -> IpAddr {
+fn address_group(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let mut octets = address.octets();
@@ -279,17 +284,17 @@ fn place_of(address: IpAddr) -> IpAddr {
 const ACCESS_DENIED: u8 = 49;
 /// Maximum concurrent handshakes from unvalidated, possibly spoofed addresses. Each costs about 20
 /// kB and 0.5 ms of CPU. Above the limit, senders must validate their address.
-const UNPROVEN_MAX: usize = 16;
+const UNVALIDATED_MAX: usize = 16;
 /// Maximum concurrent unvalidated handshakes per address. A client or node dials only once.
-const UNPROVEN_PER_ADDRESS_MAX: usize = 4;
+const UNVALIDATED_PER_ADDRESS_MAX: usize = 4;
 /// Maximum concurrent handshakes from validated addresses, about 5 MB in total.
-const PROVEN_MAX: usize = 256;
+const VALIDATED_MAX: usize = 256;
 /// Maximum concurrent handshakes per validated address, which many clients may share.
-const PROVEN_PER_ADDRESS_MAX: usize = 64;
+const VALIDATED_PER_ADDRESS_MAX: usize = 64;
 /// Maximum new handshakes per second, about 1/6 of a CPU.
-const BEGUN_MAX: usize = 400;
+const STARTED_MAX: usize = 400;
 /// Maximum new handshakes per second from one address.
-const BEGUN_PER_ADDRESS_MAX: usize = 200;
+const STARTED_PER_ADDRESS_MAX: usize = 200;
 /// Maximum Retry packets per second, about 1/12 of a CPU. A Retry needs no memory, but costs one
 /// encrypted datagram.
 const RETRIED_MAX: usize = 8000;

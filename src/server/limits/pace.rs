@@ -17,38 +17,38 @@ use tokio::time::sleep_until;
 use crate::lock::Mutex;
 
 /// The CPU rate limiter shared by all watches.
-pub(crate) struct Pace {
+pub(crate) struct Pacer {
     /// Permits, granted in FIFO order.
-    places: Semaphore,
+    permits: Semaphore,
     share: Mutex<Share>,
 }
 
 /// A permit to build one watch response.
-pub struct Turn<'a> {
-    pace: &'a Pace,
-    _place: SemaphorePermit<'a>,
+pub struct Permit<'a> {
+    pace: &'a Pacer,
+    _permit: SemaphorePermit<'a>,
 }
 
-impl Pace {
-    pub(crate) fn new() -> Pace {
+impl Pacer {
+    pub(crate) fn new() -> Pacer {
         let share = Mutex::new(Share::new(Moment::now()));
-        Pace { places: Semaphore::new(TURNS_MAX), share }
+        Pacer { permits: Semaphore::new(PERMITS_MAX), share }
     }
 
     /// Waits until earlier watches have been served and CPU budget is available.
-    pub(crate) async fn turn(&self) -> Turn<'_> {
-        let place = self.places.acquire().await.expect("the semaphore is never closed");
+    pub(crate) async fn acquire(&self) -> Permit<'_> {
+        let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         loop {
-            let begun = self.share.lock().begin(Moment::now());
-            match begun {
-                Ok(()) => return Turn { pace: self, _place: place },
+            let started = self.share.lock().start(Moment::now());
+            match started {
+                Ok(()) => return Permit { pace: self, _permit: permit },
                 Err(until) => sleep_until(until.into()).await,
             }
         }
     }
 }
 
-impl Turn<'_> {
+impl Permit<'_> {
     /// Releases the permit after yielding to other tasks, so that the time QUIC spends sending the
     /// response is also charged.
     pub async fn end(self) {
@@ -56,7 +56,7 @@ impl Turn<'_> {
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.pace.share.lock().end(Moment::now());
     }
@@ -80,7 +80,7 @@ impl Moment {
 /// Tracks the CPU time used while permits are held. Overlapping permits are charged once.
 #[derive(Debug)]
 struct Share {
-    under_way: usize,
+    active: usize,
     /// The point up to which usage has been charged to `paid`.
     counted: Moment,
     /// The time at which the usage so far equals exactly the allowed share.
@@ -89,44 +89,44 @@ struct Share {
 
 impl Share {
     fn new(now: Moment) -> Share {
-        Share { under_way: 0, counted: now, paid: now.at }
+        Share { active: 0, counted: now, paid: now.at }
     }
 
     /// Starts charging for a permit.
     ///
     /// # Errors
     /// If the budget is exhausted, returns the time to wait until.
-    fn begin(&mut self, now: Moment) -> Result<(), Instant> {
+    fn start(&mut self, now: Moment) -> Result<(), Instant> {
         self.count(now);
         if self.paid > now.at {
             return Err(self.paid);
         }
-        self.under_way += 1;
+        self.active += 1;
         Ok(())
     }
 
     fn end(&mut self, now: Moment) {
         self.count(now);
-        self.under_way -= 1;
+        self.active -= 1;
     }
 
     fn count(&mut self, now: Moment) {
-        if self.under_way > 0 {
+        if self.active > 0 {
             let oldest = self.counted.at.checked_sub(SAVED_MAX).unwrap_or(self.counted.at);
             let taken = now.busy.saturating_sub(self.counted.busy);
-            self.paid = self.paid.max(oldest) + taken * PART;
+            self.paid = self.paid.max(oldest) + taken * SHARE_DIVISOR;
         }
         self.counted = now;
     }
 }
 
 /// Watch responses may use 1/N of the time.
-const PART: u32 = 8;
+const SHARE_DIVISOR: u32 = 8;
 /// Maximum idle time that is credited to a later burst, which may use its share of that time.
 const SAVED_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of watch responses built together. QUIC packs them into shared datagrams, and an
 /// arriving write waits for at most this many.
-const TURNS_MAX: usize = 16;
+const PERMITS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {
@@ -143,14 +143,14 @@ mod tests {
     }
 
     #[test]
-    fn answers_take_their_share_of_the_time_and_no_more() {
-        let begin = Moment::now();
-        let (mut share, mut now) = (Share::new(begin), begin);
-        while now.at < begin.at + 1000 * MS {
-            match share.begin(now) {
+    fn responses_use_no_more_than_their_cpu_share() {
+        let start = Moment::now();
+        let (mut share, mut now) = (Share::new(start), start);
+        while now.at < start.at + 1000 * MS {
+            match share.start(now) {
                 Ok(()) => {
                     // An overlapping permit costs nothing extra.
-                    share.begin(now).unwrap();
+                    share.start(now).unwrap();
                     now.work();
                     share.end(now);
                     share.end(now);
@@ -158,21 +158,24 @@ mod tests {
                 Err(until) => now.at = until,
             }
         }
-        let (busy, allowed) = (now.busy - begin.busy, 1000 * MS / PART);
+        let (busy, allowed) = (now.busy - start.busy, 1000 * MS / SHARE_DIVISOR);
         assert!(busy >= allowed && busy <= allowed + MS, "{busy:?}");
     }
 
     #[test]
-    fn a_burst_after_a_rest_may_take_what_was_saved() {
+    fn a_burst_may_use_the_credit_from_idle_time() {
         let mut now = Moment::now();
         let mut share = Share::new(now);
         now.at += 100 * SAVED_MAX;
         let rested = now;
-        while share.begin(now).is_ok() {
+        while share.start(now).is_ok() {
             now.work();
             share.end(now);
         }
         let burst = now.busy - rested.busy;
-        assert!(burst >= SAVED_MAX / PART && burst <= SAVED_MAX / (PART - 2) + MS, "{burst:?}");
+        assert!(
+            burst >= SAVED_MAX / SHARE_DIVISOR && burst <= SAVED_MAX / (SHARE_DIVISOR - 2) + MS,
+            "{burst:?}"
+        );
     }
 }

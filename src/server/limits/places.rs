@@ -12,25 +12,25 @@ use super::budget::Account;
 use crate::lock::Mutex;
 
 /// Limits the number of connections on one TCP port.
-pub struct Places {
-    taken: Mutex<Vec<Arc<State>>>,
+pub struct TcpLimiter {
+    connections: Mutex<Vec<Arc<State>>>,
     max: usize,
 }
 
 /// The permit for one TCP connection, released on drop.
-pub struct Place {
-    places: Arc<Places>,
+pub struct TcpPermit {
+    limiter: Arc<TcpLimiter>,
     state: Arc<State>,
 }
 
 struct State {
-    asked: Mutex<Asked>,
-    leaves: Notify,
+    usage: Mutex<Usage>,
+    evicted: Notify,
     /// The client's account, once it has presented a certificate.
     account: OnceLock<Arc<Account>>,
 }
 
-struct Asked {
+struct Usage {
     /// Number of requests in progress.
     open: usize,
     /// When the connection last became idle.
@@ -38,47 +38,47 @@ struct Asked {
 }
 
 /// Guard that marks a request as in progress until dropped.
-pub struct Busy(Arc<State>);
+pub struct RequestGuard(Arc<State>);
 
-impl Places {
+impl TcpLimiter {
     /// The limiter for the HTTP port.
-    pub fn of_http() -> Arc<Places> {
-        Places::new(HTTP_MAX)
+    pub fn for_http() -> Arc<TcpLimiter> {
+        TcpLimiter::new(HTTP_MAX)
     }
 
     /// The limiter for the etcd port.
-    pub fn of_etcd() -> Arc<Places> {
-        Places::new(ETCD_MAX)
+    pub fn for_etcd() -> Arc<TcpLimiter> {
+        TcpLimiter::new(ETCD_MAX)
     }
 
-    fn new(max: usize) -> Arc<Places> {
-        Arc::new(Places { taken: Mutex::default(), max })
+    fn new(max: usize) -> Arc<TcpLimiter> {
+        Arc::new(TcpLimiter { connections: Mutex::default(), max })
     }
 
     /// Acquires a permit for a new connection. Returns `None` at the limit if none can be evicted.
-    pub fn take(self: &Arc<Places>) -> Option<Place> {
-        let mut taken = self.taken.lock();
-        if taken.len() >= self.max && !end_longest_idle(&mut taken, |_| true) {
+    pub fn acquire(self: &Arc<TcpLimiter>) -> Option<TcpPermit> {
+        let mut connections = self.connections.lock();
+        if connections.len() >= self.max && !evict_longest_idle(&mut connections, |_| true) {
             return None;
         }
-        let asked = Mutex::new(Asked { open: 0, since: Instant::now() });
-        let state = Arc::new(State { asked, leaves: Notify::new(), account: OnceLock::new() });
-        taken.push(Arc::clone(&state));
-        Some(Place { places: Arc::clone(self), state })
+        let usage = Mutex::new(Usage { open: 0, since: Instant::now() });
+        let state = Arc::new(State { usage, evicted: Notify::new(), account: OnceLock::new() });
+        connections.push(Arc::clone(&state));
+        Some(TcpPermit { limiter: Arc::clone(self), state })
     }
 }
 
-impl Place {
+impl TcpPermit {
     /// Marks the connection as busy with a request.
-    pub fn ask(&self) -> Busy {
-        self.state.asked.lock().open += 1;
-        Busy(Arc::clone(&self.state))
+    pub fn start_request(&self) -> RequestGuard {
+        self.state.usage.lock().open += 1;
+        RequestGuard(Arc::clone(&self.state))
     }
 
     /// Assigns the connection to a client. If the client is at its limit, evicts its longest idle
     /// connection. Returns false if none is idle.
     #[must_use]
-    pub fn belongs_to(&self, account: &Arc<Account>) -> bool {
+    pub fn assign_to(&self, account: &Arc<Account>) -> bool {
         // A connection has only one certificate, so the account never changes.
         let _ = self.state.account.set(Arc::clone(account));
         account.connections() < ETCD_PER_PRINCIPAL_MAX || self.replace_idle()
@@ -87,44 +87,47 @@ impl Place {
     /// Evicts the same client's longest idle connection, other than this one. Returns whether there
     /// was one.
     fn replace_idle(&self) -> bool {
-        let _busy = self.ask();
+        let _busy = self.start_request();
         let own = self.state.account.get();
         let is_own = |other: &State| {
             own.zip(other.account.get()).is_some_and(|(own, other)| Arc::ptr_eq(own, other))
         };
-        end_longest_idle(&mut self.places.taken.lock(), is_own)
+        evict_longest_idle(&mut self.limiter.connections.lock(), is_own)
     }
 
     /// Completes when this connection is evicted.
-    pub async fn over(&self) {
-        self.state.leaves.notified().await;
+    pub async fn evicted(&self) {
+        self.state.evicted.notified().await;
     }
 }
 
-impl Drop for Place {
+impl Drop for TcpPermit {
     fn drop(&mut self) {
-        self.places.taken.lock().retain(|state| !Arc::ptr_eq(state, &self.state));
+        self.limiter.connections.lock().retain(|state| !Arc::ptr_eq(state, &self.state));
     }
 }
 
-impl Drop for Busy {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
-        let mut asked = self.0.asked.lock();
-        asked.open -= 1;
-        if asked.open == 0 {
-            asked.since = Instant::now();
+        let mut usage = self.0.usage.lock();
+        usage.open -= 1;
+        if usage.open == 0 {
+            usage.since = Instant::now();
         }
     }
 }
 
 /// Evicts the longest idle connection that matches the predicate. Returns whether there was one.
-fn end_longest_idle(taken: &mut Vec<Arc<State>>, may_end: impl Fn(&State) -> bool) -> bool {
-    let idle = taken.iter().enumerate().filter_map(|(place, state)| {
-        let asked = state.asked.lock();
-        (asked.open == 0 && may_end(state)).then_some((asked.since, place))
+fn evict_longest_idle(
+    connections: &mut Vec<Arc<State>>,
+    may_evict: impl Fn(&State) -> bool,
+) -> bool {
+    let idle = connections.iter().enumerate().filter_map(|(index, state)| {
+        let usage = state.usage.lock();
+        (usage.open == 0 && may_evict(state)).then_some((usage.since, index))
     });
     let Some((_, longest)) = idle.min() else { return false };
-    taken.swap_remove(longest).leaves.notify_one();
+    connections.swap_remove(longest).evicted.notify_one();
     true
 }
 
@@ -146,36 +149,36 @@ mod tests {
     use crate::server::limits::budget::Accounts;
 
     #[tokio::test]
-    async fn the_longest_idle_connection_makes_room_and_a_busy_one_stays() {
-        let places = Places::of_http();
-        let held: Vec<Place> = (0..HTTP_MAX).map(|_| places.take().unwrap()).collect();
-        let mut busy: Vec<Busy> = held.iter().map(Place::ask).collect();
+    async fn the_longest_idle_connection_is_evicted_and_a_busy_one_stays() {
+        let limiter = TcpLimiter::for_http();
+        let permits: Vec<TcpPermit> = (0..HTTP_MAX).map(|_| limiter.acquire().unwrap()).collect();
+        let mut busy: Vec<RequestGuard> = permits.iter().map(TcpPermit::start_request).collect();
         // One connection has two concurrent requests.
-        let second = held[9].ask();
-        assert!(places.take().is_none());
+        let second = permits[9].start_request();
+        assert!(limiter.acquire().is_none());
         drop(second);
-        assert!(places.take().is_none());
+        assert!(limiter.acquire().is_none());
         busy.remove(7);
         busy.remove(3);
-        let newcomer = places.take().unwrap();
-        held[7].over().await;
-        assert!(timeout(Duration::ZERO, held[3].over()).await.is_err());
-        drop((held, newcomer));
-        assert!(places.taken.lock().is_empty());
+        let newest = limiter.acquire().unwrap();
+        permits[7].evicted().await;
+        assert!(timeout(Duration::ZERO, permits[3].evicted()).await.is_err());
+        drop((permits, newest));
+        assert!(limiter.connections.lock().is_empty());
     }
 
     #[tokio::test]
-    async fn a_client_replaces_no_connection_of_another() {
-        let (places, accounts) = (Places::of_etcd(), Accounts::new());
+    async fn a_client_cannot_evict_another_clients_connection() {
+        let (limiter, accounts) = (TcpLimiter::for_etcd(), Accounts::new());
         let (ann, bob) = (accounts.of("ann"), accounts.of("bob"));
-        let [own, other, newcomer] = [&ann, &bob, &ann].map(|account| {
-            let place = places.take().unwrap();
-            assert!(place.belongs_to(account));
-            place
+        let [own, other, newest] = [&ann, &bob, &ann].map(|account| {
+            let permit = limiter.acquire().unwrap();
+            assert!(permit.assign_to(account));
+            permit
         });
-        assert!(newcomer.replace_idle());
-        own.over().await;
-        assert!(!newcomer.replace_idle());
-        assert!(timeout(Duration::ZERO, other.over()).await.is_err());
+        assert!(newest.replace_idle());
+        own.evicted().await;
+        assert!(!newest.replace_idle());
+        assert!(timeout(Duration::ZERO, other.evicted()).await.is_err());
     }
 }

@@ -30,7 +30,7 @@ impl Ports {
     ) -> Result<Ports, Error> {
         let secret = credentials.derive_secret(b"quicraft stateless reset");
         let bind = |kind, address, gate: &Gate| {
-            quic::server_endpoint(kind, address, credentials, Some(secret), gate.unseen())
+            quic::server_endpoint(kind, address, credentials, Some(secret), gate.dropped())
         };
         let client = bind(PortKind::Client, settings.client_listen, &gates.client)?;
         let peer = bind(PortKind::Peer, settings.peer_listen, &gates.peer)?;
@@ -46,7 +46,7 @@ impl Ports {
     pub(crate) async fn close(&self) {
         self.peer.close(Closing::Stopping.into(), b"stopping");
         self.client.close(Closing::Done.into(), b"stopping");
-        let _ = tokio::time::timeout(CLOSE_PATIENCE, async {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, async {
             self.peer.wait_idle().await;
             self.client.wait_idle().await;
         })
@@ -84,4 +84,4 @@ const PEERS_MAX: usize = quic::CONNECTIONS_MAX_DEFAULT;
 /// Maximum connections per member. It needs only one, but lost ones may not have timed out yet.
 const PEERS_PER_MEMBER_MAX: usize = 16;
 /// How long shutdown waits for connections to close.
-const CLOSE_PATIENCE: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);

@@ -23,12 +23,12 @@ impl Membership {
 /// The fingerprint for this membership. It has no bindings until the cluster is bootstrapped.
 pub(crate) fn mark_of(admission: &Admission) -> ClusterFingerprint {
     let members = &admission.committed().membership;
-    let founding = admission.bootstrap().map_or(0, |founding| short_digest(founding).max(1));
-    ClusterFingerprint { bootstrap: founding, bindings: members.data.iter().map(seat).collect() }
+    let bootstrap = admission.bootstrap().map_or(0, |bootstrap| short_digest(bootstrap).max(1));
+    ClusterFingerprint { bootstrap, bindings: members.data.iter().map(binding).collect() }
 }
 
 /// A member's ID, and the digest of its binding to a data directory.
-pub(crate) fn seat((id, data): (&NodeId, &DataId)) -> (u64, u64) {
+pub(crate) fn binding((id, data): (&NodeId, &DataId)) -> (u64, u64) {
     (id.0, short_digest(&(id, data)))
 }
 

@@ -23,30 +23,30 @@ use crate::proto::closing::Closing;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, PEER_ADDRESS};
 use crate::quic::{self, PortKind};
 use crate::server::limits::ports::Ports;
-use crate::server::setup::{draw_data, load_credentials};
+use crate::server::setup::{generate_data_id, load_credentials};
 use crate::server::{Error, Gate, Gates, Settings};
 use crate::task;
 
 /// Keeps a joining node's ports open so that a member can dial back.
-pub struct Waiting {
+pub struct JoinListener {
     /// The nonce sent to each node that connects.
-    pub number: u64,
+    pub nonce: u64,
     /// Dropping this sender closes the ports.
     stop: oneshot::Sender<()>,
     /// Completes once the ports have been released.
     closed: oneshot::Receiver<()>,
 }
 
-impl Waiting {
+impl JoinListener {
     /// Opens the node's ports.
     ///
     /// # Errors
     /// If a port is in use, or the certificate does not belong to the node.
-    pub async fn open(settings: &Settings) -> Result<Waiting, Error> {
+    pub async fn open(settings: &Settings) -> Result<JoinListener, Error> {
         let credentials = load_credentials(settings)?;
-        let number = draw_data()?.0;
+        let nonce = generate_data_id()?.0;
         // The ports may still be in use briefly after a previous run.
-        free(settings).await;
+        wait_for_free_ports(settings).await;
         // Use a separate runtime. Closing connections hold a port for seconds unless their runtime
         // is dropped, and the node needs its ports immediately afterwards.
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
@@ -62,8 +62,8 @@ impl Waiting {
                     Ok(ports) => ports,
                     Err(error) => return drop(opened.send(Err(error))),
                 };
-                show(number, ports.peer.clone(), gates.peer);
-                show(number, ports.client.clone(), gates.client);
+                serve_nonce(nonce, ports.peer.clone(), gates.peer);
+                serve_nonce(nonce, ports.client.clone(), gates.client);
                 let _ = opened.send(Ok(()));
                 let _: Result<(), _> = stopped.await;
                 ports.close().await;
@@ -72,7 +72,7 @@ impl Waiting {
             let _ = end.send(());
         });
         is_open.await.expect("the listener thread sends its result")?;
-        Ok(Waiting { number, stop, closed })
+        Ok(JoinListener { nonce, stop, closed })
     }
 
     /// Closes the ports, and returns once they can be bound again.
@@ -83,13 +83,13 @@ impl Waiting {
 }
 
 /// Accepts connections, and closes each with the nonce as the reason.
-fn show(number: u64, endpoint: Endpoint, gate: Arc<Gate>) {
+fn serve_nonce(nonce: u64, endpoint: Endpoint, gate: Arc<Gate>) {
     task::spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
             let Some(admitted) = gate.admit(incoming) else { continue };
             task::spawn(async move {
                 if let Some((connection, ..)) = admitted.accept().await {
-                    connection.close(Closing::Joining.into(), shown(number).as_bytes());
+                    connection.close(Closing::Joining.into(), format_nonce(nonce).as_bytes());
                 }
             });
         }
@@ -97,7 +97,7 @@ fn show(number: u64, endpoint: Endpoint, gate: Arc<Gate>) {
 }
 
 /// Waits a few seconds at most for both ports to become free.
-async fn free(settings: &Settings) {
+async fn wait_for_free_ports(settings: &Settings) {
     for _ in 0..FREE_TRIES {
         if has_free_ports(settings) {
             return;
@@ -118,7 +118,7 @@ pub struct DialBack {
     endpoint: Option<Endpoint>,
     /// Peer addresses from this node's configuration, keyed by node name.
     configured: BTreeMap<String, String>,
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 impl DialBack {
@@ -126,57 +126,57 @@ impl DialBack {
         let address =
             |member: &crate::server::Member| (member.name.clone(), member.peer_address.clone());
         let configured = settings.iter().map(address).collect();
-        DialBack { endpoint, configured, places: Semaphore::new(DIALS_MAX) }
+        DialBack { endpoint, configured, permits: Semaphore::new(DIALS_MAX) }
     }
 
     /// Checks the peer and client addresses of a joining node. Returns `None` if too many checks
     /// are already in progress.
-    pub async fn find(
+    pub async fn verify(
         &self,
         credentials: &Credentials,
         name: &str,
         (peer, client): (String, String),
-        number: u64,
+        nonce: u64,
     ) -> Option<Vec<Finding>> {
-        let _place = self.places.try_acquire().ok()?;
+        let _permit = self.permits.try_acquire().ok()?;
         // Also try the configured address, because peer links prefer it.
         let configured = self.configured.get(name).filter(|known| **known != peer);
         let peers: Vec<String> = [peer].into_iter().chain(configured.cloned()).collect();
         let clients = [client];
         let (peer, client) = tokio::join!(
-            self.meet((credentials, name), &peers, PortKind::Peer, number),
-            self.meet((credentials, name), &clients, PortKind::Client, number),
+            self.verify_port((credentials, name), &peers, PortKind::Peer, nonce),
+            self.verify_port((credentials, name), &clients, PortKind::Client, nonce),
         );
-        let finding = |check: &str, met: Result<(), String>| Finding {
+        let finding = |check: &str, result: Result<(), String>| Finding {
             check: check.to_owned(),
-            problem: met.err(),
+            problem: result.err(),
         };
         Some(vec![finding(PEER_ADDRESS, peer), finding(CLIENT_ADDRESS, client)])
     }
 
     /// Checks that the node with this nonce is listening on one of the addresses.
-    async fn meet(
+    async fn verify_port(
         &self,
         (credentials, name): (&Credentials, &str),
         addresses: &[String],
         kind: PortKind,
-        number: u64,
+        nonce: u64,
     ) -> Result<(), String> {
         let Some(endpoint) = &self.endpoint else {
             return Err("this node has no peer endpoint".to_owned());
         };
         let mut problems = Vec::new();
         for address in addresses {
-            let asked = async {
+            let attempt = async {
                 let at = std::slice::from_ref(address);
                 let dialled = quic::dial_anywhere(endpoint, at, name, credentials, kind).await;
                 let (connection, _) = dialled.map_err(|error| error.to_string())?;
-                let reason = timeout(ANSWER_PATIENCE, connection.closed()).await;
+                let reason = timeout(NONCE_TIMEOUT, connection.closed()).await;
                 connection.close(Closing::Done.into(), b"met");
                 match reason {
                     Ok(ConnectionError::ApplicationClosed(closed))
                         if closed.error_code == Closing::Joining.into()
-                            && closed.reason == shown(number).as_bytes() =>
+                            && closed.reason == format_nonce(nonce).as_bytes() =>
                     {
                         Ok(())
                     }
@@ -188,7 +188,7 @@ impl DialBack {
                     )),
                 }
             };
-            match timeout(DIAL_PATIENCE, asked).await {
+            match timeout(DIAL_TIMEOUT, attempt).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(problem)) => problems.push(format!("{address}: {problem}")),
                 Err(_) => problems.push(format!("{address}: timed out")),
@@ -199,16 +199,16 @@ impl DialBack {
 }
 
 /// Formats the nonce as a connection close reason.
-fn shown(number: u64) -> String {
-    format!("{number:016x}")
+fn format_nonce(nonce: u64) -> String {
+    format!("{nonce:016x}")
 }
 
 /// Maximum concurrent dial-backs. Membership changes one member at a time.
 const DIALS_MAX: usize = 4;
 /// Timeout for checking one address.
-const DIAL_PATIENCE: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the nonce. A joining node closes immediately; a running one does not.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+const NONCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough attempts to outlast closing connections, which hold a port for up to 3 seconds.
 const FREE_TRIES: usize = 100;
 const FREE_PAUSE: Duration = Duration::from_millis(50);

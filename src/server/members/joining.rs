@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::Pin;
 
-use super::cluster_mark::{mark_of, seat};
+use super::cluster_mark::{binding, mark_of};
 use super::replaced_data::set_aside;
 use crate::disk::OsDisk;
 use crate::pki::Credentials;
@@ -14,23 +14,25 @@ use crate::proto::client::{ClusterFingerprint, Manage};
 use crate::proto::command::Revision;
 use crate::raft::{Bootstrap, NodeId};
 use crate::server::joined::Joined;
-use crate::server::setup::{check_writable, draw_data, load_credentials, open_options, own_member};
-use crate::server::{Error, Known, Settings, joined};
+use crate::server::setup::{
+    check_writable, generate_data_id, load_credentials, open_options, own_member,
+};
+use crate::server::{Error, KnownMember, Settings, joined};
 use crate::store::snapshot;
 use crate::{node, wal};
 
 /// Sends a membership change to the given endpoints, retrying until it succeeds or fails
 /// permanently.
-pub type Ask<'a> = dyn Fn(Manage, Vec<String>) -> Asked + 'a;
+pub type JoinFn<'a> = dyn Fn(Manage, Vec<String>) -> JoinFuture + 'a;
 /// The pending result of a join request.
-pub type Asked = Pin<Box<dyn Future<Output = Result<Admitted, String>>>>;
+pub type JoinFuture = Pin<Box<dyn Future<Output = Result<JoinResponse, String>>>>;
 
 /// The response to a successful join request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admitted {
+pub struct JoinResponse {
     pub id: u64,
     /// The current members.
-    pub members: Vec<Known>,
+    pub members: Vec<KnownMember>,
 }
 
 /// Creates the data directory for an initial member of a new cluster.
@@ -38,12 +40,12 @@ pub struct Admitted {
 /// # Errors
 /// If the directory already has data or a pending join, or on a disk error.
 pub fn init(settings: &Settings) -> Result<(), Error> {
-    node::init(&founder_options(settings)?, Bootstrap::of(founders(settings)))?;
+    node::init(&bootstrap_options(settings)?, Bootstrap::of(initial_members(settings)))?;
     Ok(())
 }
 
 /// The options for an initial member's data directory.
-fn founder_options(settings: &Settings) -> Result<node::OpenOptions, Error> {
+fn bootstrap_options(settings: &Settings) -> Result<node::OpenOptions, Error> {
     let credentials = load_credentials(settings)?;
     // An initial member with an ID assigned by a join would be valid in neither cluster.
     if Joined::read(&OsDisk, &settings.data)?.is_some() {
@@ -67,11 +69,11 @@ pub fn restore(
     file: &Path,
     skipped: u64,
 ) -> Result<Revision, Error> {
-    let options = founder_options(settings)?;
-    Ok(node::restore(&options, founders(settings), (from, file), skipped)?)
+    let options = bootstrap_options(settings)?;
+    Ok(node::restore(&options, initial_members(settings), (from, file), skipped)?)
 }
 
-fn founders(settings: &Settings) -> BTreeMap<NodeId, String> {
+fn initial_members(settings: &Settings) -> BTreeMap<NodeId, String> {
     settings.members.iter().map(|member| (NodeId(member.id), member.name.clone())).collect()
 }
 
@@ -80,13 +82,13 @@ fn founders(settings: &Settings) -> BTreeMap<NodeId, String> {
 ///
 /// # Errors
 /// If the data directory cannot be read.
-pub fn own_place(settings: &Settings) -> Result<Option<(u64, Vec<String>)>, Error> {
+pub fn local_member(settings: &Settings) -> Result<Option<(u64, Vec<String>)>, Error> {
     if !node::holds_data(&OsDisk, &settings.data)? {
         return Ok(None);
     }
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
     let id = joined.id.unwrap_or(own_member(settings)?.id);
-    Ok(Some((id, known_others(settings, joined, std::iter::empty()))))
+    Ok(Some((id, known_endpoints(settings, joined, std::iter::empty()))))
 }
 
 /// Whether the local data does not belong to the cluster with this fingerprint: the member is bound
@@ -102,9 +104,9 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bo
         return Ok(false);
     }
     let options = open_options(settings, &load_credentials(settings)?)?;
-    let (id, own) = seat((&options.raft.id, &node::data_id(&options)?));
+    let (id, own) = binding((&options.raft.id, &node::data_id(&options)?));
     match theirs.bindings.get(&id) {
-        Some(acting) => Ok(*acting != own),
+        Some(bound) => Ok(*bound != own),
         // An initial member of another cluster, or a member that was removed from this one.
         None => {
             let admission = node::admission_of(options)?;
@@ -116,11 +118,11 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bo
 /// A joining node's request and local state.
 pub struct Joiner {
     /// The join request, which is idempotent.
-    pub question: Manage,
+    pub request: Manage,
     data: u64,
     /// Whether the directory has data that this cluster cannot use. The data is left untouched
     /// until the node is admitted.
-    has_useless_data: bool,
+    has_stale_data: bool,
 }
 
 /// Prepares a join request, or returns `None` if the data directory already holds a member. The
@@ -130,7 +132,7 @@ pub struct Joiner {
 ///
 /// # Errors
 /// If the data directory is inaccessible, or the certificate does not belong to the node.
-pub fn ask_to_join(
+pub fn prepare_join(
     settings: &Settings,
     rejoins: bool,
     is_foreign: bool,
@@ -144,9 +146,9 @@ pub fn ask_to_join(
     }
     let holds_data = node::holds_data(&OsDisk, &settings.data)?;
     if holds_data {
-        let is_useless =
+        let is_stale =
             rejoins && (is_foreign || node::is_superseded(open_options(settings, &credentials)?)?);
-        if !is_useless {
+        if !is_stale {
             return Ok(None);
         }
     }
@@ -157,25 +159,29 @@ pub fn ask_to_join(
         return Err(node::Error::Empty(settings.data.clone()).into());
     }
     // Remnants of an old WAL carry the old member ID, and would be rejected by the new member.
-    let has_useless_data = holds_data || was_member;
-    let data = match known.filter(|_| !has_useless_data) {
+    let has_stale_data = holds_data || was_member;
+    let data = match known.filter(|_| !has_stale_data) {
         Some(joined) => joined.data,
-        None => draw_data()?.0,
+        None => generate_data_id()?.0,
     };
-    if !has_useless_data {
+    if !has_stale_data {
         Joined { data, ..Joined::default() }.write(&OsDisk, &settings.data)?;
     }
-    Ok(Some(Joiner { question: question(settings, data, rejoins)?, data, has_useless_data }))
+    Ok(Some(Joiner { request: join_request(settings, data, rejoins)?, data, has_stale_data }))
 }
 
 /// Creates the data directory of a node whose join request was accepted.
 ///
 /// # Errors
 /// If the directory already has data, or on a disk error.
-pub fn init_joined(settings: &Settings, node: &Joiner, admitted: Admitted) -> Result<(), Error> {
+pub fn init_joined(
+    settings: &Settings,
+    node: &Joiner,
+    admitted: JoinResponse,
+) -> Result<(), Error> {
     let credentials = load_credentials(settings)?;
-    let Admitted { id, members } = admitted;
-    if node.has_useless_data {
+    let JoinResponse { id, members } = admitted;
+    if node.has_stale_data {
         let name = &settings.name;
         tracing::warn!("the cluster cannot use the existing data of {name}: moving it aside");
         set_aside(&OsDisk, &settings.data).map_err(joined::Error::from)?;
@@ -183,43 +189,43 @@ pub fn init_joined(settings: &Settings, node: &Joiner, admitted: Admitted) -> Re
     // If the node crashes before the WAL is created, the next start creates it.
     let joined = Joined { data: node.data, id: Some(id), members, replaces: true };
     joined.write(&OsDisk, &settings.data)?;
-    let made = node::init_learner(&open_options(settings, &credentials)?);
+    let created = node::init_learner(&open_options(settings, &credentials)?);
     // Another process may have created the WAL first. The next start must not replace it.
     let has_log = matches!(
-        &made,
+        &created,
         Ok(()) | Err(node::Error::NotEmpty(_) | node::Error::Log(wal::Error::Locked { .. }))
     );
     if has_log {
         Joined { replaces: false, ..joined }.write(&OsDisk, &settings.data)?;
     }
-    Ok(made?)
+    Ok(created?)
 }
 
 /// The pending result of a request to replace this member.
-pub(crate) type Successor = Pin<Box<dyn Future<Output = Result<Joined, String>>>>;
+pub(crate) type Replacement = Pin<Box<dyn Future<Output = Result<Joined, String>>>>;
 
 /// Requests that a new member replace this one.
 ///
 /// # Errors
 /// If the settings lack the node's addresses, or on a disk error.
-pub(crate) fn succeed(
+pub(crate) fn request_replacement(
     settings: &Settings,
     others: impl Iterator<Item = String>,
-    ask: &Ask<'_>,
-) -> Result<Successor, Error> {
+    join: &JoinFn<'_>,
+) -> Result<Replacement, Error> {
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
-    let endpoints = known_others(settings, joined, others);
+    let endpoints = known_endpoints(settings, joined, others);
     // Regenerated on each start. At worst, a member that never started is itself replaced.
-    let data = draw_data()?.0;
-    let asked = ask(question(settings, data, true)?, endpoints);
+    let data = generate_data_id()?.0;
+    let pending = join(join_request(settings, data, true)?, endpoints);
     Ok(Box::pin(async move {
-        let Admitted { id, members } = asked.await?;
+        let JoinResponse { id, members } = pending.await?;
         Ok(Joined { data, id: Some(id), replaces: true, members })
     }))
 }
 
 /// The client addresses of all other known nodes, plus those in `more`.
-fn known_others(
+fn known_endpoints(
     settings: &Settings,
     joined: Joined,
     more: impl Iterator<Item = String>,
@@ -255,7 +261,7 @@ pub(crate) fn finish_replacing(
     Ok(())
 }
 
-fn question(settings: &Settings, data: u64, rejoins: bool) -> Result<Manage, Error> {
+fn join_request(settings: &Settings, data: u64, rejoins: bool) -> Result<Manage, Error> {
     let own = own_member(settings)?;
     Ok(Manage::Add {
         name: own.name.clone(),

@@ -82,7 +82,7 @@ pub struct Facts {
     /// The node's lifecycle phase.
     pub phase: Phase,
     /// Time since the node's thread last made progress.
-    pub silence: Duration,
+    pub stall_time: Duration,
     /// The node's state in the cluster.
     pub condition: Condition,
 }
@@ -95,9 +95,9 @@ pub struct Condition {
     /// Whether the node is a non-voting member.
     pub is_learner: bool,
     /// Whether the node can serve local reads.
-    pub reads_own: bool,
+    pub local_read_ok: bool,
     /// Whether a linearizable read succeeded.
-    pub reads_newest: bool,
+    pub quorum_read_ok: bool,
     /// The active alarms.
     pub alarms: Alarms,
 }
@@ -117,17 +117,19 @@ impl Facts {
     /// The inputs for a node that has not loaded its data yet.
     pub fn of(activity: &Activity) -> Facts {
         let condition = Condition::default();
-        Facts { phase: activity.phase(), silence: activity.silence(), condition }
+        Facts { phase: activity.phase(), stall_time: activity.stall_time(), condition }
     }
 
     /// Evaluates one check.
     ///
     /// # Errors
     /// A human-readable reason if the check fails.
-    pub fn judge(&self, check: Check) -> Result<(), &'static str> {
+    pub fn evaluate(&self, check: Check) -> Result<(), &'static str> {
         let node = &self.condition;
         let (holds, otherwise) = match check {
-            Check::Turn => (self.phase.goes_on(self.silence), "the node's event loop is stalled"),
+            Check::Turn => {
+                (self.phase.is_alive(self.stall_time), "the node's event loop is stalled")
+            }
             Check::Started => (self.phase.is_started(), "the node is joining or recovering"),
             Check::NotStopping => (self.phase != Phase::Stopping, "the node is shutting down"),
             Check::NotRepairing => {
@@ -135,11 +137,11 @@ impl Facts {
             }
             Check::NonLearner => (!node.is_learner, "the node is a learner"),
             Check::DataCorruption => (!node.alarms.corrupt, "the CORRUPT alarm is raised"),
-            Check::SerializableRead => (node.reads_own, "the node has no data to read"),
+            Check::SerializableRead => (node.local_read_ok, "the node has no data to read"),
             Check::LinearizableRead if node.alarms.no_space => {
-                (node.reads_newest, "quorum read timed out, and the disk or the store is full")
+                (node.quorum_read_ok, "quorum read timed out, and the disk or the store is full")
             }
-            Check::LinearizableRead => (node.reads_newest, "quorum read timed out"),
+            Check::LinearizableRead => (node.quorum_read_ok, "quorum read timed out"),
         };
         if holds { Ok(()) } else { Err(otherwise) }
     }
@@ -147,44 +149,44 @@ impl Facts {
 
 /// Caches the latest readiness probe, so that callers within a short time share one result.
 #[derive(Default)]
-pub(crate) struct Round(Mutex<Option<(Instant, Answer)>>);
+pub(crate) struct ProbeCache(Mutex<Option<(Instant, ProbeResult)>>);
 
-type Answer = watch::Receiver<Option<Condition>>;
+type ProbeResult = watch::Receiver<Option<Condition>>;
 
-impl Round {
+impl ProbeCache {
     /// Returns the cached or in-flight result, or starts a new probe. The probe continues if its
     /// caller is cancelled, so that callers with short timeouts do not each start another one.
-    pub(crate) async fn answer<F>(&self, now: Instant, ask: impl FnOnce() -> F) -> Condition
+    pub(crate) async fn get_or_probe<F>(&self, now: Instant, probe: impl FnOnce() -> F) -> Condition
     where
         F: Future<Output = Condition> + Send + 'static,
     {
-        let (begun, mut answer) = {
+        let (started, mut result) = {
             let mut last = self.0.lock();
-            let is_current = |(begun, answer): &(Instant, Answer)| {
-                let lasts = if answer.borrow().is_some() { ROUND_EVERY } else { ANSWER_PATIENCE };
-                now < *begun + lasts
+            let is_current = |(started, result): &(Instant, ProbeResult)| {
+                let lasts = if result.borrow().is_some() { CACHE_TTL } else { PROBE_TIMEOUT };
+                now < *started + lasts
             };
             match &*last {
-                Some(round) if is_current(round) => round.clone(),
+                Some(entry) if is_current(entry) => entry.clone(),
                 Some(_) | None => {
-                    let (tell, answer) = watch::channel(None);
-                    let asked = ask();
-                    task::spawn(async move { tell.send_replace(Some(asked.await)) });
-                    last.insert((now, answer)).clone()
+                    let (sender, result) = watch::channel(None);
+                    let probing = probe();
+                    task::spawn(async move { sender.send_replace(Some(probing.await)) });
+                    last.insert((now, result)).clone()
                 }
             }
         };
-        let answered = timeout_at(begun + ANSWER_PATIENCE, answer.wait_for(Option::is_some)).await;
-        answered.ok().and_then(|answer| *answer.ok()?).unwrap_or_default()
+        let outcome = timeout_at(started + PROBE_TIMEOUT, result.wait_for(Option::is_some)).await;
+        outcome.ok().and_then(|result| *result.ok()?).unwrap_or_default()
     }
 }
 
 /// How long a probe result is cached.
-const ROUND_EVERY: Duration = Duration::from_millis(500);
+const CACHE_TTL: Duration = Duration::from_millis(500);
 /// Timeout for the quorum read.
-pub(crate) const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a whole probe, in case the probing thread itself hangs.
-const ANSWER_PATIENCE: Duration = Duration::from_millis(2500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(2500);
 
 #[cfg(test)]
 mod tests {
@@ -197,37 +199,37 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_storm_of_probes_costs_one_round_in_half_a_second() {
-        let (round, asked) = (Round::default(), Arc::new(AtomicUsize::new(0)));
-        let good = Condition { reads_newest: true, ..Condition::default() };
+    async fn concurrent_probes_share_one_result_per_half_second() {
+        let (cache, probes) = (ProbeCache::default(), Arc::new(AtomicUsize::new(0)));
+        let good = Condition { quorum_read_ok: true, ..Condition::default() };
         let end = Arc::new(Notify::new());
-        let ask = |now| {
-            let (asked, end) = (Arc::clone(&asked), Arc::clone(&end));
-            round.answer(now, || async move {
-                asked.fetch_add(1, Ordering::Relaxed);
+        let probe = |now| {
+            let (probes, end) = (Arc::clone(&probes), Arc::clone(&end));
+            cache.get_or_probe(now, || async move {
+                probes.fetch_add(1, Ordering::Relaxed);
                 end.notified().await;
                 good
             })
         };
-        let begin = Instant::now();
+        let start = Instant::now();
         // Cancelled callers leave the probe running for later ones.
         for _ in 0..100 {
-            assert!(timeout(Duration::ZERO, ask(begin)).await.is_err());
+            assert!(timeout(Duration::ZERO, probe(start)).await.is_err());
         }
         end.notify_one();
         for ms in 0..500 {
-            assert_eq!(ask(begin + Duration::from_millis(ms)).await, good);
+            assert_eq!(probe(start + Duration::from_millis(ms)).await, good);
         }
-        assert_eq!(asked.load(Ordering::Relaxed), 1);
+        assert_eq!(probes.load(Ordering::Relaxed), 1);
         end.notify_one();
-        assert_eq!(ask(begin + ROUND_EVERY).await, good);
-        assert_eq!(asked.load(Ordering::Relaxed), 2);
+        assert_eq!(probe(start + CACHE_TTL).await, good);
+        assert_eq!(probes.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test]
-    async fn nobody_waits_for_ever_for_a_thread_that_hangs() {
-        let round = Round::default();
-        let long_ago = Instant::now() - ANSWER_PATIENCE;
-        assert_eq!(round.answer(long_ago, std::future::pending).await, Condition::default());
+    async fn a_hung_probe_times_out() {
+        let cache = ProbeCache::default();
+        let long_ago = Instant::now() - PROBE_TIMEOUT;
+        assert_eq!(cache.get_or_probe(long_ago, std::future::pending).await, Condition::default());
     }
 }

@@ -6,7 +6,7 @@ use crate::proto::report::{Sample, Times};
 
 /// The metric values at the previous sample.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct Sampler {
     at_ms: u64,
     /// Histogram counts of reads, writes and fsyncs.
     counts: [Counts; 3],
@@ -17,9 +17,9 @@ pub(crate) struct Figures {
 /// The number of observations in each histogram bucket.
 type Counts = [u64; BUCKETS + 1];
 
-impl Figures {
+impl Sampler {
     /// Computes request, fsync and load statistics since the previous sample.
-    pub(crate) fn look(&mut self, metrics: &Metrics, load: ProcessLoad, at_ms: u64) -> Sample {
+    pub(crate) fn sample(&mut self, metrics: &Metrics, load: ProcessLoad, at_ms: u64) -> Sample {
         let now = [&metrics.turns.reads, &metrics.turns.writes, &metrics.log.sync];
         let now = now.map(Histogram::counts);
         // Two samples can fall in the same millisecond, so avoid dividing by zero.
@@ -28,7 +28,7 @@ impl Figures {
         let before = std::mem::replace(&mut self.counts, now);
         let [reads, writes, syncs] = std::array::from_fn(|kind| {
             let (now, before) = (now[kind], before[kind]);
-            times(std::array::from_fn(|place| now[place].wrapping_sub(before[place])), took_ms)
+            times(std::array::from_fn(|bucket| now[bucket].wrapping_sub(before[bucket])), took_ms)
         });
         // The load is unavailable while the process is out of file descriptors.
         let load = if load == ProcessLoad::default() { self.load } else { load };
@@ -52,8 +52,8 @@ fn times(counts: Counts, took_ms: u64) -> Times {
 /// The latency in microseconds at this rank, interpolated within its bucket; 0 for rank 0.
 fn quantile(counts: &Counts, mut rank: u64) -> u64 {
     let mut below_us = 0;
-    for (place, &count) in counts.iter().enumerate() {
-        let above_us = if place < BUCKETS { bound(place).as_micros() as u64 } else { below_us };
+    for (bucket, &count) in counts.iter().enumerate() {
+        let above_us = if bucket < BUCKETS { bound(bucket).as_micros() as u64 } else { below_us };
         if rank <= count {
             return if rank == 0 { 0 } else { below_us + (above_us - below_us) * rank / count };
         }
@@ -70,22 +70,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_has_its_own_figures() {
-        let (metrics, mut figures) = (Metrics::default(), Figures::default());
+    fn each_sample_covers_only_its_own_interval() {
+        let (metrics, mut sampler) = (Metrics::default(), Sampler::default());
         let load = |cpu_ms| ProcessLoad { cpu: Duration::from_millis(cpu_ms), resident_bytes: 7 };
         metrics.turns.writes.observe(900_000, 1000);
-        figures.look(&metrics, load(9000), 10_000);
+        sampler.sample(&metrics, load(9000), 10_000);
         metrics.turns.writes.observe(200_000, 98);
         metrics.turns.writes.observe(3_900_000, 2);
         metrics.log.sync.observe(u64::MAX, 1);
-        let sample = figures.look(&metrics, load(9750), 10_500);
+        let sample = sampler.sample(&metrics, load(9750), 10_500);
         let Sample { reads, writes, syncs, .. } = sample;
         assert_eq!(reads, Times::default());
         // The median falls in the middle of the bucket from 125 to 250 us.
         assert_eq!(writes, Times { count: 200, p50_us: 188, p99_us: 3000 });
         assert_eq!((syncs.count, syncs.p99_us), (2, 8_192_000));
         assert_eq!((sample.cpu_percent, sample.memory_bytes), (150, 7));
-        let again = figures.look(&metrics, load(9750), 10_500);
+        let again = sampler.sample(&metrics, load(9750), 10_500);
         assert_eq!(again, Sample { at_ms: 10_500, memory_bytes: 7, ..Sample::default() });
     }
 }

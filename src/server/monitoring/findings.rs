@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::health::{Facts, Judgement};
+use crate::health::{Evaluation, Facts};
 use crate::lock::Mutex;
 use crate::proto::report::Start;
 
@@ -12,15 +12,15 @@ pub struct Findings(Mutex<Last>);
 
 #[derive(Default)]
 struct Last {
-    judgement: Judgement,
+    evaluation: Evaluation,
     /// How each member was started, according to its last report.
     starts: BTreeMap<u64, Start>,
 }
 
 impl Findings {
     /// The latest health evaluation. It has no findings until the first evaluation has run.
-    pub fn newest(&self) -> Judgement {
-        self.0.lock().judgement.clone()
+    pub fn newest(&self) -> Evaluation {
+        self.0.lock().evaluation.clone()
     }
 
     /// How a member was last started, even if it is now down.
@@ -29,12 +29,12 @@ impl Findings {
     }
 
     /// Stores a new evaluation, and the start information from the reports that it was based on.
-    pub(crate) fn take(&self, facts: &Facts, judgement: Judgement) {
+    pub(crate) fn update(&self, facts: &Facts, evaluation: Evaluation) {
         let mut last = self.0.lock();
         for seen in &facts.members {
             let start = seen.report.as_ref().ok().and_then(|report| report.start.clone());
             last.starts.extend(start.map(|start| (seen.member.id, start)));
         }
-        last.judgement = judgement;
+        last.evaluation = evaluation;
     }
 }

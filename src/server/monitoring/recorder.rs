@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::figures::Figures;
+use super::figures::Sampler;
 use crate::disk::ProcessLoad;
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
@@ -29,7 +29,7 @@ struct Records {
     before: Option<View>,
     /// The commit index at the previous sample.
     committed: u64,
-    figures: Figures,
+    sampler: Sampler,
 }
 
 /// The status fields whose changes are recorded as events.
@@ -55,7 +55,7 @@ impl Recorder {
         at_ms: u64,
     ) {
         let mut records = self.0.lock();
-        let figures = records.figures.look(metrics, load, at_ms);
+        let sample = records.sampler.sample(metrics, load, at_ms);
         let before = records.before.take();
         let view = View::of(status, members, before.as_ref());
         if let Some(before) = before {
@@ -73,7 +73,7 @@ impl Recorder {
         // A new leader does not know its followers' match indexes yet.
         let is_known = |peer: &&PeerStatus| peer.match_index > 0;
         let lags = status.peers.iter().filter(is_known).map(lag).collect();
-        records.samples.push_back(Sample { leads, led_by, entries, lags, ..figures });
+        records.samples.push_back(Sample { leads, led_by, entries, lags, ..sample });
         while records.samples.len() > SAMPLES_MAX {
             records.samples.pop_front();
         }

@@ -26,22 +26,22 @@ use crate::server::Accounts;
 pub use clients::{Awaited, SlowClients};
 
 /// Detects and logs slow requests.
-pub(super) struct Slow {
+pub(super) struct SlowLog {
     /// The slow-request threshold; 0 disables the log.
     limit_ns: u64,
     metrics: Arc<Metrics>,
-    lines: Lines,
+    lines: LineLimiter,
 }
 
-impl Slow {
+impl SlowLog {
     /// Takes the slow-request threshold; 0 disables the log.
-    pub(super) fn new(limit_ns: u64, metrics: &Arc<Metrics>) -> Slow {
-        Slow { limit_ns, metrics: Arc::clone(metrics), lines: Lines::default() }
+    pub(super) fn new(limit_ns: u64, metrics: &Arc<Metrics>) -> SlowLog {
+        SlowLog { limit_ns, metrics: Arc::clone(metrics), lines: LineLimiter::default() }
     }
 
     /// Counts and logs a completed batch of requests if it was slow. For writes, `entry` is the
     /// index of the batch's last entry.
-    pub(super) fn tell(
+    pub(super) fn observe(
         &mut self,
         stages: &Stages,
         entry: Option<Index>,
@@ -118,14 +118,14 @@ impl Times {
 
 /// The rate limiter for slow-request log lines.
 #[derive(Default)]
-struct Lines {
+struct LineLimiter {
     second: u64,
     lines: u32,
     /// Slow requests suppressed since the last logged line.
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl Lines {
+impl LineLimiter {
     /// If a line may be logged now, returns the number of requests suppressed since the last one.
     fn take(&mut self, now_ns: u64, requests: u64) -> Option<u64> {
         let second = now_ns / 1_000_000_000;
@@ -133,11 +133,11 @@ impl Lines {
             (self.second, self.lines) = (second, 0);
         }
         if self.lines == LINES_MAX {
-            self.left_out += requests;
+            self.suppressed += requests;
             return None;
         }
         self.lines += 1;
-        Some(std::mem::take(&mut self.left_out))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -161,8 +161,8 @@ fn name(command: &Command<'_>) -> &'static str {
 fn key(command: &Command<'_>) -> Option<String> {
     let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = command else { return None };
     let key = op.key()?;
-    let begin = String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_SHOWN)]).into_owned();
-    Some(if key.len() > KEY_BYTES_SHOWN { begin + "…" } else { begin })
+    let prefix = String::from_utf8_lossy(&key[..key.len().min(KEY_BYTES_SHOWN)]).into_owned();
+    Some(if key.len() > KEY_BYTES_SHOWN { prefix + "…" } else { prefix })
 }
 
 /// Converts to milliseconds with one decimal place.

@@ -47,11 +47,11 @@ impl Stages {
 
 /// The request batches in flight, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Flight(VecDeque<Stages>);
+pub(super) struct InFlight(VecDeque<Stages>);
 
-impl Flight {
+impl InFlight {
     /// Adds a turn's batch. Beyond `TURNS_MAX` batches, it is merged into the previous one.
-    pub(super) fn begin(&mut self, stages: Stages) {
+    pub(super) fn push(&mut self, stages: Stages) {
         let is_full = self.0.len() >= TURNS_MAX;
         match self.0.back_mut() {
             Some(before) if is_full => {
@@ -72,7 +72,7 @@ impl Flight {
     }
 
     /// Whether any applied batch is still waiting for its responses to be written.
-    pub(super) fn has_answers(&self) -> bool {
+    pub(super) fn has_responses(&self) -> bool {
         self.0.front().is_some_and(|first| first.applied_ns != 0)
     }
 
@@ -96,28 +96,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_come_out_once_they_are_applied_with_the_time_of_each_stage() {
-        let mut flight = Flight::default();
+    fn applied_requests_are_returned_with_their_stage_times() {
+        let mut flight = InFlight::default();
         for (last, arrived_ns) in [(3, 10), (5, 20)] {
-            flight.begin(Stages { last, requests: 2, arrived_ns, ..Stages::default() });
+            flight.push(Stages { last, requests: 2, arrived_ns, ..Stages::default() });
         }
         flight.up_to(3).for_each(|stages| stages.committed_ns = 30);
-        assert!(!flight.has_answers());
+        assert!(!flight.has_responses());
         flight.up_to(4).for_each(|stages| stages.applied_ns = 50);
-        assert!(flight.has_answers());
+        assert!(flight.has_responses());
         let done: Vec<Stages> = flight.written(60).collect();
         let [first] = done[..] else { panic!("{done:?}") };
         assert_eq!((first.committed_ns, first.applied_ns, first.took_ns()), (30, 50, 50));
-        assert!(!flight.has_answers());
+        assert!(!flight.has_responses());
         flight.clear();
         assert_eq!(flight.up_to(5).count(), 0);
     }
 
     #[test]
-    fn a_long_wait_for_a_majority_takes_no_more_memory() {
-        let mut flight = Flight::default();
+    fn memory_stays_bounded_without_a_quorum() {
+        let mut flight = InFlight::default();
         for last in 1..=3 * TURNS_MAX as u64 {
-            flight.begin(Stages { last, requests: 1, ..Stages::default() });
+            flight.push(Stages { last, requests: 1, ..Stages::default() });
         }
         assert_eq!(flight.0.len(), TURNS_MAX);
         flight.up_to(u64::MAX).for_each(|stages| stages.applied_ns = 1);

@@ -27,11 +27,11 @@ pub(crate) struct LogSyncs {
 
 /// Recent slow fsyncs of this node and its followers.
 #[derive(Default)]
-pub(crate) struct SlowSyncs(Mutex<BTreeMap<NodeId, Told>>);
+pub(crate) struct SlowSyncs(Mutex<BTreeMap<NodeId, MemberSyncs>>);
 
 /// The slow fsyncs reported by one member.
 #[derive(Default)]
-struct Told {
+struct MemberSyncs {
     /// The reported fsyncs, oldest first.
     times: VecDeque<SyncTime>,
     /// The longest fsync since the last call to `take_worst`.
@@ -54,31 +54,31 @@ impl LogSyncs {
         }
         let first = self.durable.next();
         self.durable = durable;
-        let mut begun_ns = self.ended_ns;
+        let mut started_ns = self.ended_ns;
         while let Some((_, since_ns)) = self.open.pop_front_if(|(end, _)| *end <= durable) {
-            begun_ns = begun_ns.min(since_ns);
+            started_ns = started_ns.min(since_ns);
         }
-        let took_us = (self.ended_ns - begun_ns) / 1000;
-        (took_us >= TOLD_US_MIN).then_some(SyncTime { first, last: durable, took_us })
+        let took_us = (self.ended_ns - started_ns) / 1000;
+        (took_us >= REPORT_US_MIN).then_some(SyncTime { first, last: durable, took_us })
     }
 }
 
 impl SlowSyncs {
     /// Records a slow fsync reported by a member.
-    pub(crate) fn hear(&self, from: NodeId, time: SyncTime) {
-        let mut told = self.0.lock();
-        let Told { times, worst_ns } = told.entry(from).or_default();
+    pub(crate) fn record(&self, from: NodeId, time: SyncTime) {
+        let mut reported = self.0.lock();
+        let MemberSyncs { times, worst_ns } = reported.entry(from).or_default();
         *worst_ns = (*worst_ns).max(nanos(&time));
         times.push_back(time);
-        if times.len() > TOLD_MAX {
+        if times.len() > REPORTS_MAX {
             times.pop_front();
         }
     }
 
     /// A member's fsync time for this entry, or 0 if it was fast.
     pub(crate) fn of(&self, member: NodeId, entry: Index) -> u64 {
-        let told = self.0.lock();
-        let times = told.get(&member).map(|told| &told.times);
+        let reported = self.0.lock();
+        let times = reported.get(&member).map(|reported| &reported.times);
         let newest = times.into_iter().flatten().rev();
         let mut newest = newest.take_while(|time| time.last >= entry);
         newest.find(|time| time.first <= entry).map_or(0, nanos)
@@ -86,9 +86,12 @@ impl SlowSyncs {
 
     /// Returns each member's longest fsync since the last call, and forgets unmonitored members.
     pub(crate) fn take_worst(&self, is_watched: impl Fn(NodeId) -> bool) -> Vec<(NodeId, u64)> {
-        let mut told = self.0.lock();
-        told.retain(|&id, _| is_watched(id));
-        told.iter_mut().map(|(&id, told)| (id, std::mem::take(&mut told.worst_ns))).collect()
+        let mut reported = self.0.lock();
+        reported.retain(|&id, _| is_watched(id));
+        reported
+            .iter_mut()
+            .map(|(&id, reported)| (id, std::mem::take(&mut reported.worst_ns)))
+            .collect()
     }
 }
 
@@ -97,11 +100,11 @@ fn nanos(time: &SyncTime) -> u64 {
 }
 
 /// Shorter fsyncs cannot make a request slow, and are not reported.
-const TOLD_US_MIN: u64 = 1000;
+const REPORT_US_MIN: u64 = 1000;
 /// Maximum number of tracked turns that await an fsync. Later turns are merged into the last.
 const OPEN_MAX: usize = 1024;
 /// Maximum fsyncs remembered per member, which covers at least one second.
-const TOLD_MAX: usize = 1024;
+const REPORTS_MAX: usize = 1024;
 
 #[cfg(test)]
 mod tests {
@@ -110,37 +113,37 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     /// The fsyncs reported for a sequence of turns, each given as `(last, durable, ms)`.
-    fn told(turns: &[(u64, u64, u64)]) -> Vec<(u64, u64, u64)> {
+    fn reported(turns: &[(u64, u64, u64)]) -> Vec<(u64, u64, u64)> {
         let mut syncs = LogSyncs::default();
-        let told = turns.iter().filter_map(|&(last, durable, at)| {
+        let reported = turns.iter().filter_map(|&(last, durable, at)| {
             syncs.ended_ns = at * MS;
             syncs.turn(Index(last), Index(durable), at * MS)
         });
-        told.map(|time| (time.first.0, time.last.0, time.took_us / 1000)).collect()
+        reported.map(|time| (time.first.0, time.last.0, time.took_us / 1000)).collect()
     }
 
     #[test]
-    fn a_follower_tells_the_longest_wait_of_what_became_durable() {
-        assert_eq!(told(&[(3, 0, 10), (3, 3, 10), (9, 9, 50)]), [], "a fast disk");
+    fn a_follower_reports_the_longest_wait_of_newly_durable_entries() {
+        assert_eq!(reported(&[(3, 0, 10), (3, 3, 10), (9, 9, 50)]), [], "a fast disk");
         assert_eq!(
-            told(&[(3, 0, 10), (5, 0, 20), (5, 3, 210), (5, 5, 400)]),
+            reported(&[(3, 0, 10), (5, 0, 20), (5, 3, 210), (5, 5, 400)]),
             [(1, 3, 200), (4, 5, 380)]
         );
-        assert_eq!(told(&[(3, 0, 10), (5, 0, 20), (5, 5, 210)]), [(1, 5, 200)]);
-        assert_eq!(told(&[(5, 0, 10), (2, 0, 90), (4, 0, 100), (4, 4, 300)]), [(1, 4, 210)]);
+        assert_eq!(reported(&[(3, 0, 10), (5, 0, 20), (5, 5, 210)]), [(1, 5, 200)]);
+        assert_eq!(reported(&[(5, 0, 10), (2, 0, 90), (4, 0, 100), (4, 4, 300)]), [(1, 4, 210)]);
     }
 
     #[test]
-    fn a_busy_processor_is_not_the_disk() {
+    fn cpu_delay_is_not_attributed_to_the_disk() {
         let mut syncs = LogSyncs::default();
         assert_eq!(syncs.turn(Index(3), Index(0), 10 * MS), None);
         syncs.ended_ns = 15 * MS;
-        let told = syncs.turn(Index(3), Index(3), 400 * MS);
-        assert_eq!(told, Some(SyncTime { first: Index(1), last: Index(3), took_us: 5000 }));
+        let reported = syncs.turn(Index(3), Index(3), 400 * MS);
+        assert_eq!(reported, Some(SyncTime { first: Index(1), last: Index(3), took_us: 5000 }));
     }
 
     #[test]
-    fn a_disk_that_hangs_takes_no_more_memory() {
+    fn memory_stays_bounded_while_the_disk_hangs() {
         let mut syncs = LogSyncs::default();
         for last in 1..=3 * OPEN_MAX as u64 {
             assert_eq!(syncs.turn(Index(last), Index(0), last * MS), None);
@@ -148,18 +151,18 @@ mod tests {
         assert_eq!(syncs.open.len(), OPEN_MAX);
         let last = Index(3 * OPEN_MAX as u64);
         syncs.ended_ns = 9_001 * MS;
-        let told = syncs.turn(last, last, 9_001 * MS);
-        assert_eq!(told, Some(SyncTime { first: Index(1), last, took_us: 9_000_000 }));
+        let reported = syncs.turn(last, last, 9_001 * MS);
+        assert_eq!(reported, Some(SyncTime { first: Index(1), last, took_us: 9_000_000 }));
     }
 
     #[test]
     fn a_leader_knows_the_time_for_each_entry() {
         let (syncs, node) = (SlowSyncs::default(), NodeId(2));
-        for first in 1..=2 * TOLD_MAX as u64 {
+        for first in 1..=2 * REPORTS_MAX as u64 {
             let (first, last) = (Index(10 * first), Index(10 * first + 4));
-            syncs.hear(node, SyncTime { first, last, took_us: first.0 });
+            syncs.record(node, SyncTime { first, last, took_us: first.0 });
         }
-        let newest = 20 * TOLD_MAX as u64;
+        let newest = 20 * REPORTS_MAX as u64;
         let of = |entry| syncs.of(node, Index(entry));
         assert_eq!((of(newest + 4), of(newest + 5), of(newest - 5)), (newest * 1000, 0, 0));
         assert_eq!((of(10), syncs.of(NodeId(3), Index(newest))), (0, 0), "forgotten, and unknown");

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::slow::Slow;
-use super::stages::{Confirmation, Flight, Stages};
+use super::slow::SlowLog;
+use super::stages::{Confirmation, InFlight, Stages};
 use super::syncs::SlowSyncs;
 use crate::metrics::Metrics;
 use crate::node::run::clock_ns;
@@ -20,8 +20,8 @@ use crate::wal::Batch;
 /// Tracks the latency of requests as they pass through the event loop.
 pub(crate) struct Timing {
     metrics: Arc<Metrics>,
-    writes: Flight,
-    reads: Flight,
+    writes: InFlight,
+    reads: InFlight,
     /// The highest log index that each voter has acknowledged to this leader.
     confirmed: BTreeMap<NodeId, Index>,
     /// When the current turn started applying entries; 0 if it has none to apply.
@@ -30,14 +30,14 @@ pub(crate) struct Timing {
     tick: Option<Instant>,
     /// The last log index as of the previous turn.
     last: u64,
-    slow: Slow,
+    slow: SlowLog,
 }
 
 impl Timing {
     /// Takes the slow-request threshold; 0 disables the slow-request log.
     pub(crate) fn new(metrics: &Arc<Metrics>, slow_ns: u64) -> Timing {
         let (writes, reads, confirmed) = Default::default();
-        let (metrics, slow) = (Arc::clone(metrics), Slow::new(slow_ns, metrics));
+        let (metrics, slow) = (Arc::clone(metrics), SlowLog::new(slow_ns, metrics));
         Timing { metrics, writes, reads, confirmed, applying_ns: 0, tick: None, last: 0, slow }
     }
 
@@ -57,18 +57,18 @@ impl Timing {
 
     /// Records that a turn has processed its input. `arrived_ns` is the arrival time of its first
     /// request, or 0 if there was none.
-    pub(crate) fn taken(
+    pub(crate) fn stepped(
         &mut self,
         node: &Node,
         output: &mut Output,
-        (arrived_ns, begun_ns): (u64, u64),
+        (arrived_ns, started_ns): (u64, u64),
         syncs: &SlowSyncs,
     ) {
         let (writes, reads) =
             (std::mem::take(&mut output.writes), std::mem::take(&mut output.reads));
         // Requests that the node itself deferred have no arrival time.
-        let arrived_ns = if arrived_ns == 0 { begun_ns } else { arrived_ns };
-        let begun = Stages { arrived_ns, proposed_ns: begun_ns, ..Stages::default() };
+        let arrived_ns = if arrived_ns == 0 { started_ns } else { arrived_ns };
+        let started = Stages { arrived_ns, proposed_ns: started_ns, ..Stages::default() };
         if node.role() != RoleKind::Leader {
             self.writes.clear();
         }
@@ -77,21 +77,21 @@ impl Timing {
             self.metrics.turns.entries.observe(self.last - before, 1);
         }
         if writes + reads > 0 {
-            self.metrics.turns.queue.observe(begun_ns.saturating_sub(arrived_ns), 1);
+            self.metrics.turns.queue.observe(started_ns.saturating_sub(arrived_ns), 1);
         }
         if writes > 0 {
             let (last, appended_ns) = (self.last, clock_ns());
-            self.writes.begin(Stages { last, requests: writes, appended_ns, ..begun });
+            self.writes.push(Stages { last, requests: writes, appended_ns, ..started });
         }
         let rounds = node.open_rounds();
         // Without a leader, reads are rejected immediately and start no round.
         if reads > 0 && !rounds.is_empty() {
             let last = rounds.end;
-            self.reads.begin(Stages { last, requests: reads, appended_ns: begun_ns, ..begun });
+            self.reads.push(Stages { last, requests: reads, appended_ns: started_ns, ..started });
         }
         let confirmed_rounds = self.reads.up_to(node.first_waiting_round());
         for stages in confirmed_rounds.filter(|stages| stages.committed_ns == 0) {
-            stages.committed_ns = begun_ns;
+            stages.committed_ns = started_ns;
         }
         if self.writes.is_empty() {
             return;
@@ -99,7 +99,7 @@ impl Timing {
         let before = std::mem::replace(&mut self.confirmed, confirmed(node));
         let (own, committed) = (node.core().id(), node.core().hard_state().commit_index.0);
         for stages in self.writes.up_to(committed).filter(|stages| stages.committed_ns == 0) {
-            stages.committed_ns = begun_ns;
+            stages.committed_ns = started_ns;
             stages.decisive = decisive(Index(stages.last), own, &before, &self.confirmed, syncs);
         }
     }
@@ -111,10 +111,10 @@ impl Timing {
     }
 
     /// Records that the turn has applied entries and responded to the completed requests.
-    pub(crate) fn applied(&mut self, node: &Node, begun_ns: u64) {
+    pub(crate) fn applied(&mut self, node: &Node, started_ns: u64) {
         let now_ns = clock_ns();
         let turns = &self.metrics.turns;
-        turns.turn.observe(now_ns.saturating_sub(begun_ns), 1);
+        turns.turn.observe(now_ns.saturating_sub(started_ns), 1);
         if self.applying_ns != 0 {
             turns.apply.observe(now_ns.saturating_sub(self.applying_ns), 1);
         }
@@ -125,8 +125,8 @@ impl Timing {
     }
 
     /// Whether any request has completed since the last call to [`Timing::written`].
-    pub(crate) fn has_answers(&self) -> bool {
-        self.writes.has_answers() || self.reads.has_answers()
+    pub(crate) fn has_responses(&self) -> bool {
+        self.writes.has_responses() || self.reads.has_responses()
     }
 
     /// Records latencies once the frontends have written the responses.
@@ -136,12 +136,12 @@ impl Timing {
         for stages in self.writes.written(now_ns) {
             turns.commit.observe(stages.committed_ns.saturating_sub(stages.proposed_ns), 1);
             turns.writes.observe(stages.took_ns(), stages.requests);
-            self.slow.tell(&stages, Some(Index(stages.last)), node, accounts);
+            self.slow.observe(&stages, Some(Index(stages.last)), node, accounts);
         }
         for stages in self.reads.written(now_ns) {
             turns.read_round.observe(stages.applied_ns.saturating_sub(stages.proposed_ns), 1);
             turns.reads.observe(stages.took_ns(), stages.requests);
-            self.slow.tell(&stages, None, node, accounts);
+            self.slow.observe(&stages, None, node, accounts);
         }
     }
 }
@@ -181,7 +181,7 @@ mod tests {
     fn the_majority_waits_for_the_member_that_confirms_last() {
         let syncs = SlowSyncs::default();
         let slow = SyncTime { first: Index(6), last: Index(7), took_us: 9000 };
-        syncs.hear(NodeId(3), slow);
+        syncs.record(NodeId(3), slow);
         let confirmed = |all: [u64; 3]| (1..).map(NodeId).zip(all.map(Index)).collect();
         let of = |before, now| {
             let found = decisive(Index(7), NodeId(1), &confirmed(before), &confirmed(now), &syncs);

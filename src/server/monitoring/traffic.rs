@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quinn::Connection;
 
-use crate::health::Silence;
+use crate::health::Unreachable;
 use crate::lock::Mutex;
 use crate::metrics::{BUCKETS, Counter, Histogram};
 use crate::proto::closing::Closing;
@@ -19,20 +19,20 @@ use crate::raft::NodeId;
 
 /// The connections and traffic statistics of all peers.
 #[derive(Default)]
-pub struct Traffic(Mutex<BTreeMap<NodeId, Line>>);
+pub struct Traffic(Mutex<BTreeMap<NodeId, PeerConnections>>);
 
 /// The connections and traffic statistics of one peer.
 #[derive(Default)]
-struct Line {
+struct PeerConnections {
     /// Open and recently closed connections, oldest first.
     open: Vec<Connection>,
     /// The outgoing connection, on which this node sends.
     link: Option<Connection>,
     /// Why the peer has been unreachable since it last responded.
-    silence: Option<Silence>,
+    silence: Option<Unreachable>,
     snapshot: Transfer,
     /// Traffic totals of the closed connections.
-    ended: Passed,
+    ended: TrafficTotals,
     rtt: Histogram,
     failures: Counter,
 }
@@ -44,14 +44,14 @@ pub(crate) enum Transfer {
     #[default]
     Done,
     /// The transfer is in progress.
-    Runs,
+    Running,
     /// The transfer failed for this reason.
     Failed(String),
 }
 
 /// Cumulative traffic between this node and one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Passed {
+pub struct TrafficTotals {
     /// UDP payload bytes sent, including QUIC overhead.
     pub sent_bytes: u64,
     /// UDP payload bytes received.
@@ -66,7 +66,7 @@ pub struct Peer {
     pub id: NodeId,
     /// Whether the outgoing connection to the peer is up.
     pub is_connected: bool,
-    pub passed: Passed,
+    pub totals: TrafficTotals,
     /// Messages dropped because there was no connection or the send queue was full.
     pub failures: u64,
     /// The current QUIC congestion window.
@@ -79,15 +79,15 @@ pub struct Peer {
 impl Traffic {
     /// Registers a new peer connection. If this node dialed it, it becomes the outgoing link.
     pub(crate) fn opened(&self, peer: NodeId, connection: &Connection) {
-        let mut lines = self.0.lock();
-        let line = lines.entry(peer).or_default();
-        line.settle();
-        line.open.push(connection.clone());
+        let mut states = self.0.lock();
+        let peer_state = states.entry(peer).or_default();
+        peer_state.reap_closed();
+        peer_state.open.push(connection.clone());
         if connection.side().is_client() {
-            line.link = Some(connection.clone());
-            line.silence = None;
+            peer_state.link = Some(connection.clone());
+            peer_state.silence = None;
         }
-        let mut accepted = line.open.iter().filter(|open| open.side().is_server());
+        let mut accepted = peer_state.open.iter().filter(|open| open.side().is_server());
         if accepted.clone().count() > ACCEPTED_MAX
             && let Some(oldest) = accepted.next()
         {
@@ -96,102 +96,102 @@ impl Traffic {
     }
 
     /// Records why a peer is unreachable, or `None` if it is reachable again.
-    pub(crate) fn heard(&self, peer: NodeId, silence: Option<Silence>) {
-        if let Some(line) = self.0.lock().get_mut(&peer) {
-            let earlier = std::mem::replace(&mut line.silence, silence);
-            if let (Some(silence), Some(earlier)) = (&mut line.silence, earlier) {
+    pub(crate) fn set_unreachable(&self, peer: NodeId, silence: Option<Unreachable>) {
+        if let Some(peer_state) = self.0.lock().get_mut(&peer) {
+            let earlier = std::mem::replace(&mut peer_state.silence, silence);
+            if let (Some(silence), Some(earlier)) = (&mut peer_state.silence, earlier) {
                 silence.remember(&earlier);
             }
         }
     }
 
     /// Records the state of the snapshot transfer to a peer.
-    pub(crate) fn transfers(&self, peer: NodeId, snapshot: Transfer) {
-        if let Some(line) = self.0.lock().get_mut(&peer) {
-            line.snapshot = snapshot;
+    pub(crate) fn set_transfer(&self, peer: NodeId, snapshot: Transfer) {
+        if let Some(peer_state) = self.0.lock().get_mut(&peer) {
+            peer_state.snapshot = snapshot;
         }
     }
 
     /// The state of the latest snapshot transfer to a peer.
     pub(crate) fn snapshot(&self, peer: NodeId) -> Transfer {
-        self.0.lock().get(&peer).map(|line| line.snapshot.clone()).unwrap_or_default()
+        self.0.lock().get(&peer).map(|peer_state| peer_state.snapshot.clone()).unwrap_or_default()
     }
 
     /// Why a peer is unreachable, or `None` if it is reachable.
-    pub(crate) fn silence(&self, peer: NodeId) -> Option<Silence> {
+    pub(crate) fn silence(&self, peer: NodeId) -> Option<Unreachable> {
         self.silences().into_iter().find(|(id, _)| *id == peer)?.1
     }
 
     /// All peers, each with the reason if it is unreachable.
-    pub(crate) fn silences(&self) -> Vec<(NodeId, Option<Silence>)> {
-        let mut lines = self.0.lock();
-        let each = lines.iter_mut().map(|(&id, line)| {
-            line.settle();
-            let fresh = || Silence { is_closed: false, why: "not connected".to_owned() };
-            (id, line.silence.clone().or_else(|| line.link.is_none().then(fresh)))
+    pub(crate) fn silences(&self) -> Vec<(NodeId, Option<Unreachable>)> {
+        let mut states = self.0.lock();
+        let each = states.iter_mut().map(|(&id, peer_state)| {
+            peer_state.reap_closed();
+            let fresh = || Unreachable { is_closed: false, why: "not connected".to_owned() };
+            (id, peer_state.silence.clone().or_else(|| peer_state.link.is_none().then(fresh)))
         });
         each.collect()
     }
 
     /// Counts a dropped message. Messages to removed peers are not counted.
     pub(crate) fn failed(&self, peer: NodeId) {
-        if let Some(line) = self.0.lock().get(&peer) {
-            line.failures.add(1);
+        if let Some(peer_state) = self.0.lock().get(&peer) {
+            peer_state.failures.add(1);
         }
     }
 
     /// Sets the tracked peers, including any that have never been reached.
     pub(crate) fn follow(&self, peers: &BTreeSet<NodeId>) {
-        let mut lines = self.0.lock();
-        lines.retain(|id, _| peers.contains(id));
+        let mut states = self.0.lock();
+        states.retain(|id, _| peers.contains(id));
         for &id in peers {
-            lines.entry(id).or_default();
+            states.entry(id).or_default();
         }
     }
 
     /// Samples the current round-trip times. Called once per second.
     pub(crate) fn sample(&self) {
-        for line in self.0.lock().values_mut() {
-            line.settle();
-            if let Some(link) = &line.link {
+        for peer_state in self.0.lock().values_mut() {
+            peer_state.reap_closed();
+            if let Some(link) = &peer_state.link {
                 let rtt = u64::try_from(link.rtt().as_nanos()).unwrap_or(u64::MAX);
-                line.rtt.observe(rtt, 1);
+                peer_state.rtt.observe(rtt, 1);
             }
         }
     }
 
     /// The outgoing connection to a peer, if it is up.
     pub(crate) fn link(&self, to: NodeId) -> Option<Connection> {
-        let mut lines = self.0.lock();
-        let line = lines.get_mut(&to)?;
-        line.settle();
-        line.link.clone()
+        let mut states = self.0.lock();
+        let peer_state = states.get_mut(&to)?;
+        peer_state.reap_closed();
+        peer_state.link.clone()
     }
 
     /// The traffic statistics of each peer.
     pub fn read(&self) -> Vec<Peer> {
-        let mut lines = self.0.lock();
-        let read = lines.iter_mut().map(|(&id, line)| {
-            line.settle();
-            let mut passed = line.ended;
-            line.open.iter().for_each(|connection| passed.add(connection));
+        let mut states = self.0.lock();
+        let read = states.iter_mut().map(|(&id, peer_state)| {
+            peer_state.reap_closed();
+            let mut totals = peer_state.ended;
+            peer_state.open.iter().for_each(|connection| totals.add(connection));
             Peer {
                 id,
-                is_connected: line.link.is_some(),
-                passed,
-                failures: line.failures.get(),
-                window_bytes: line.link.as_ref().map_or(0, |link| link.stats().path.cwnd),
-                rtt: line.rtt.counts(),
-                rtt_sum: line.rtt.sum(),
+                is_connected: peer_state.link.is_some(),
+                totals,
+                failures: peer_state.failures.get(),
+                window_bytes: peer_state.link.as_ref().map_or(0, |link| link.stats().path.cwnd),
+                rtt: peer_state.rtt.counts(),
+                rtt_sum: peer_state.rtt.sum(),
             }
         });
         read.collect()
     }
 }
 
-impl Line {
+impl PeerConnections {
     /// Adds closed connections to the totals, and drops them.
-    fn settle(&mut self) {
+    fn reap_closed(&mut self) {
         let (open, ended) = (&mut self.open, &mut self.ended);
         open.retain(|connection| {
             let has_ended = connection.close_reason().is_some();
@@ -204,7 +204,7 @@ impl Line {
     }
 }
 
-impl Passed {
+impl TrafficTotals {
     fn add(&mut self, connection: &Connection) {
         let stats = connection.stats();
         self.sent_bytes += stats.udp_tx.bytes;

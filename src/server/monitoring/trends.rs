@@ -23,12 +23,12 @@ struct Seconds {
     ends: VecDeque<u64>,
     /// The time and last log index of each sample whose entries are still uncommitted.
     waiting: VecDeque<(u64, u64)>,
-    behind: BTreeMap<u64, Late>,
+    behind: BTreeMap<u64, Lagging>,
 }
 
 /// A lagging follower.
 #[derive(Default)]
-struct Late {
+struct Lagging {
     since_ms: u64,
     /// Recent samples of the follower's lag, as time and number of entries.
     lags: VecDeque<(u64, u64)>,
@@ -36,7 +36,7 @@ struct Late {
 
 impl Trends {
     /// Records the status at the end of a second.
-    pub(crate) fn note(&self, status: &Status, now_ms: u64) {
+    pub(crate) fn record(&self, status: &Status, now_ms: u64) {
         let mut seconds = self.0.lock();
         match status.leader {
             Some(_) => seconds.leaderless_since = None,
@@ -56,7 +56,7 @@ impl Trends {
         seconds.waiting.retain(|&(_, end)| end > status.commit_index);
         // The last index at the start of the window. Until the window is full, no follower lags.
         let due = match seconds.ends.len() {
-            PATIENCE_S => seconds.ends.pop_front(),
+            LAG_THRESHOLD_S => seconds.ends.pop_front(),
             _ => None,
         };
         seconds.ends.push_back(status.last_log_index);
@@ -65,7 +65,7 @@ impl Trends {
         let late: Vec<&PeerStatus> = status.peers.iter().filter(is_late).collect();
         seconds.behind.retain(|id, _| late.iter().any(|peer| peer.id == *id));
         for peer in late {
-            let fresh = || Late { since_ms: now_ms, lags: VecDeque::new() };
+            let fresh = || Lagging { since_ms: now_ms, lags: VecDeque::new() };
             let late = seconds.behind.entry(peer.id).or_insert_with(fresh);
             if peer.match_index > 0 {
                 let lag = status.last_log_index.saturating_sub(peer.match_index);
@@ -98,7 +98,7 @@ impl Trends {
     }
 }
 
-impl Late {
+impl Lagging {
     /// Estimated time for the follower to catch up, if its lag is shrinking.
     fn left_ms(&self) -> Option<u64> {
         let ((from_ms, first), (to_ms, last)) = (*self.lags.front()?, *self.lags.back()?);
@@ -110,7 +110,7 @@ impl Late {
 }
 
 /// Longer than any heartbeat round trip, and equal to the clients' request timeout.
-const PATIENCE_S: usize = 5;
+const LAG_THRESHOLD_S: usize = 5;
 /// Maximum number of samples with uncommitted entries. The oldest are kept.
 const SECONDS_MAX: usize = 64;
 /// Number of seconds over which a follower's catch-up rate is measured.
@@ -133,13 +133,13 @@ mod tests {
         let (trends, mut now_ms) = (Trends::default(), 0);
         for status in seconds {
             now_ms += 1000;
-            trends.note(&status, now_ms);
+            trends.record(&status, now_ms);
         }
         (trends, now_ms)
     }
 
     #[test]
-    fn a_busy_follower_keeps_up_and_one_that_stands_still_does_not() {
+    fn a_stalled_follower_lags_but_a_busy_one_does_not() {
         let (busy, now) = after((0..20).map(|s| status(s * 9000 + 9000, s * 9000, s * 9000)));
         assert_eq!((busy.behind(2, now), busy.uncommitted_ms(now)), (None, 0));
         let (idle, now) =
@@ -150,24 +150,24 @@ mod tests {
     }
 
     #[test]
-    fn a_position_that_is_unknown_is_no_lag() {
+    fn an_unknown_match_index_is_not_a_lag() {
         let (trends, now) = after((0..20).map(|_| status(1_000_000_385, 1_000_000_385, 0)));
         assert_eq!(trends.behind(2, now).unwrap().entries, None);
     }
 
     #[test]
-    fn one_that_gets_closer_has_a_time() {
+    fn a_follower_that_catches_up_has_an_estimate() {
         let (trends, now) = after((0..20).map(|s| status(100_000, 100_000, 1 + s * 1000)));
         let behind = trends.behind(2, now).unwrap();
         assert_eq!((behind.entries, behind.left_ms), (Some(80_999), Some(80_999)));
     }
 
     #[test]
-    fn entries_wait_from_their_first_second_on() {
+    fn uncommitted_time_starts_at_the_first_sample() {
         let (trends, now) =
             after((0..9).map(|s| status(100 + s, if s < 3 { 100 + s } else { 102 }, 100)));
         assert_eq!(trends.uncommitted_ms(now), 5000);
-        trends.note(&status(109, 109, 109), now + 1000);
+        trends.record(&status(109, 109, 109), now + 1000);
         assert_eq!(trends.uncommitted_ms(now + 1000), 0);
     }
 

@@ -23,29 +23,29 @@ use crate::proto::{self, Malformed};
 use crate::quic::{self, FrameReader};
 use crate::raft::{Contact, Message, PeerMessage, PeerState};
 use crate::server::Service;
-use crate::server::membership::{Speaker, check_contact};
+use crate::server::membership::{RemotePeer, check_contact};
 use crate::task;
 use crate::wal::Batch;
 
 /// The listener on the peer port.
-pub(crate) struct Door {
+pub(crate) struct PeerListener {
     /// Receives snapshots; `None` during a repair.
     pub(crate) receiver: Option<Receiver>,
     pub(crate) service: Arc<Service>,
 }
 
-impl Door {
+impl PeerListener {
     /// Accepts peer connections until the endpoint is closed.
     pub(crate) async fn accept(self: Arc<Self>, endpoint: Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
             let Some(admitted) = self.service.gates.peer.admit(incoming) else { continue };
-            let door = Arc::clone(&self);
+            let listener = Arc::clone(&self);
             task::spawn(async move {
-                let Some((connection, identity, _place)) = admitted.accept().await else { return };
+                let Some((connection, identity, _permit)) = admitted.accept().await else { return };
                 match identity.who {
                     Who::Node { name } => {
-                        let served = door.greet(connection.clone(), name);
-                        quic::while_valid(&connection, &door.service.keyring, served).await;
+                        let served = listener.serve_connection(connection.clone(), name);
+                        quic::while_valid(&connection, &listener.service.keyring, served).await;
                     }
                     Who::Client { .. } => {}
                 }
@@ -54,10 +54,10 @@ impl Door {
     }
 
     /// Waits for the peer's hello, then serves the connection while the peer remains a member.
-    async fn greet(self: &Arc<Self>, connection: Connection, name: String) {
-        let heard = timeout(HELLO_PATIENCE, hear_hello(&connection)).await;
-        let (hello, mut reader, frames) = match heard {
-            Ok(Ok(heard)) => heard,
+    async fn serve_connection(self: &Arc<Self>, connection: Connection, name: String) {
+        let received = timeout(HELLO_TIMEOUT, read_hello(&connection)).await;
+        let (hello, mut reader, frames) = match received {
+            Ok(Ok(received)) => received,
             // The connection was lost or timed out. The peer retries with a new one.
             Ok(Err(quic::Error::Lost(_))) | Err(_) => {
                 connection.close(Closing::Malformed.into(), b"no hello");
@@ -75,52 +75,52 @@ impl Door {
                 return;
             }
         };
-        let speaker = Arc::new(Speaker { hello, name });
+        let peer = Arc::new(RemotePeer { hello, name });
         let mut admission = self.service.membership.admission.subscribe();
-        let judged = admission.borrow_and_update().authorize(&speaker.hello, &speaker.name);
-        match judged {
-            Err(stranger) => return self.refuse(&connection, &speaker, &stranger),
-            Ok(PeerState::Unknown) => return self.answer_stranger(&connection).await,
-            Ok(_) => self.welcome(&connection, &speaker),
+        let verdict = admission.borrow_and_update().authorize(&peer.hello, &peer.name);
+        match verdict {
+            Err(rejection) => return self.refuse(&connection, &peer, &rejection),
+            Ok(PeerState::Unknown) => return self.serve_unknown_peer(&connection).await,
+            Ok(_) => self.register(&connection, &peer),
         }
         reader.set_frame_bytes_max(PEER_FRAME_BYTES_MAX);
-        self.spawn_read(&connection, (reader, frames), &speaker);
+        self.spawn_read(&connection, (reader, frames), &peer);
         let changed = async {
             loop {
                 if admission.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
-                let judged = admission.borrow_and_update().authorize(&speaker.hello, &speaker.name);
-                if let Err(stranger) = judged {
-                    return stranger;
+                let verdict = admission.borrow_and_update().authorize(&peer.hello, &peer.name);
+                if let Err(rejection) = verdict {
+                    return rejection;
                 }
             }
         };
         tokio::select! {
-            () = self.serve(&connection, &speaker) => {}
-            stranger = changed => {
-                if stranger == PeerRejection::Removed {
+            () = self.serve(&connection, &peer) => {}
+            rejection = changed => {
+                if rejection == PeerRejection::Removed {
                     // The removal may have been forwarded by this peer. Let the response through.
-                    sleep(FAREWELL).await;
+                    sleep(REMOVAL_GRACE).await;
                 }
-                self.refuse(&connection, &speaker, &stranger);
+                self.refuse(&connection, &peer, &rejection);
             }
         }
     }
 
     /// Registers a member's connection, feature level and advertised addresses.
-    fn welcome(&self, connection: &Connection, speaker: &Speaker) {
-        let PeerHello { from, peer_address, client_address, level, .. } = speaker.hello.clone();
+    fn register(&self, connection: &Connection, peer: &RemotePeer) {
+        let PeerHello { from, peer_address, client_address, level, .. } = peer.hello.clone();
         quic::widen(connection);
         self.service.traffic.opened(from, connection);
-        self.service.inbox.tell(|input| input.levels.push((from, level)));
-        let name = speaker.name.clone();
+        self.service.inbox.update(|input| input.levels.push((from, level)));
+        let name = peer.name.clone();
         if let Err(why) = check_contact([&peer_address, &client_address]) {
             let text = format!("ignoring the address advertised by {name}: {why}");
             return self.service.gates.peer.refusals.warn(&format!("{name}: address"), text);
         }
         let contact = Contact { name, peer_address, client_address };
-        self.service.inbox.tell(|input| input.announced.push((from, contact)));
+        self.service.inbox.update(|input| input.announced.push((from, contact)));
     }
 
     /// Logs an invalid frame. The sender either runs an incompatible version or is faulty.
@@ -129,55 +129,55 @@ impl Door {
         self.service.gates.peer.refusals.warn(&text.clone(), text);
     }
 
-    fn refuse(&self, connection: &Connection, speaker: &Speaker, stranger: &PeerRejection) {
-        let Speaker { hello: PeerHello { from, .. }, name } = speaker;
-        let text = format!("rejected node {name}, which claims ID {}: {stranger}", from.0);
-        if *stranger == PeerRejection::Misdirected {
+    fn refuse(&self, connection: &Connection, peer: &RemotePeer, rejection: &PeerRejection) {
+        let RemotePeer { hello: PeerHello { from, .. }, name } = peer;
+        let text = format!("rejected node {name}, which claims ID {}: {rejection}", from.0);
+        if *rejection == PeerRejection::Misdirected {
             // The peer has an outdated member list, and retries until it gets a newer one.
             tracing::debug!("{text}");
         } else {
             // Rate-limit by name rather than by ID, because a node can claim any number of IDs.
-            self.service.gates.peer.refusals.warn(&format!("{name}: {stranger}"), text);
+            self.service.gates.peer.refusals.warn(&format!("{name}: {rejection}"), text);
         }
-        connection.close(code(stranger).into(), stranger.to_string().as_bytes());
+        connection.close(code(rejection).into(), rejection.to_string().as_bytes());
     }
 
     /// Serves an unknown peer, which is allowed a single membership query.
-    async fn answer_stranger(&self, connection: &Connection) {
-        let answered = timeout(HELLO_PATIENCE, async {
+    async fn serve_unknown_peer(&self, connection: &Connection) {
+        let served = timeout(HELLO_TIMEOUT, async {
             let Ok((send, recv)) = connection.accept_bi().await else { return };
-            let asked = Frames::of(recv, STRANGER_BYTES_MAX).next().await;
-            if asked.is_ok_and(|frame| frame.kind == FrameKind::GetMembers) {
+            let request = Frames::of(recv, UNKNOWN_PEER_BYTES_MAX).next().await;
+            if request.is_ok_and(|frame| frame.kind == FrameKind::GetMembers) {
                 let admission = self.service.membership.admission.borrow().clone();
                 discovery::receive(send, &admission).await;
             }
         });
         // On timeout, the peer sends its query again.
-        let _ = answered.await;
+        let _ = served.await;
         connection.close(code(&PeerRejection::Unknown).into(), b"answered");
     }
 
     /// Accepts a peer's streams until its connection is closed.
-    async fn serve(self: &Arc<Self>, connection: &Connection, speaker: &Arc<Speaker>) {
+    async fn serve(self: &Arc<Self>, connection: &Connection, peer: &Arc<RemotePeer>) {
         loop {
             tokio::select! {
                 stream = connection.accept_uni() => {
                     let Ok(stream) = stream else { return };
                     let reader = FrameReader::new(stream, PEER_FRAME_BYTES_MAX);
-                    self.spawn_read(connection, (reader, Vec::new()), speaker);
+                    self.spawn_read(connection, (reader, Vec::new()), peer);
                 }
                 stream = connection.accept_bi() => {
                     let Ok((send, recv)) = stream else { return };
-                    let (door, speaker) = (Arc::clone(self), Arc::clone(speaker));
-                    task::spawn(async move { door.serve_question(send, recv, &speaker).await });
+                    let (listener, peer) = (Arc::clone(self), Arc::clone(peer));
+                    task::spawn(async move { listener.serve_request(send, recv, &peer).await });
                 }
             }
         }
     }
 
     /// Serves one request or transfer on a bidirectional stream.
-    async fn serve_question(&self, send: SendStream, recv: RecvStream, speaker: &Speaker) {
-        let from = &speaker.name;
+    async fn serve_request(&self, send: SendStream, recv: RecvStream, peer: &RemotePeer) {
+        let from = &peer.name;
         let mut frames = Frames::of(recv, PEER_FRAME_BYTES_MAX);
         let first = match frames.next().await {
             Ok(first) => first,
@@ -192,14 +192,14 @@ impl Door {
             FrameKind::GetReport => PeerMessage::GetReport,
             _ => PeerMessage::Snapshot,
         };
-        if !self.is_allowed(kind, speaker) {
+        if !self.is_allowed(kind, peer) {
             // Drop the stream without a response.
             return tracing::debug!("{from} is not allowed to send {kind:?} messages");
         }
         match (kind, &self.receiver) {
             (PeerMessage::Forward, _) => {
-                let may = || self.is_allowed(kind, speaker);
-                forwarded::receive((first, frames), send, from, &self.service, may).await;
+                let is_allowed = || self.is_allowed(kind, peer);
+                forwarded::receive((first, frames), send, from, &self.service, is_allowed).await;
             }
             (PeerMessage::Fetch, _) if first.kind == FrameKind::FetchKeys => {
                 fetch::receive_keys(&first, send, from, &self.service).await;
@@ -211,17 +211,17 @@ impl Door {
                 discovery::receive(send, &admission).await;
             }
             (_, Some(receiver)) => {
-                receiver.receive(first, frames, send, speaker, &self.service).await;
+                receiver.receive(first, frames, send, peer, &self.service).await;
             }
             (_, None) => tracing::debug!("ignoring a snapshot from {from} during repair"),
         }
     }
 
     /// Whether to accept a non-Raft message of this kind from this peer.
-    fn is_allowed(&self, kind: PeerMessage, speaker: &Speaker) -> bool {
+    fn is_allowed(&self, kind: PeerMessage, peer: &RemotePeer) -> bool {
         let leader = self.service.membership.leader.lock().map(|(leader, _)| leader);
-        let leads = leader == Some(speaker.hello.from);
-        self.service.membership.admission.borrow().is_allowed(kind, &speaker.hello, leads)
+        let leads = leader == Some(peer.hello.from);
+        self.service.membership.admission.borrow().is_allowed(kind, &peer.hello, leads)
     }
 
     /// Spawns a task that processes the frames already received, and then the rest of the stream.
@@ -229,15 +229,15 @@ impl Door {
         self: &Arc<Self>,
         connection: &Connection,
         (reader, frames): (FrameReader, Vec<Frame>),
-        speaker: &Arc<Speaker>,
+        peer: &Arc<RemotePeer>,
     ) {
-        let (connection, door) = (connection.clone(), Arc::clone(self));
-        let speaker = Arc::clone(speaker);
+        let (connection, listener) = (connection.clone(), Arc::clone(self));
+        let peer = Arc::clone(peer);
         task::spawn(async move {
             // Other stream errors mean that the connection was lost, which the dialler reports.
-            let read = door.read(reader, frames, &speaker).await;
+            let read = listener.read(reader, frames, &peer).await;
             if let Err(error @ quic::Error::Malformed(_)) = read {
-                door.on_malformed(&speaker.name, &error);
+                listener.on_malformed(&peer.name, &error);
                 connection.close(Closing::Malformed.into(), b"malformed message");
             }
         });
@@ -247,24 +247,24 @@ impl Door {
         &self,
         mut reader: FrameReader,
         mut frames: Vec<Frame>,
-        speaker: &Speaker,
+        peer: &RemotePeer,
     ) -> Result<(), quic::Error> {
-        let (from, data) = (speaker.hello.from, speaker.hello.data);
+        let (from, data) = (peer.hello.from, peer.hello.data);
         let mut messages: Vec<(Message, Option<Batch>)> = Vec::new();
         loop {
             for frame in frames.drain(..) {
                 if frame.kind == FrameKind::StateHash {
-                    let told = proto::decode(&frame.body, "state hash")?;
-                    if self.is_allowed(PeerMessage::StateHash, speaker) {
-                        self.service.inbox.hear_state_hash(from, told);
+                    let value = proto::decode(&frame.body, "state hash")?;
+                    if self.is_allowed(PeerMessage::StateHash, peer) {
+                        self.service.inbox.push_state_hash(from, value);
                     }
                     continue;
                 }
                 if frame.kind == FrameKind::SyncTime {
-                    let told = proto::decode(&frame.body, "fsync duration")?;
+                    let value = proto::decode(&frame.body, "fsync duration")?;
                     // The duration refers to the `Appended` message that follows.
-                    if self.is_allowed(PeerMessage::Appended, speaker) {
-                        self.service.slow_syncs.hear(from, told);
+                    if self.is_allowed(PeerMessage::Appended, peer) {
+                        self.service.slow_syncs.record(from, value);
                     }
                     continue;
                 }
@@ -273,7 +273,7 @@ impl Door {
                 if frame.kind != FrameKind::Raft || !is_its_own {
                     return Err(Malformed("message: wrong kind or sender").into());
                 }
-                messages.push((message.with_promise(speaker.hello.promise_ms()), batch));
+                messages.push((message.with_promise(peer.hello.promise_ms()), batch));
             }
             if !messages.is_empty() {
                 self.service.inbox.receive(&mut messages).await;
@@ -286,7 +286,7 @@ impl Door {
 }
 
 /// Reads the hello from the first stream. Also returns the stream and any further frames.
-async fn hear_hello(
+async fn read_hello(
     connection: &Connection,
 ) -> Result<(PeerHello, FrameReader, Vec<Frame>), quic::Error> {
     let lost = |error| quic::Error::Lost(quic::explain(&error));
@@ -316,8 +316,8 @@ async fn hear_hello(
 }
 
 /// The close code for a rejected peer's connection.
-fn code(stranger: &PeerRejection) -> Closing {
-    match stranger {
+fn code(rejection: &PeerRejection) -> Closing {
+    match rejection {
         PeerRejection::Unknown | PeerRejection::Fenced => Closing::Unknown,
         PeerRejection::Removed => Closing::Removed,
         PeerRejection::Misdirected => Closing::Misdirected,
@@ -328,12 +328,12 @@ fn code(stranger: &PeerRejection) -> Closing {
 }
 
 /// Timeout for the hello on a new connection.
-const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed member's connection stays open. Its messages are already ignored.
-const FAREWELL: Duration = Duration::from_millis(200);
+const REMOVAL_GRACE: Duration = Duration::from_millis(200);
 /// Fits the largest entry, preceded by a full message of small entries.
 const PEER_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
 /// A hello lists all initial members, but must be bounded because the sender may be unknown.
 const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Frame size limit for unknown peers. A membership query has no body.
-const STRANGER_BYTES_MAX: usize = 64;
+const UNKNOWN_PEER_BYTES_MAX: usize = 64;

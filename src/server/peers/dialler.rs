@@ -10,7 +10,7 @@ use quinn::{Connection, ConnectionError, Endpoint};
 use tokio::time::{sleep, timeout};
 
 use super::liveness::{self, hedged};
-use crate::health::Silence;
+use crate::health::Unreachable;
 use crate::lock::Mutex;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{FrameKind, encode_frame};
@@ -25,7 +25,7 @@ use crate::task;
 use crate::{proto, server, text};
 
 /// State shared by all peer links.
-pub(crate) struct Common {
+pub(crate) struct LinkContext {
     pub(crate) endpoint: Endpoint,
     pub(crate) own: NodeId,
     pub(crate) data: DataId,
@@ -36,7 +36,7 @@ pub(crate) struct Common {
     pub(crate) service: Arc<Service>,
 }
 
-impl Common {
+impl LinkContext {
     /// Builds the hello, which is the first message on a peer connection.
     pub(crate) fn hello(&self, to: NodeId, to_data: Option<DataId>) -> PeerHello {
         PeerHello {
@@ -56,7 +56,7 @@ impl Common {
 
 /// An established peer connection and its two outgoing streams.
 #[derive(Clone)]
-pub(crate) struct Up {
+pub(crate) struct Established {
     pub(crate) connection: Connection,
     pub(crate) control: FrameWriter,
     pub(crate) append: FrameWriter,
@@ -72,12 +72,12 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    fn silence(&self) -> Silence {
+    fn silence(&self) -> Unreachable {
         match self {
-            Error::Transport(quic::Error::NothingListening { addr }) => Silence::closed(addr),
-            Error::Transport(quic::Error::TimedOut { addr }) => Silence::late(addr),
+            Error::Transport(quic::Error::NothingListening { addr }) => Unreachable::closed(addr),
+            Error::Transport(quic::Error::TimedOut { addr }) => Unreachable::timed_out(addr),
             Error::Transport(_) | Error::NoAddress => {
-                Silence { is_closed: false, why: self.to_string() }
+                Unreachable { is_closed: false, why: self.to_string() }
             }
         }
     }
@@ -85,12 +85,12 @@ impl Error {
 
 /// The task that keeps one peer link connected.
 pub(crate) struct Dialler {
-    pub(crate) common: Arc<Common>,
+    pub(crate) common: Arc<LinkContext>,
     pub(crate) to: NodeId,
     pub(crate) name: String,
     pub(crate) data: Option<DataId>,
     pub(crate) addresses: Arc<Mutex<Vec<String>>>,
-    pub(crate) up: Arc<Mutex<Option<Up>>>,
+    pub(crate) up: Arc<Mutex<Option<Established>>>,
 }
 
 impl Dialler {
@@ -114,10 +114,10 @@ impl Dialler {
                     self.set(Some(up));
                     let reason = tokio::select! {
                         reason = connection.closed() => reason,
-                        (up, why) = self.successor(&connection) => {
+                        (up, why) = self.dial_replacement(&connection) => {
                             self.report(&mut reported, format!("reconnecting to {name}: {why}"));
                             connection.close(Closing::Done.into(), b"replaced by another one");
-                            self.common.service.inbox.tell(|input| input.unreachable.push(self.to));
+                            self.common.service.inbox.update(|input| input.unreachable.push(self.to));
                             next = Some(up);
                             continue;
                         }
@@ -127,17 +127,23 @@ impl Dialler {
                         has_stopped = closed.error_code == Closing::Stopping.into();
                         let by = name.clone();
                         if closed.error_code == Closing::Removed.into() {
-                            self.common.service.membership.ends(server::Error::Removed { by });
+                            self.common.service.membership.shut_down(server::Error::Removed { by });
                         } else if closed.error_code == Closing::OtherData.into() {
-                            self.common.service.membership.ends(server::Error::OtherData { by });
+                            self.common
+                                .service
+                                .membership
+                                .shut_down(server::Error::Superseded { by });
                         } else if closed.error_code == Closing::TooOld.into() {
                             let why = text::part(&String::from_utf8_lossy(&closed.reason));
-                            self.common.service.membership.ends(server::Error::TooOld { by, why });
+                            self.common
+                                .service
+                                .membership
+                                .shut_down(server::Error::TooOld { by, why });
                         }
                     }
                     // Reset the backoff only after a stable connection, so that a peer that
                     // disconnects immediately is logged once and does not cause a busy loop.
-                    if since.elapsed() >= LASTING {
+                    if since.elapsed() >= STABLE_AFTER {
                         (wait, reported) = (BACKOFF_MIN, Vec::new());
                     }
                     let lost = match has_stopped {
@@ -145,11 +151,11 @@ impl Dialler {
                         false => format!("lost connection to {name}: {}", quic::explain(&reason)),
                     };
                     self.report(&mut reported, lost);
-                    self.common.service.inbox.tell(|input| input.unreachable.push(self.to));
+                    self.common.service.inbox.update(|input| input.unreachable.push(self.to));
                 }
                 // Failures are expected after the peer has shut down.
                 Err(error) => {
-                    self.hear(Some(error.silence()));
+                    self.set_unreachable(Some(error.silence()));
                     if has_stopped {
                         tracing::debug!("cannot reach {name}: {error}");
                     } else {
@@ -164,38 +170,39 @@ impl Dialler {
 
     /// Dials a replacement once the connection is unresponsive, or a certificate on either side has
     /// changed or expired. Returns the new connection and the reason.
-    async fn successor(&self, connection: &Connection) -> (Up, &'static str) {
-        let (keyring, mut silence) = (&self.common.service.keyring, liveness::Silence::default());
+    async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
+        let (keyring, mut silence) =
+            (&self.common.service.keyring, liveness::SilenceDetector::default());
         let with = keyring.current();
         loop {
             let (why, pause) = tokio::select! {
-                () = silence.begins(connection) => (SILENT, BACKOFF_MAX),
-                () = keyring.changed(&with) => ("certificates were reloaded", LASTING),
-                _ = quic::invalidated(connection, keyring) => ("certificate is invalid", LASTING),
+                () = silence.wait_silent(connection) => (SILENT, BACKOFF_MAX),
+                () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
+                _ = quic::invalidated(connection, keyring) => ("certificate is invalid", STABLE_AFTER),
             };
             if why == SILENT {
-                self.hear(Some(Silence::late(connection.remote_address())));
+                self.set_unreachable(Some(Unreachable::timed_out(connection.remote_address())));
             }
             tokio::select! {
-                () = silence.ends(connection), if why == SILENT => self.hear(None),
+                () = silence.wait_responsive(connection), if why == SILENT => self.set_unreachable(None),
                 connected = hedged(|| self.connect(), HEDGES) => match connected {
                     Ok(up) => return (up, why),
                     Err(error) => {
                         if why == SILENT {
-                            self.hear(Some(error.silence()));
+                            self.set_unreachable(Some(error.silence()));
                         }
                         sleep(jittered(pause)).await;
                     }
                 }
             }
-            if let Some(outlived) = quic::revalidate(connection, &keyring.current()) {
-                outlived.close(connection);
+            if let Some(invalid) = quic::revalidate(connection, &keyring.current()) {
+                invalid.close(connection);
             }
         }
     }
 
-    fn hear(&self, silence: Option<Silence>) {
-        self.common.service.traffic.heard(self.to, silence);
+    fn set_unreachable(&self, silence: Option<Unreachable>) {
+        self.common.service.traffic.set_unreachable(self.to, silence);
     }
 
     /// Logs each distinct message once until a connection is stable, so that a peer that stays down
@@ -211,30 +218,30 @@ impl Dialler {
         }
     }
 
-    fn set(&self, up: Option<Up>) {
+    fn set(&self, up: Option<Established>) {
         *self.up.lock() = up;
     }
 
     /// Dials all known addresses, then opens the streams and sends the hello.
-    async fn connect(&self) -> Result<Up, Error> {
+    async fn connect(&self) -> Result<Established, Error> {
         let addresses = self.addresses.lock().clone();
         if addresses.is_empty() {
             return Err(Error::NoAddress);
         }
-        let Common { endpoint, service, .. } = &*self.common;
+        let LinkContext { endpoint, service, .. } = &*self.common;
         let (credentials, kind) = (service.credentials(), PortKind::Peer);
         let dialled = quic::dial_anywhere(endpoint, &addresses, &self.name, &credentials, kind);
         let (connection, address) = dialled.await?;
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
         let hello = self.common.hello(self.to, self.data);
-        let said = control.push(|buffer| {
+        let sent = control.push(|buffer| {
             encode_frame(buffer, FrameKind::PeerHello, 0, |body| proto::encode(&hello, body));
         });
-        said.map_err(|_| quic::Error::Truncated)?;
+        sent.map_err(|_| quic::Error::Truncated)?;
         let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
         service.traffic.opened(self.to, &connection);
-        service.inbox.tell(|input| input.reached.push((self.to, address)));
-        Ok(Up { connection, control, append })
+        service.inbox.update(|input| input.reached.push((self.to, address)));
+        Ok(Established { connection, control, append })
     }
 }
 
@@ -244,7 +251,7 @@ async fn open(
     bytes_max: usize,
 ) -> Result<FrameWriter, quic::Error> {
     let addr = connection.remote_address();
-    let opened = timeout(OPEN_PATIENCE, connection.open_uni()).await;
+    let opened = timeout(OPEN_TIMEOUT, connection.open_uni()).await;
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let stream = opened.map_err(|_| quic::Error::TimedOut { addr })?.map_err(lost)?;
     // Fails only for a closed stream, which the first write reports.
@@ -270,10 +277,10 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 /// Short enough that a restarted node hears from its peers within an election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A connection that stays open this long is considered stable.
-const LASTING: Duration = Duration::from_secs(1);
+const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Number of extra connection attempts started while the first is in progress.
 const HEDGES: usize = 3;
-const OPEN_PATIENCE: Duration = Duration::from_secs(1);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Heartbeats and votes take priority over log entries.
 const CONTROL_PRIORITY: i32 = 20;
 const APPEND_PRIORITY: i32 = 10;

@@ -20,21 +20,24 @@ use crate::task;
 use crate::wal::Batch;
 
 /// Requests log entries from a peer. Returns `None` if there is no valid response.
-pub(crate) async fn ask(connection: &Connection, want: FetchEntries) -> Option<Option<Batch>> {
-    let question = framed(FrameKind::Fetch, &want);
-    let answer = timeout(PATIENCE, streams::ask(connection, &question, FRAME_BYTES_MAX));
-    let decoded = decode(&answer.await.ok()?.ok()?, want);
+pub(crate) async fn request_entries(
+    connection: &Connection,
+    want: FetchEntries,
+) -> Option<Option<Batch>> {
+    let request = framed(FrameKind::Fetch, &want);
+    let response = timeout(TIMEOUT, streams::request(connection, &request, FRAME_BYTES_MAX));
+    let decoded = decode(&response.await.ok()?.ok()?, want);
     decoded.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}")).ok()
 }
 
-fn decode(answer: &Frame, want: FetchEntries) -> Result<Option<Batch>, Malformed> {
-    if answer.kind != FrameKind::Fetched {
+fn decode(response: &Frame, want: FetchEntries) -> Result<Option<Batch>, Malformed> {
+    if response.kind != FrameKind::Fetched {
         return Err(Malformed("fetch response"));
     }
-    match proto::decode(&answer.body, "fetch response")? {
+    match proto::decode(&response.body, "fetch response")? {
         Fetched::Unavailable => Ok(None),
         Fetched::Entries { entries } => {
-            let entries: Bytes = answer.body.slice_ref(entries);
+            let entries: Bytes = response.body.slice_ref(entries);
             let batch = Batch::decode(want.first, entries).map_err(|_| Malformed("log entries"))?;
             Ok(Some(batch))
         }
@@ -43,30 +46,33 @@ fn decode(answer: &Frame, want: FetchEntries) -> Result<Option<Batch>, Malformed
 
 /// Serves a request for log entries, which the next turn reads from the log.
 pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
-    let Some(want) = question(frame, from, service) else { return };
-    let Some(answer) = service.fetch(want).await else { return };
-    let bytes = answer.map(|batch| batch.bytes());
-    let answer = match &bytes {
+    let Some(want) = decode_request(frame, from, service) else { return };
+    let Some(response) = service.fetch(want).await else { return };
+    let bytes = response.map(|batch| batch.bytes());
+    let response = match &bytes {
         Some(entries) => Fetched::Entries { entries },
         None => Fetched::Unavailable,
     };
-    streams::answer(send, &framed(FrameKind::Fetched, &answer)).await;
+    streams::respond(send, &framed(FrameKind::Fetched, &response)).await;
 }
 
 /// The stream of messages in response to a request for keys.
-pub(crate) struct KeysAnswer(Frames);
+pub(crate) struct KeysResponse(Frames);
 
 /// Requests keys from a peer. Returns `None` if the request cannot be sent.
-pub(crate) async fn ask_keys(connection: &Connection, want: &FetchKeys) -> Option<KeysAnswer> {
-    let question = framed(FrameKind::FetchKeys, want);
-    let frames = timeout(PATIENCE, streams::begin(connection, &question, FRAME_BYTES_MAX));
-    Some(KeysAnswer(frames.await.ok()?.ok()?))
+pub(crate) async fn request_keys(
+    connection: &Connection,
+    want: &FetchKeys,
+) -> Option<KeysResponse> {
+    let request = framed(FrameKind::FetchKeys, want);
+    let frames = timeout(TIMEOUT, streams::request_stream(connection, &request, FRAME_BYTES_MAX));
+    Some(KeysResponse(frames.await.ok()?.ok()?))
 }
 
-impl KeysAnswer {
+impl KeysResponse {
     /// The body of the next message, or `None` if none arrives in time.
     pub(crate) async fn next(&mut self) -> Option<Bytes> {
-        let frame = timeout(KEYS_PATIENCE, self.0.next()).await.ok()?.ok()?;
+        let frame = timeout(KEYS_TIMEOUT, self.0.next()).await.ok()?.ok()?;
         (frame.kind == FrameKind::FetchedKeys).then_some(frame.body)
     }
 }
@@ -78,8 +84,8 @@ pub(crate) async fn receive_keys(
     from: &str,
     service: &Service,
 ) {
-    let Some(want) = question::<FetchKeys>(frame, from, service) else { return };
-    let reader = service.published().ticket.as_ref().map(|ticket| ticket.reader.clone());
+    let Some(want) = decode_request::<FetchKeys>(frame, from, service) else { return };
+    let reader = service.published().view.as_ref().map(|view| view.reader.clone());
     let Some(reader) = reader else { return };
     let (pages, mut next) = mpsc::channel(1);
     task::spawn_blocking(move || {
@@ -87,19 +93,19 @@ pub(crate) async fn receive_keys(
             pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok()
         });
     });
-    streams::give_way(&send);
+    streams::deprioritize(&send);
     let mut throttle = service.snapshots.throttle();
     while let Some(page) = next.recv().await {
         // Time out a stalled peer, because the reader pins memory that compactions have released.
-        if !matches!(timeout(KEYS_PATIENCE, send.write_all(&page)).await, Ok(Ok(()))) {
+        if !matches!(timeout(KEYS_TIMEOUT, send.write_all(&page)).await, Ok(Ok(()))) {
             return;
         }
         throttle.spend(page.len()).await;
     }
-    streams::answer(send, &[]).await;
+    streams::respond(send, &[]).await;
 }
 
-fn question<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -> Option<T> {
+fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -> Option<T> {
     let refuse = |error: &Malformed| {
         let text = format!("invalid request from {from}: {error}");
         service.gates.peer.refusals.warn(&text.clone(), text);
@@ -108,6 +114,6 @@ fn question<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -
 }
 
 /// Timeout for one message of keys: the time a full one takes at the minimum snapshot rate.
-const KEYS_PATIENCE: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
+const KEYS_TIMEOUT: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
 /// Timeout for a response with log entries.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);

@@ -30,26 +30,27 @@ use crate::task;
 
 /// Forwards client requests to the current leader.
 #[derive(Default)]
-pub(crate) struct Road {
-    lane: Option<Lane>,
+pub(crate) struct Forwarder {
+    stream: Option<ForwardStream>,
 }
 
-impl Road {
+impl Forwarder {
     /// Drops the stream if its target is no longer the leader.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
-        self.lane.take_if(|lane| Some(lane.to) != leader);
+        self.stream.take_if(|stream| Some(stream.to) != leader);
     }
 
     /// Sends the requests that a turn has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
-        self.lane.take_if(|lane| lane.writer.is_closed());
+        self.stream.take_if(|stream| stream.writer.is_closed());
         for forward in forwards.drain(..) {
-            if self.lane.as_ref().is_none_or(|lane| lane.to != forward.to) {
+            if self.stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
                 let connection = links.connection(forward.to);
-                self.lane = connection.map(|connection| Lane::open(forward.to, connection));
+                self.stream =
+                    connection.map(|connection| ForwardStream::open(forward.to, connection));
             }
-            match &mut self.lane {
-                Some(lane) => lane.send(forward),
+            match &mut self.stream {
+                Some(stream) => stream.send(forward),
                 None => forward.responder.refuse(Refusal::NotLeader { leader: None }),
             }
         }
@@ -57,30 +58,30 @@ impl Road {
 }
 
 /// The forwarding stream to one leader.
-struct Lane {
+struct ForwardStream {
     to: NodeId,
     writer: FrameWriter,
     /// The most recently assigned request ID.
     next: u64,
     /// Reusable buffer for the frame header and client identity that precede a command.
     head: Vec<u8>,
-    open: Arc<Open>,
+    open: Arc<Pending>,
 }
 
 /// Responders of the pending requests, keyed by request ID.
 #[derive(Default)]
-struct Open(Mutex<IdMap<Responder>>);
+struct Pending(Mutex<IdMap<Responder>>);
 
-impl Lane {
-    fn open(to: NodeId, connection: Connection) -> Lane {
+impl ForwardStream {
+    fn open(to: NodeId, connection: Connection) -> ForwardStream {
         let (writer, driver) = FrameWriter::new(QUEUE_BYTES_MAX);
-        let open = Arc::<Open>::default();
+        let open = Arc::<Pending>::default();
         task::spawn(run(connection, driver, Arc::clone(&open)));
-        Lane { to, writer, next: 0, head: Vec::new(), open }
+        ForwardStream { to, writer, next: 0, head: Vec::new(), open }
     }
 
     fn send(&mut self, forward: Forward) {
-        let Forward { responder: asker, client, what, .. } = forward;
+        let Forward { responder, client, what, .. } = forward;
         let (kind, body) = match what {
             Forwarded::Write(command) => (FrameKind::Forward, command),
             Forwarded::Lease(request) => (FrameKind::ForwardLease, encoded(&request)),
@@ -88,8 +89,8 @@ impl Lane {
         };
         // Hold the lock across the push, so that a response or stream failure finds the responder.
         let mut open = self.open.0.lock();
-        if open.len() >= OPEN_MAX {
-            return asker.refuse(Refusal::BUSY);
+        if open.len() >= PENDING_MAX {
+            return responder.refuse(Refusal::BUSY);
         }
         self.next += 1;
         self.head.clear();
@@ -99,21 +100,21 @@ impl Lane {
         let header = encode_header(kind, self.next, body_bytes);
         self.head[..HEADER_BYTES].copy_from_slice(&header);
         match self.writer.push_shared(&self.head, body) {
-            Ok(()) => drop(open.insert(self.next, asker)),
-            Err(PushError::Full) => asker.refuse(Refusal::BUSY),
-            Err(PushError::Closed) => asker.refuse(Refusal::NotLeader { leader: None }),
+            Ok(()) => drop(open.insert(self.next, responder)),
+            Err(PushError::Full) => responder.refuse(Refusal::BUSY),
+            Err(PushError::Closed) => responder.refuse(Refusal::NotLeader { leader: None }),
         }
     }
 }
 
-impl Drop for Lane {
+impl Drop for ForwardStream {
     fn drop(&mut self) {
         self.writer.abort(0);
         self.open.abandon();
     }
 }
 
-impl Open {
+impl Pending {
     /// The outcome of the pending writes is unknown. A dropped responder replies `Unknown`.
     fn abandon(&self) {
         let abandoned = std::mem::take(&mut *self.0.lock());
@@ -121,45 +122,45 @@ impl Open {
     }
 
     /// Delivers a batch of responses to their responders.
-    fn answer(&self, frames: &mut Vec<Frame>) -> Result<(), Malformed> {
+    fn deliver(&self, frames: &mut Vec<Frame>) -> Result<(), Malformed> {
         let mut open = self.0.lock();
         for frame in frames.drain(..) {
-            let answer = decode(&frame)?;
-            let asker = open.remove(&frame.request_id);
-            asker.ok_or(Malformed("ID of a forwarded write"))?.respond(answer);
+            let response = decode(&frame)?;
+            let responder = open.remove(&frame.request_id);
+            responder.ok_or(Malformed("ID of a forwarded write"))?.respond(response);
         }
         Ok(())
     }
 }
 
 /// Sends requests and reads responses until the stream ends.
-async fn run(connection: Connection, driver: WriterDriver, open: Arc<Open>) {
-    let carried = carry(connection, driver, &open).await;
+async fn run(connection: Connection, driver: WriterDriver, open: Arc<Pending>) {
+    let result = exchange(connection, driver, &open).await;
     // The writer's driver has been dropped, so no further requests can be queued.
     open.abandon();
-    if let Err(error) = carried {
+    if let Err(error) = result {
         tracing::debug!("forwarding stream to the leader failed: {error}");
     }
 }
 
-async fn carry(
+async fn exchange(
     connection: Connection,
     driver: WriterDriver,
-    open: &Open,
+    open: &Pending,
 ) -> Result<(), quic::Error> {
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (send, receive) = connection.open_bi().await.map_err(lost)?;
     tokio::select! {
         sent = driver.drive(send) => sent,
-        answered = read(receive, open) => answered,
+        received = read(receive, open) => received,
     }
 }
 
-async fn read(receive: RecvStream, open: &Open) -> Result<(), quic::Error> {
+async fn read(receive: RecvStream, open: &Pending) -> Result<(), quic::Error> {
     let mut reader = FrameReader::new(receive, FRAME_OVERHEAD_BYTES_MAX);
     let mut frames = Vec::new();
     while reader.read_batch(&mut frames).await? {
-        open.answer(&mut frames)?;
+        open.deliver(&mut frames)?;
     }
     Ok(())
 }
@@ -184,7 +185,7 @@ fn decode(frame: &Frame) -> Result<Response, Malformed> {
 }
 
 /// Maximum pending writes, equal to the inbox's request limit. Further ones get `Busy`.
-const OPEN_MAX: usize = 65_536;
+const PENDING_MAX: usize = 65_536;
 /// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
 const QUEUE_BYTES_MAX: usize = FRAME_BYTES_MAX;
 

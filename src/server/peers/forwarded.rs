@@ -39,7 +39,7 @@ pub(crate) async fn receive(
     let account = service.accounts.of(&format!("forwarded by {from}"));
     let (writer, driver) = FrameWriter::metered(QUEUE_BYTES_MAX, Arc::clone(&account.replies));
     let mut writing = std::pin::pin!(driver.drive(send));
-    let mut taken = Taken {
+    let mut inbound = Inbound {
         service,
         from,
         account: &account,
@@ -48,28 +48,29 @@ pub(crate) async fn receive(
         requests: Requests::default(),
         open: 0,
     };
-    let (mut batch, mut mail) = (vec![first], Vec::new());
-    taken.ask(&mut batch);
+    let (mut batch, mut responses) = (vec![first], Vec::new());
+    inbound.submit(&mut batch);
     let (mut is_read, mut is_written) = (true, true);
     // Writes stay charged to the account until they complete, even if their stream has closed.
-    while is_read || taken.open > 0 {
-        let has_room = writer.available_bytes(ANSWER_BYTES_MAX) > 0 && !account.replies.is_full();
-        let room = async {
-            writer.wait_for_capacity(ANSWER_BYTES_MAX).await;
+    while is_read || inbound.open > 0 {
+        let has_capacity =
+            writer.available_bytes(RESPONSE_BYTES_MAX) > 0 && !account.replies.is_full();
+        let capacity = async {
+            writer.wait_for_capacity(RESPONSE_BYTES_MAX).await;
             account.replies.wait_for_capacity().await;
         };
         tokio::select! {
             biased;
-            () = taken.mailbox.notifier().notified() => taken.answer(&mut mail, &writer),
-            read = frames.next_batch(&mut batch), if is_read && has_room => {
-                is_read = read.is_ok_and(|goes_on| goes_on) && may();
+            () = inbound.mailbox.notifier().notified() => inbound.respond(&mut responses, &writer),
+            read = frames.next_batch(&mut batch), if is_read && has_capacity => {
+                is_read = read.is_ok_and(|is_open| is_open) && may();
                 if is_read {
-                    taken.ask(&mut batch);
+                    inbound.submit(&mut batch);
                 }
             }
             _ = &mut writing, if is_written => (is_read, is_written) = (false, false),
-            found = timeout(PATIENCE, room), if is_read && !has_room => if found.is_err() {
-                service.accounts.count_not_taken();
+            found = timeout(TIMEOUT, capacity), if is_read && !has_capacity => if found.is_err() {
+                service.accounts.count_unread_stream();
                 writer.abort(STREAM_REPLIES_UNREAD);
             },
         }
@@ -82,7 +83,7 @@ pub(crate) async fn receive(
 }
 
 /// A forwarded client request.
-enum Handed<'a> {
+enum ClientRequest<'a> {
     /// An encoded command.
     Write(&'a [u8]),
     /// A lease query or keep-alive.
@@ -92,7 +93,7 @@ enum Handed<'a> {
 }
 
 /// The state of one incoming forwarding stream.
-struct Taken<'a> {
+struct Inbound<'a> {
     service: &'a Service,
     from: &'a str,
     /// The account of the forwarding node.
@@ -105,34 +106,34 @@ struct Taken<'a> {
     open: usize,
 }
 
-impl Taken<'_> {
+impl Inbound<'_> {
     /// Submits the requests in these frames to the node.
-    fn ask(&mut self, frames: &mut Vec<Frame>) {
-        let room = self.account.request_room();
+    fn submit(&mut self, frames: &mut Vec<Frame>) {
+        let capacity = self.account.request_capacity();
         self.open += frames.len();
-        self.account.asked(frames.len());
-        for (place, frame) in frames.drain(..).enumerate() {
-            let asker = self.mailbox.responder(frame.request_id);
-            if place >= room {
+        self.account.charge_requests(frames.len());
+        for (index, frame) in frames.drain(..).enumerate() {
+            let responder = self.mailbox.responder(frame.request_id);
+            if index >= capacity {
                 self.service.accounts.count_busy();
-                asker.refuse(Refusal::BUSY);
+                responder.refuse(Refusal::BUSY);
                 continue;
             }
             match self.decode(&frame) {
-                Ok((client, Handed::Write(command))) => {
+                Ok((client, ClientRequest::Write(command))) => {
                     let command = frame.body.slice_ref(command);
-                    self.requests.add_write(&self.callers[client], asker, command, false);
+                    self.requests.add_write(&self.callers[client], responder, command, false);
                 }
-                Ok((client, Handed::Lease(request))) => {
-                    self.requests.add_lease(&self.callers[client], asker, request, true);
+                Ok((client, ClientRequest::Lease(request))) => {
+                    self.requests.add_lease(&self.callers[client], responder, request, true);
                 }
-                Ok((client, Handed::Manage(manage))) => {
+                Ok((client, ClientRequest::Manage(manage))) => {
                     let body = RequestBody::Manage { manage, client: None };
                     let accesses = [Access::all(Verb::Manage)];
                     self.requests.add(
                         &self.callers[client],
                         &accesses,
-                        Request { responder: asker, body },
+                        Request { responder, body },
                     );
                 }
                 Err(reason) => {
@@ -140,25 +141,25 @@ impl Taken<'_> {
                     let text = format!("{from} forwarded an invalid request: {reason}");
                     let refusals = &self.service.gates.peer.refusals;
                     refusals.warn(&format!("{from}: forward"), text);
-                    asker.refuse(Refusal::Invalid { reason });
+                    responder.refuse(Refusal::Invalid { reason });
                 }
             }
         }
-        self.service.ask(&mut self.requests);
+        self.service.submit(&mut self.requests);
     }
 
     /// Decodes a frame into the client's identity and request, and adds the client to `callers`.
-    fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a str, Handed<'a>), String> {
+    fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a str, ClientRequest<'a>), String> {
         let (client, rest) = split_forward(&frame.body).map_err(|error| error.to_string())?;
-        let handed = match frame.kind {
-            FrameKind::Forward => Handed::Write(rest),
+        let decoded = match frame.kind {
+            FrameKind::Forward => ClientRequest::Write(rest),
             FrameKind::ForwardLease => {
                 let request = proto::decode(rest, "lease request");
-                Handed::Lease(request.map_err(|error| error.to_string())?)
+                ClientRequest::Lease(request.map_err(|error| error.to_string())?)
             }
             FrameKind::ForwardManage => {
                 let manage = proto::decode(rest, "membership change");
-                Handed::Manage(manage.map_err(|error| error.to_string())?)
+                ClientRequest::Manage(manage.map_err(|error| error.to_string())?)
             }
             other => return Err(format!("unexpected frame kind {other:?}")),
         };
@@ -172,15 +173,15 @@ impl Taken<'_> {
             }
             self.callers.insert(client.to_owned(), self.service.caller(identity));
         }
-        Ok((client, handed))
+        Ok((client, decoded))
     }
 
     /// Sends the node's responses back to the follower.
-    fn answer(&mut self, mail: &mut Vec<(u64, Response)>, writer: &FrameWriter) {
-        self.mailbox.take(mail);
-        let told = writer.push(|buffer| {
-            for (number, answer) in &*mail {
-                let reply = match answer {
+    fn respond(&mut self, responses: &mut Vec<(u64, Response)>, writer: &FrameWriter) {
+        self.mailbox.take(responses);
+        let pushed = writer.push(|buffer| {
+            for (number, response) in &*responses {
+                let reply = match response {
                     Response::Applied(outcome) => Reply::Outcome(*outcome),
                     Response::Refused(refusal) => Reply::Refused(refusal.clone()),
                     Response::Lease(reply) => Reply::Lease(reply.clone()),
@@ -192,20 +193,20 @@ impl Taken<'_> {
                 });
             }
         });
-        if told == Err(PushError::Full) {
+        if pushed == Err(PushError::Full) {
             writer.abort(STREAM_REPLIES_UNREAD);
         }
-        self.open -= mail.len();
-        self.account.answered(mail.len());
-        mail.clear();
+        self.open -= responses.len();
+        self.account.release_requests(responses.len());
+        responses.clear();
     }
 }
 
 /// Unsent response bytes above which the stream is no longer read.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Hard limit on unsent response bytes, including for requests already read. Closes the stream.
 const QUEUE_BYTES_MAX: usize = 16 << 20;
 /// How long a follower may go without reading pending responses.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of cached callers per stream.
 const CALLERS_MAX: usize = 1024;

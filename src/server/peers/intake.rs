@@ -24,8 +24,8 @@ use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::Index;
 use crate::server::clients::snapshot_source::blocking;
-use crate::server::membership::Speaker;
-use crate::server::{self, Service, Way};
+use crate::server::membership::RemotePeer;
+use crate::server::{self, Direction, Service};
 use crate::store::{self, snapshot};
 use crate::task;
 
@@ -41,11 +41,11 @@ pub(crate) struct Receiver {
 }
 
 /// The result of a completed snapshot transfer.
-enum Arrived {
+enum Received {
     /// The snapshot is loaded, and the node can switch to its store.
     Loaded(Box<ReceivedSnapshot>),
     /// The snapshot at this index is saved on disk, to be loaded after a restart.
-    Kept(Index),
+    Saved(Index),
 }
 
 /// An interrupted transfer, and when it was interrupted.
@@ -58,7 +58,7 @@ impl Receiver {
         (store, bytes_max): (store::Options, u64),
     ) -> Receiver {
         let receiver = Receiver { dir, cluster_id, store, bytes_max, unfinished: Arc::default() };
-        receiver.forget_later();
+        receiver.schedule_cleanup();
         receiver
     }
 
@@ -68,90 +68,95 @@ impl Receiver {
         first: Frame,
         mut frames: Frames,
         mut send: SendStream,
-        speaker: &Speaker,
+        peer: &RemotePeer,
         service: &Service,
     ) {
-        let (from, id) = (&speaker.name, speaker.hello.from);
+        let (from, id) = (&peer.name, peer.hello.from);
         let result = match self.unfinished.try_lock() {
             Ok(mut unfinished) => {
                 let streams = (&mut frames, &mut send);
-                self.take(&first, streams, speaker, service, &mut unfinished).await
+                self.transfer(&first, streams, peer, service, &mut unfinished).await
             }
             Err(_) => Err(Error::Busy),
         };
-        self.forget_later();
-        let mut renewed = None;
+        self.schedule_cleanup();
+        let mut restart = None;
         let done = match result {
-            Ok(arrived) => {
-                let index = match &arrived {
-                    Arrived::Loaded(snapshot) => snapshot.at.index,
-                    Arrived::Kept(index) => *index,
+            Ok(received) => {
+                let index = match &received {
+                    Received::Loaded(snapshot) => snapshot.at.index,
+                    Received::Saved(index) => *index,
                 };
                 tracing::info!("received the snapshot at index {index} from {from}");
-                service.undelivered.arrived(id, Way::From);
+                service.undelivered.arrived(id, Direction::From);
                 service.metrics.turns.events.snapshots_received.add(1);
-                match arrived {
-                    Arrived::Loaded(snapshot) => {
-                        service.inbox.tell(|input| input.snapshots_received.push(*snapshot));
+                match received {
+                    Received::Loaded(snapshot) => {
+                        service.inbox.update(|input| input.snapshots_received.push(*snapshot));
                     }
-                    Arrived::Kept(index) => renewed = Some(server::Error::NoRoomBeside { index }),
+                    Received::Saved(index) => {
+                        restart = Some(server::Error::SnapshotNeedsRestart { index })
+                    }
                 }
                 SnapshotDone { installed: true, corrupt: false }
             }
             Err(error) => {
-                if let Error::NoRoom { .. } = error {
+                if let Error::NoSpace { .. } = error {
                     frames.stop(NO_SPACE);
                     remove_unused(self.dir.clone()).await;
-                    service.metrics.turns.events.snapshots_without_room.add(1);
+                    service.metrics.turns.events.snapshots_no_space.add(1);
                 }
-                service.undelivered.lost((id, Way::From), from, &error);
+                service.undelivered.lost((id, Direction::From), from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
                 SnapshotDone { installed: false, corrupt: damaged }
             }
         };
-        streams::answer(send, &framed(FrameKind::SnapshotDone, &done)).await;
-        renewed.into_iter().for_each(|ending| service.membership.ends(ending));
+        streams::respond(send, &framed(FrameKind::SnapshotDone, &done)).await;
+        restart.into_iter().for_each(|reason| service.membership.shut_down(reason));
     }
 
-    async fn take(
+    async fn transfer(
         &self,
         first: &Frame,
         (frames, send): (&mut Frames, &mut SendStream),
-        speaker: &Speaker,
+        peer: &RemotePeer,
         service: &Service,
         unfinished: &mut Option<Unfinished>,
-    ) -> Result<Arrived, Error> {
+    ) -> Result<Received, Error> {
         if first.kind != FrameKind::Snapshot {
             return Err(Malformed("snapshot").into());
         }
         let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
-        self.check(&header, speaker, service)?;
-        let (dir, broke_off) = (self.dir.clone(), unfinished.take().map(|(transfer, _)| transfer));
+        self.check(&header, peer, service)?;
+        let (dir, interrupted) =
+            (self.dir.clone(), unfinished.take().map(|(transfer, _)| transfer));
         let bytes = header.bytes;
-        let begun = blocking(move || Transfer::start(header, broke_off, &dir)).await?;
-        let mut transfer = begun.map_err(|error| of_disk(error, bytes))?;
+        let started = blocking(move || Transfer::start(header, interrupted, &dir)).await?;
+        let mut transfer = started.map_err(|error| disk_error(error, bytes))?;
         let offset = transfer.offset();
         if offset > 0 {
-            tracing::info!("resuming the snapshot transfer from {} at byte {offset}", speaker.name);
+            tracing::info!("resuming the snapshot transfer from {} at byte {offset}", peer.name);
         }
         send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset })).await?;
-        let (begin, mut came, mut is_told) = (Instant::now(), 0, false);
+        let (start, mut received_bytes, mut sent_ranges) = (Instant::now(), 0, false);
         while !transfer.is_complete() {
-            is_told = is_told || tell_needless(&transfer, send, &speaker.name).await;
-            let at_least = begin + STALL_PATIENCE + Duration::from_millis(came * 1000 / RATE_MIN);
-            let next = next_pieces(frames, at_least).await;
+            sent_ranges = sent_ranges || send_present_ranges(&transfer, send, &peer.name).await;
+            let deadline =
+                start + STALL_TIMEOUT + Duration::from_millis(received_bytes * 1000 / RATE_MIN);
+            let next = next_chunks(frames, deadline).await;
             // Check the sender again, because the leader may have changed.
             let added;
-            (added, transfer) = match self.check(transfer.header(), speaker, service).and(next) {
-                Ok(pieces) => {
-                    came += pieces.iter().map(|piece| piece.body.len() as u64).sum::<u64>();
-                    blocking(move || (add(&mut transfer, &pieces), transfer)).await?
+            (added, transfer) = match self.check(transfer.header(), peer, service).and(next) {
+                Ok(chunks) => {
+                    received_bytes +=
+                        chunks.iter().map(|chunk| chunk.body.len() as u64).sum::<u64>();
+                    blocking(move || (add(&mut transfer, &chunks), transfer)).await?
                 }
                 Err(error) => (Err(error), transfer),
             };
             match added {
                 Ok(()) => {}
-                Err(Error::Store(error)) => return Err(of_disk(error, bytes)),
+                Err(Error::Store(error)) => return Err(disk_error(error, bytes)),
                 Err(error) => {
                     *unfinished = Some((transfer, Instant::now()));
                     return Err(error);
@@ -161,31 +166,36 @@ impl Receiver {
         let (dir, cluster, options) = (self.dir.clone(), self.cluster_id, self.store);
         if !has_memory(bytes, service) {
             let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
-            return Ok(Arrived::Kept(index));
+            return Ok(Received::Saved(index));
         }
-        let sender = (speaker.hello.from, speaker.hello.data);
+        let sender = (peer.hello.from, peer.hello.data);
         let install = move || transfer.install(sender, &cluster, options);
-        Ok(Arrived::Loaded(Box::new(blocking(install).await??)))
+        Ok(Received::Loaded(Box::new(blocking(install).await??)))
     }
 
     /// Checks that the snapshot comes from the current term's leader and is within the size limit.
-    fn check(&self, header: &SnapshotHeader, by: &Speaker, service: &Service) -> Result<(), Error> {
+    fn check(
+        &self,
+        header: &SnapshotHeader,
+        by: &RemotePeer,
+        service: &Service,
+    ) -> Result<(), Error> {
         if *service.membership.leader.lock() != Some((by.hello.from, header.term)) {
-            return Err(Error::NotLeaders);
+            return Err(Error::NotFromLeader);
         }
         let (bytes, max) = (header.bytes, self.bytes_max);
         if bytes > max { Err(Error::TooLarge { bytes, max }) } else { Ok(()) }
     }
 
     /// Schedules the cleanup of an interrupted transfer, unless it is resumed in time.
-    fn forget_later(&self) {
+    fn schedule_cleanup(&self) {
         let (unfinished, dir) = (Arc::downgrade(&self.unfinished), self.dir.clone());
         task::spawn(async move {
-            tokio::time::sleep(UNFINISHED_KEPT).await;
+            tokio::time::sleep(UNFINISHED_TTL).await;
             // After an in-process restart, the directory belongs to a new receiver.
             let Some(unfinished) = unfinished.upgrade() else { return };
             let Ok(mut unfinished) = unfinished.try_lock() else { return };
-            if unfinished.as_ref().is_none_or(|(_, since)| since.elapsed() >= UNFINISHED_KEPT) {
+            if unfinished.as_ref().is_none_or(|(_, since)| since.elapsed() >= UNFINISHED_TTL) {
                 *unfinished = None;
                 remove_unused(dir).await;
             }
@@ -194,7 +204,7 @@ impl Receiver {
 }
 
 /// Sends the sender the byte ranges that already exist locally. Returns false if not yet known.
-async fn tell_needless(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
+async fn send_present_ranges(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
     let Some(needless) = transfer.skippable() else { return false };
     let needless = needless.iter().take(SKIP_RANGES_MAX);
     let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
@@ -226,9 +236,9 @@ fn has_memory(bytes: u64, service: &Service) -> bool {
 }
 
 /// Converts a store error that occurred while writing a snapshot of this size.
-fn of_disk(error: store::Error, bytes: u64) -> Error {
+fn disk_error(error: store::Error, bytes: u64) -> Error {
     match error {
-        store::Error::Disk(disk::Error::NoSpace { .. }) => Error::NoRoom { bytes },
+        store::Error::Disk(disk::Error::NoSpace { .. }) => Error::NoSpace { bytes },
         other => other.into(),
     }
 }
@@ -240,34 +250,34 @@ pub(crate) fn file_bytes_max(store_bytes_max: u64) -> u64 {
 }
 
 /// Waits for chunks until the deadline. They are batched to share one blocking-thread handoff.
-async fn next_pieces(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame>, Error> {
-    let mut pieces = Vec::new();
-    while pieces.is_empty() {
-        let read = timeout_at(deadline, frames.next_batch(&mut pieces)).await;
-        if !read.map_err(|_| Error::Stalled)?? && pieces.is_empty() {
+async fn next_chunks(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame>, Error> {
+    let mut chunks = Vec::new();
+    while chunks.is_empty() {
+        let read = timeout_at(deadline, frames.next_batch(&mut chunks)).await;
+        if !read.map_err(|_| Error::Stalled)?? && chunks.is_empty() {
             return Err(quic::Error::Truncated.into());
         }
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// Writes chunks to the transfer, and fails at the first one that is out of order.
-fn add(transfer: &mut Transfer, pieces: &[Frame]) -> Result<(), Error> {
-    for frame in pieces {
+fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error> {
+    for frame in chunks {
         if frame.kind != FrameKind::SnapshotChunk {
             return Err(Malformed("snapshot chunk").into());
         }
-        let (got, piece) = split_chunk(&frame.body)?;
-        if !transfer.is_next(got, piece.len()) {
+        let (got, chunk) = split_chunk(&frame.body)?;
+        if !transfer.is_next(got, chunk.len()) {
             let (expected, bytes) = (transfer.offset(), transfer.header().bytes);
-            return Err(Error::Place { got, expected, bytes });
+            return Err(Error::WrongOffset { got, expected, bytes });
         }
-        transfer.add(got, piece)?;
+        transfer.add(got, chunk)?;
     }
     Ok(())
 }
 
 /// A transfer that stalls for this long is aborted, so that another sender can proceed.
-const STALL_PATIENCE: Duration = Duration::from_secs(10);
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an interrupted transfer is kept for resuming.
-const UNFINISHED_KEPT: Duration = Duration::from_secs(60);
+const UNFINISHED_TTL: Duration = Duration::from_secs(60);

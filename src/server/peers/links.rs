@@ -15,7 +15,7 @@ use quinn::Connection;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::dialler::{Common, Dialler, Up};
+use super::dialler::{Dialler, Established, LinkContext};
 use crate::lock::Mutex;
 use crate::node::Peer;
 use crate::proto;
@@ -30,7 +30,7 @@ use crate::wal::Batch;
 /// The outgoing links to all peers.
 pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
-    common: Arc<Common>,
+    common: Arc<LinkContext>,
 }
 
 struct Link {
@@ -38,12 +38,12 @@ struct Link {
     data: Option<DataId>,
     /// The peer's addresses, most likely first.
     addresses: Arc<Mutex<Vec<String>>>,
-    up: Arc<Mutex<Option<Up>>>,
+    up: Arc<Mutex<Option<Established>>>,
     task: JoinHandle<()>,
 }
 
 impl Links {
-    pub(crate) fn new(common: Common) -> Links {
+    pub(crate) fn new(common: LinkContext) -> Links {
         Links { links: BTreeMap::new(), common: Arc::new(common) }
     }
 
@@ -52,7 +52,7 @@ impl Links {
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
         self.common.service.traffic.follow(&ids);
         self.links.retain(|id, link| {
-            peers.get(id).is_some_and(|peer| peer.name == link.name && link.means(peer.data))
+            peers.get(id).is_some_and(|peer| peer.name == link.name && link.targets(peer.data))
         });
         for (id, Peer { name, data, addresses }) in peers {
             if let Some(link) = self.links.get_mut(&id) {
@@ -76,7 +76,7 @@ impl Links {
     }
 
     /// State shared by all links.
-    pub(crate) fn common(&self) -> &Arc<Common> {
+    pub(crate) fn common(&self) -> &Arc<LinkContext> {
         &self.common
     }
 
@@ -109,7 +109,7 @@ impl Links {
     }
 
     /// Sends this node's state hash to all peers.
-    pub(crate) fn tell_state_hash(&self, hash: StateHash) {
+    pub(crate) fn send_state_hash(&self, hash: StateHash) {
         for up in self.links.values().filter_map(Link::up) {
             // Ignore a full queue: the peer gets the next hash.
             let _ = up.control.push(|buffer| {
@@ -119,7 +119,7 @@ impl Links {
     }
 
     /// Sends the leader the fsync duration for the entries that are acknowledged next.
-    pub(crate) fn tell_sync_time(&self, leader: NodeId, time: SyncTime) {
+    pub(crate) fn send_sync_time(&self, leader: NodeId, time: SyncTime) {
         if let Some(up) = self.links.get(&leader).and_then(Link::up) {
             // Ignore a full queue: the leader then assumes that the fsync was fast.
             let _ = up.append.push(|buffer| {
@@ -158,11 +158,11 @@ impl Drop for Link {
 
 impl Link {
     /// Whether the link targets this data directory. A link with an unknown target matches any.
-    fn means(&self, data: Option<DataId>) -> bool {
+    fn targets(&self, data: Option<DataId>) -> bool {
         self.data.is_none() || self.data == data
     }
 
-    fn up(&self) -> Option<Up> {
+    fn up(&self) -> Option<Established> {
         self.up.lock().clone()
     }
 }

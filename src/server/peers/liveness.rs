@@ -12,47 +12,47 @@ use tokio::time::sleep;
 
 /// Detects an unresponsive connection from its packet counters.
 #[derive(Default)]
-pub(crate) struct Silence {
+pub(crate) struct SilenceDetector {
     /// Number of ack-eliciting frames sent.
-    asked: u64,
+    sent: u64,
     /// Number of datagrams received.
     received: u64,
     /// When a frame was first seen to be sent since the last received datagram.
-    unanswered: Option<Instant>,
+    unacked_since: Option<Instant>,
 }
 
-impl Silence {
+impl SilenceDetector {
     /// Completes once sent frames have gone unacknowledged for [`SILENCE`].
-    pub(crate) async fn begins(&mut self, connection: &Connection) {
-        while self.look(connection).is_none_or(|for_how_long| for_how_long < SILENCE) {
-            sleep(LOOK_EVERY).await;
+    pub(crate) async fn wait_silent(&mut self, connection: &Connection) {
+        while self.poll(connection).is_none_or(|for_how_long| for_how_long < SILENCE) {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Completes once a datagram has arrived.
-    pub(crate) async fn ends(&mut self, connection: &Connection) {
-        while self.look(connection).is_some() {
-            sleep(LOOK_EVERY).await;
+    pub(crate) async fn wait_responsive(&mut self, connection: &Connection) {
+        while self.poll(connection).is_some() {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// How long the connection has been silent, if an acknowledgement is outstanding.
-    fn look(&mut self, connection: &Connection) -> Option<Duration> {
+    fn poll(&mut self, connection: &Connection) -> Option<Duration> {
         let stats = connection.stats();
         // ACK frames are not acknowledged, and neither are MTU probes that exceed the path MTU.
-        let asked = stats.frame_tx.stream + stats.frame_tx.ping;
-        let asked = asked.saturating_sub(stats.path.sent_plpmtud_probes);
-        self.on_counts(asked, stats.udp_rx.datagrams, Instant::now())
+        let sent = stats.frame_tx.stream + stats.frame_tx.ping;
+        let sent = sent.saturating_sub(stats.path.sent_plpmtud_probes);
+        self.on_counts(sent, stats.udp_rx.datagrams, Instant::now())
     }
 
-    fn on_counts(&mut self, asked: u64, received: u64, now: Instant) -> Option<Duration> {
+    fn on_counts(&mut self, sent: u64, received: u64, now: Instant) -> Option<Duration> {
         if received != self.received {
-            (self.asked, self.received, self.unanswered) = (asked, received, None);
-        } else if asked != self.asked {
-            self.asked = asked;
-            self.unanswered.get_or_insert(now);
+            (self.sent, self.received, self.unacked_since) = (sent, received, None);
+        } else if sent != self.sent {
+            self.sent = sent;
+            self.unacked_since.get_or_insert(now);
         }
-        self.unanswered.map(|since| now.saturating_duration_since(since))
+        self.unacked_since.map(|since| now.saturating_duration_since(since))
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn hedged<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
 /// Longer than a heartbeat round trip on any network, and than most pauses on a busy machine.
 const SILENCE: Duration = Duration::from_millis(400);
 /// Polling is cheap: it only takes a lock.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay between the starts of hedged attempts.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 
@@ -89,11 +89,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn silence_counts_from_the_first_frame_without_an_answer() {
-        let begun = Instant::now();
-        let at = |ms| begun + Duration::from_millis(ms);
+    fn silence_starts_at_the_first_unacknowledged_frame() {
+        let started = Instant::now();
+        let at = |ms| started + Duration::from_millis(ms);
         let ms = Duration::from_millis;
-        let mut silence = Silence::default();
+        let mut silence = SilenceDetector::default();
         assert_eq!(silence.on_counts(5, 5, at(0)), None);
         assert_eq!(silence.on_counts(5, 5, at(5000)), None, "nothing was sent");
         assert_eq!(silence.on_counts(6, 5, at(5100)), Some(ms(0)));
@@ -105,9 +105,9 @@ mod tests {
     #[tokio::test]
     async fn a_later_attempt_wins_where_an_earlier_one_hangs() {
         use std::sync::atomic::{AtomicUsize, Ordering};
-        let begun = AtomicUsize::new(0);
+        let started = AtomicUsize::new(0);
         let attempt = || {
-            let number = begun.fetch_add(1, Ordering::Relaxed);
+            let number = started.fetch_add(1, Ordering::Relaxed);
             async move {
                 if number < 2 {
                     std::future::pending::<()>().await;
@@ -116,6 +116,6 @@ mod tests {
             }
         };
         assert_eq!(hedged(attempt, 2).await, 2);
-        assert_eq!(begun.load(Ordering::Relaxed), 3);
+        assert_eq!(started.load(Ordering::Relaxed), 3);
     }
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::streams;
-use crate::health::{Facts, Seen, Silence};
+use crate::health::{Facts, MemberView, Unreachable};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::report::{Behind, Event, Failure, Peer, Question, REPORT_BYTES_MAX, Report};
 use crate::raft::NodeId;
@@ -25,41 +25,41 @@ use crate::{diagnostics, disk, quic, text};
 
 impl Service {
     /// Collects a report from every member, with samples and events from the `last` period.
-    pub async fn look(self: &Arc<Service>, last: Duration) -> Facts {
-        let question = Question { last_ms: last.as_millis() as u64 };
+    pub async fn collect_reports(self: &Arc<Service>, last: Duration) -> Facts {
+        let query = Question { last_ms: last.as_millis() as u64 };
         let own = self.node_id();
         let (members, ..) = self.members();
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for member in members {
             if member.id == own {
                 let service = Arc::clone(self);
                 // A hung disk may block this report, but must not block responses to probes.
-                let report = task::spawn_blocking(move || service.report(question));
-                asked.spawn(async move {
+                let report = task::spawn_blocking(move || service.report(query));
+                queries.spawn(async move {
                     let why = "it is shutting down".to_owned();
-                    let report = report.await.map_err(|_| Silence { is_closed: false, why });
-                    Seen { member, report, round_trip: None }
+                    let report = report.await.map_err(|_| Unreachable { is_closed: false, why });
+                    MemberView { member, report, round_trip: None }
                 });
                 continue;
             }
             let id = NodeId(member.id);
             let (link, silence) = (self.traffic.link(id), self.traffic.silence(id));
-            asked.spawn(async move {
+            queries.spawn(async move {
                 let report = match &link {
                     None => Err(silence.unwrap_or_default()),
-                    Some(link) => match timeout(PATIENCE, ask(link, question, id)).await {
-                        Ok(report) => report.map_err(|why| Silence { is_closed: false, why }),
+                    Some(link) => match timeout(TIMEOUT, request_report(link, query, id)).await {
+                        Ok(report) => report.map_err(|why| Unreachable { is_closed: false, why }),
                         Err(_) => {
-                            let late = || Silence::late(link.remote_address());
+                            let late = || Unreachable::timed_out(link.remote_address());
                             Err(silence.unwrap_or_else(late))
                         }
                     },
                 };
                 let round_trip = link.filter(|_| report.is_ok()).map(|link| link.rtt());
-                Seen { member, report, round_trip }
+                MemberView { member, report, round_trip }
             });
         }
-        let mut members = asked.join_all().await;
+        let mut members = queries.join_all().await;
         members.sort_by_key(|seen| seen.member.id);
         Facts { own: Some(own), members }
     }
@@ -71,30 +71,30 @@ impl Service {
         drop(published);
         let load = disk::process_load().unwrap_or_default();
         let now_ms = clock_ms();
-        self.trends.note(&status, now_ms);
+        self.trends.record(&status, now_ms);
         self.recorder.record((&status, &members), (&self.metrics, load), now_ms);
     }
 
     /// Builds this node's report on itself and its peers, with recent samples and events.
-    pub fn report(&self, question: Question) -> Report {
+    pub fn report(&self, query: Question) -> Report {
         let (now_ms, steady_ms) = (wall_clock_ms(), clock_ms());
         let (mut samples, mut events) =
-            self.recorder.since(steady_ms.saturating_sub(question.last_ms));
+            self.recorder.since(steady_ms.saturating_sub(query.last_ms));
         // Convert monotonic times only now, because the wall clock may have been adjusted.
         let on_wall = |at_ms: u64| now_ms.saturating_sub(steady_ms.saturating_sub(at_ms));
         samples.iter_mut().for_each(|sample| sample.at_ms = on_wall(sample.at_ms));
         events.iter_mut().for_each(|event| event.at_ms = on_wall(event.at_ms));
         let (space, status, numbers) = (self.space(), self.status(), self.numbers());
-        let logged = diagnostics::warnings(Duration::from_millis(question.last_ms));
+        let logged = diagnostics::warnings(Duration::from_millis(query.last_ms));
         events.extend(logged.into_iter().map(|warning| Event {
             at_ms: warning.at_ms,
             is_warning: true,
             text: format!("{}: {}", text::part(&status.name), warning.text),
         }));
         // Do not report an out-of-space failure if there is now enough space for the next snapshot.
-        let has_room = |needed_bytes| self.snapshots.dir.available_bytes() >= needed_bytes;
+        let has_space = |needed_bytes| self.snapshots.dir.available_bytes() >= needed_bytes;
         let failing = self.metrics.checkpoints.failing();
-        let failing = failing.filter(|it| it.needed_bytes == 0 || !has_room(it.needed_bytes));
+        let failing = failing.filter(|it| it.needed_bytes == 0 || !has_space(it.needed_bytes));
         let snapshot_failure = failing.map(|failing| Failure {
             for_ms: steady_ms.saturating_sub(failing.since_ns / 1_000_000),
             why: failing.why,
@@ -109,7 +109,7 @@ impl Service {
             events,
             clients: self.accounts.clients(),
             start: Some(self.start.clone()),
-            silent_ms: Some(self.activity.silence().as_millis() as u64),
+            silent_ms: Some(self.activity.stall_time().as_millis() as u64),
             leaderless_ms: Some(self.trends.leaderless_ms(steady_ms)),
             uncommitted_ms: Some(self.trends.uncommitted_ms(steady_ms)),
             is_store_full: Some(numbers.is_store_full),
@@ -126,7 +126,7 @@ impl Service {
         let each = self.traffic.silences().into_iter().map(|(id, silence)| {
             let behind = self.trends.behind(id.0, now_ms).map(|behind| {
                 let snapshot = self.traffic.snapshot(id);
-                let gets_snapshot = matches!(snapshot, Transfer::Runs);
+                let gets_snapshot = matches!(snapshot, Transfer::Running);
                 let why = if let Transfer::Failed(why) = snapshot { Some(why) } else { None };
                 Behind { gets_snapshot, why, ..behind }
             });
@@ -144,28 +144,31 @@ impl Service {
 }
 
 /// Requests a report from a peer.
-async fn ask(connection: &Connection, question: Question, id: NodeId) -> Result<Report, String> {
-    let question = encode(FrameKind::GetReport, &question);
-    let answer = streams::ask(connection, &question, REPORT_BYTES_MAX).await;
-    let answer = answer.map_err(|error| match error {
+async fn request_report(
+    connection: &Connection,
+    query: Question,
+    id: NodeId,
+) -> Result<Report, String> {
+    let query = encode(FrameKind::GetReport, &query);
+    let response = streams::request(connection, &query, REPORT_BYTES_MAX).await;
+    let response = response.map_err(|error| match error {
         quic::Error::Lost(_) => text::part(&error.to_string()),
         _ => "it does not support health reports: is it running an older version?".to_owned(),
     })?;
-    let report: Option<Report> = serde_json::from_slice(&answer.body).ok();
+    let report: Option<Report> = serde_json::from_slice(&response.body).ok();
     let is_its_own =
-        |report: &Report| answer.kind == FrameKind::Report && report.status.node_id == id.0;
+        |report: &Report| response.kind == FrameKind::Report && report.status.node_id == id.0;
     report.filter(is_its_own).ok_or_else(|| "it sent an invalid report".to_owned())
 }
 
 /// Responds to a peer's request for a report.
-pub(crate) async fn receive(question: &Frame, send: SendStream, service: &Arc<Service>) {
-    let Ok(question) = serde_json::from_slice::<Question>(&question.body) else { return };
+pub(crate) async fn receive(query: &Frame, send: SendStream, service: &Arc<Service>) {
+    let Ok(query) = serde_json::from_slice::<Question>(&query.body) else { return };
     let service = Arc::clone(service);
     // Encoding 10 minutes of samples is slow, so keep it off the event-loop thread.
-    let encoded =
-        task::spawn_blocking(move || encode(FrameKind::Report, &service.report(question)));
+    let encoded = task::spawn_blocking(move || encode(FrameKind::Report, &service.report(query)));
     let Ok(bytes) = encoded.await else { return };
-    streams::answer(send, &bytes).await;
+    streams::respond(send, &bytes).await;
 }
 
 fn encode(kind: FrameKind, body: &impl serde::Serialize) -> Vec<u8> {
@@ -178,4 +181,4 @@ fn encode(kind: FrameKind, body: &impl serde::Serialize) -> Vec<u8> {
 }
 
 /// Timeout for a member's report.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);

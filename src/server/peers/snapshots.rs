@@ -25,7 +25,7 @@ use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::{Index, NodeId, Term};
 use crate::server::clients::snapshot_source;
-use crate::server::{Sending, Service, Source, Throttle, Transfer, Way};
+use crate::server::{Direction, Service, SnapshotReader, Source, Throttle, Transfer};
 use crate::store;
 use crate::task;
 
@@ -51,34 +51,34 @@ pub(crate) enum Error {
     #[error("another transfer is in progress")]
     Busy,
     #[error("received offset {got}, expected {expected} (of {bytes} bytes)")]
-    Place { got: u64, expected: u64, bytes: u64 },
+    WrongOffset { got: u64, expected: u64, bytes: u64 },
     #[error("the receiver rejected it")]
     Refused,
     #[error("the received snapshot is corrupt; taking a new one")]
-    Damaged,
+    Corrupt,
     #[error("transfer too slow: the minimum is {RATE_MIN} bytes per second")]
     Stalled,
     #[error("the sender is not the leader of the current term")]
-    NotLeaders,
+    NotFromLeader,
     #[error("{bytes} bytes exceed this node's limit of {max}")]
     TooLarge { bytes: u64, max: u64 },
     #[error("its {bytes} bytes do not fit on the receiver's disk: free some space there")]
-    NoRoom { bytes: u64 },
+    NoSpace { bytes: u64 },
 }
 
 impl Error {
     /// Whether the snapshot is corrupt and must be retaken.
-    fn is_damage(&self) -> bool {
+    fn is_corruption(&self) -> bool {
         match self {
-            Error::Damaged => true,
-            Error::File(error) => error.is_damage(),
+            Error::Corrupt => true,
+            Error::File(error) => error.is_corruption(),
             _ => false,
         }
     }
 }
 
 /// A request to send a snapshot to a peer.
-pub(crate) struct Order {
+pub(crate) struct SendRequest {
     pub(crate) to: NodeId,
     /// The receiver's name.
     pub(crate) name: String,
@@ -90,77 +90,78 @@ pub(crate) struct Order {
 }
 
 /// Spawns a task that sends the latest snapshot to a peer and reports the result to the node.
-pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, order: Order) {
+pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, request: SendRequest) {
     task::spawn(async move {
-        let (to, name) = (order.to, order.name.clone());
-        service.traffic.transfers(to, Transfer::Runs);
-        let sent = match (connection, order.newest) {
+        let (to, name) = (request.to, request.name.clone());
+        service.traffic.set_transfer(to, Transfer::Running);
+        let sent = match (connection, request.newest) {
             (Some(connection), Some(index)) => {
-                send_to(&connection, index, order, &service.snapshots).await
+                send_to(&connection, index, request, &service.snapshots).await
             }
             (None, _) => Err(Error::NotConnected),
             (_, None) => Err(snapshot_source::Error::None.into()),
         };
         let end = sent.as_ref().err().map(ToString::to_string);
-        service.traffic.transfers(to, end.map_or(Transfer::Done, Transfer::Failed));
+        service.traffic.set_transfer(to, end.map_or(Transfer::Done, Transfer::Failed));
         let events = &service.metrics.turns.events;
         let sent = match sent {
             Ok(index) => {
                 tracing::info!("sent the snapshot at index {index} to {name}");
-                service.undelivered.arrived(to, Way::To);
+                service.undelivered.arrived(to, Direction::To);
                 events.snapshots_sent.add(1);
                 SendResult::Arrived(index)
             }
             Err(error) => {
                 if !matches!(error, Error::NotConnected) {
-                    service.undelivered.lost((to, Way::To), &name, &error);
+                    service.undelivered.lost((to, Direction::To), &name, &error);
                 }
                 events.snapshots_lost.add(1);
-                events.snapshots_without_room.add(matches!(error, Error::NoRoom { .. }).into());
-                if error.is_damage() { SendResult::Corrupt } else { SendResult::Lost }
+                events.snapshots_no_space.add(matches!(error, Error::NoSpace { .. }).into());
+                if error.is_corruption() { SendResult::Corrupt } else { SendResult::Lost }
             }
         };
-        service.inbox.tell(|input| input.snapshots_sent.push((to, sent)));
+        service.inbox.update(|input| input.snapshots_sent.push((to, sent)));
     });
 }
 
 async fn send_to(
     connection: &Connection,
     index: Index,
-    order: Order,
+    request: SendRequest,
     source: &Source,
 ) -> Result<Index, Error> {
-    let mut file = Sending::open(source, index).await?;
+    let mut file = SnapshotReader::open(source, index).await?;
     let bytes = file.bytes();
     let lost = |error| quic::Error::Lost(quic::explain(&error));
-    let (mut stream, answer) = connection.open_bi().await.map_err(lost)?;
-    streams::give_way(&stream);
-    let answers = Frames::of(answer, FRAME_OVERHEAD_BYTES_MAX);
-    let sent = send_file(&mut file, (&mut stream, answers), order.term, source.throttle()).await;
+    let (mut stream, response) = connection.open_bi().await.map_err(lost)?;
+    streams::deprioritize(&stream);
+    let responses = Frames::of(response, FRAME_OVERHEAD_BYTES_MAX);
+    let sent =
+        send_file(&mut file, (&mut stream, responses), request.term, source.throttle()).await;
     match sent {
-        Err(Error::Refused | Error::Write(_)) if lacks_room(&stream).await => {
-            Err(Error::NoRoom { bytes })
+        Err(Error::Refused | Error::Write(_)) if is_out_of_space(&stream).await => {
+            Err(Error::NoSpace { bytes })
         }
         sent => sent,
     }
 }
 
 /// Whether the receiver stopped the stream for lack of disk space. Older versions give no reason.
-async fn lacks_room(stream: &SendStream) -> bool {
-    let stopped = timeout(REASON_PATIENCE, stream.stopped()).await;
+async fn is_out_of_space(stream: &SendStream) -> bool {
+    let stopped = timeout(REASON_TIMEOUT, stream.stopped()).await;
     matches!(stopped, Ok(Ok(Some(code))) if code == NO_SPACE.into())
 }
 
 async fn send_file(
-    file: &mut Sending,
-    (stream, mut answers): (&mut SendStream, Frames),
+    file: &mut SnapshotReader,
+    (stream, mut responses): (&mut SendStream, Frames),
     term: Term,
     throttle: Throttle,
 ) -> Result<Index, Error> {
     let index = file.index();
     let header = SnapshotHeader { term, index, bytes: file.bytes(), digest: file.digest() };
     stream.write_all(&framed(FrameKind::Snapshot, &header)).await?;
-    let first = answers.next().await?;
+    let first = responses.next().await?;
     if first.kind == FrameKind::SnapshotDone {
         return done(&first, index);
     }
@@ -170,22 +171,22 @@ async fn send_file(
     }
     file.offset = offset;
     let needless = Mutex::new(Vec::new());
-    let answer = async {
-        let mut frame = answers.next().await?;
+    let response = async {
+        let mut frame = responses.next().await?;
         if frame.kind == FrameKind::SnapshotSkip {
             let SnapshotSkip { ranges } = proto::decode(&frame.body, "snapshot response")?;
             *needless.lock() = ranges;
-            frame = answers.next().await?;
+            frame = responses.next().await?;
         }
         done(&frame, index)
     };
-    let mut answer = std::pin::pin!(answer);
+    let mut response = std::pin::pin!(response);
     tokio::select! {
-        answer = &mut answer => answer,
+        response = &mut response => response,
         sent = send_chunks(file, stream, &needless, throttle) => match sent {
-            Ok(()) => answer.await,
+            Ok(()) => response.await,
             // The receiver has stopped the stream, and its response gives the reason.
-            Err(Error::Write(quinn::WriteError::Stopped(_))) => answer.await,
+            Err(Error::Write(quinn::WriteError::Stopped(_))) => response.await,
             Err(error) => Err(error),
         },
     }
@@ -193,7 +194,7 @@ async fn send_file(
 
 /// Sends the file from its current offset, skipping ranges that the receiver already has.
 async fn send_chunks(
-    file: &mut Sending,
+    file: &mut SnapshotReader,
     stream: &mut SendStream,
     needless: &Mutex<Vec<(u64, u64)>>,
     mut throttle: Throttle,
@@ -226,7 +227,7 @@ fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
     let done: SnapshotDone = proto::decode(&frame.body, "snapshot response")?;
     match done {
         SnapshotDone { installed: true, .. } => Ok(index),
-        SnapshotDone { corrupt: true, .. } => Err(Error::Damaged),
+        SnapshotDone { corrupt: true, .. } => Err(Error::Corrupt),
         SnapshotDone { .. } => Err(Error::Refused),
     }
 }
@@ -234,4 +235,4 @@ fn done(frame: &Frame, index: Index) -> Result<Index, Error> {
 /// Minimum average transfer rate in bytes per second. Slower transfers are aborted.
 pub(crate) const RATE_MIN: u64 = 16 << 10;
 /// How long to wait for the receiver's stop code, which is sent together with its rejection.
-const REASON_PATIENCE: Duration = Duration::from_secs(1);
+const REASON_TIMEOUT: Duration = Duration::from_secs(1);

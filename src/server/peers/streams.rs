@@ -20,41 +20,41 @@ pub(super) fn framed(kind: FrameKind, message: &impl Serialize) -> Vec<u8> {
 ///
 /// # Errors
 /// If no response arrives.
-pub(super) async fn ask(
+pub(super) async fn request(
     connection: &Connection,
-    question: &[u8],
-    answer_bytes_max: usize,
+    request: &[u8],
+    response_bytes_max: usize,
 ) -> Result<Frame, quic::Error> {
-    begin(connection, question, answer_bytes_max).await?.next().await
+    request_stream(connection, request, response_bytes_max).await?.next().await
 }
 
 /// Like [`request`], but returns the stream for a response of many frames.
 ///
 /// # Errors
 /// If the connection is lost.
-pub(super) async fn begin(
+pub(super) async fn request_stream(
     connection: &Connection,
-    question: &[u8],
-    answer_bytes_max: usize,
+    request: &[u8],
+    response_bytes_max: usize,
 ) -> Result<Frames, quic::Error> {
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
     // Ignore write errors: reading the response from a broken stream also fails.
-    if send.write_all(question).await.is_ok() {
+    if send.write_all(request).await.is_ok() {
         let _ = send.finish();
     }
-    Ok(Frames::of(receive, answer_bytes_max))
+    Ok(Frames::of(receive, response_bytes_max))
 }
 
 /// Gives a bulk transfer's stream the lowest priority, so that it does not delay other traffic.
-pub(super) fn give_way(stream: &SendStream) {
+pub(super) fn deprioritize(stream: &SendStream) {
     // Fails only for a closed stream, which the first write reports.
     let _ = stream.set_priority(-10);
 }
 
 /// Sends a response and finishes the stream. If the response is lost, the peer retries.
-pub(super) async fn answer(mut send: SendStream, answer: &[u8]) {
-    if send.write_all(answer).await.is_ok() && send.finish().is_ok() {
+pub(super) async fn respond(mut send: SendStream, response: &[u8]) {
+    if send.write_all(response).await.is_ok() && send.finish().is_ok() {
         let _ = send.stopped().await;
     }
 }

@@ -31,13 +31,13 @@ use crate::api::http2;
 use crate::api::tls::refuse_plain;
 use crate::pki::{Identity, Role};
 use crate::quic;
-use crate::server::{Caller, Connected, Phase, Place, Service};
+use crate::server::{Caller, ConnectionGuard, Phase, Service, TcpPermit};
 
 /// Serves a connection until it is closed.
 pub(crate) async fn serve(
     mut stream: TcpStream,
     shared: Arc<Shared>,
-    place: Arc<Place>,
+    place: Arc<TcpPermit>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let service = &shared.service;
@@ -55,7 +55,7 @@ pub(crate) async fn serve(
     };
     let identity = crate::tls::certificate(&chain).and_then(|found| Ok(found.identity()?.clone()));
     let caller = service.caller(identity.map_err(io::Error::other)?);
-    if !place.belongs_to(&caller.account) {
+    if !place.assign_to(&caller.account) {
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);
         service.gates.client.refusals.warn(&text.clone(), text);
@@ -82,17 +82,17 @@ fn anybody(service: &Service) -> Caller {
 
 async fn talk(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: &Place,
+    place: &TcpPermit,
     caller: Caller,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
-    let _connected = Connected::new(&caller.account);
+    let _connected = ConnectionGuard::new(&caller.account);
     let held = Held::new(&shared.service, &caller);
     let mut line = Line::new(stream, Arc::clone(&shared.calls));
     let caller = Arc::new(caller);
     let answer = |request: Request<Body>| {
         let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&held));
-        let busy = place.ask();
+        let busy = place.start_request();
         // Boxed, because the future of a request is moved several times.
         let answering = Box::pin(requests::answer(Box::new(Asked { call, request })));
         async move { answering.await.map(|body| Leaving { body, _busy: busy }) }
@@ -123,7 +123,7 @@ async fn talk(
         biased;
         ended = served => ended,
         () = held.stalled() => {
-            shared.service.accounts.count_not_taken();
+            shared.service.accounts.count_unread_stream();
             Err(io::ErrorKind::TimedOut.into())
         }
     }

@@ -7,7 +7,7 @@ use crate::api::etcd::call::User;
 use crate::node::Response;
 use crate::proto::command::Outcome;
 use crate::proto::lease::{LeaseId, LeaseRequest};
-use crate::server::patiently;
+use crate::server::retry_until;
 
 /// Responds to each keep-alive in order. An unknown lease gets a TTL of 0 rather than an error.
 pub(crate) async fn keep_alive(
@@ -36,7 +36,7 @@ pub(crate) async fn keep_alive(
 /// Resets the TTL of a lease and returns it in seconds, or 0 if the lease does not exist.
 pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
     let request = LeaseRequest::KeepAlive { id };
-    let asked = patiently(call.until, || call.service().lease(&call.caller, request.clone()));
+    let asked = retry_until(call.until, || call.service().lease(&call.caller, request.clone()));
     match asked.await.map_err(errors::of_read)? {
         Response::Applied(Outcome::LeaseGranted { ttl_s }) => Ok(ttl_s as i64),
         Response::Applied(Outcome::LeaseUnknown) => Ok(0),

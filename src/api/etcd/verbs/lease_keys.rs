@@ -12,7 +12,7 @@ use crate::auth::{Access, Rights, Verb};
 use crate::node::Response;
 use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::txn::{NewLease, Step, Txn};
-use crate::server::patiently;
+use crate::server::retry_until;
 
 /// Returns the newer of `before` and the current header. A new leader may learn only during the
 /// call which writes were acknowledged before it.
@@ -24,7 +24,7 @@ pub(crate) fn newest(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHea
 /// Sends a lease query to the leader.
 pub(crate) async fn ask(call: &Call, request: LeaseRequest) -> Result<LeaseReply> {
     call.confirm().await?;
-    let asked = patiently(call.until, || call.service().lease(&call.caller, request.clone()));
+    let asked = retry_until(call.until, || call.service().lease(&call.caller, request.clone()));
     match asked.await.map_err(errors::of_read)? {
         Response::Lease(reply) => Ok(reply),
         other => Err(Status::internal(format!("unexpected response: {other:?}"))),
@@ -74,6 +74,6 @@ async fn all(call: &Call, id: LeaseId, verb: Verb) -> Result<Vec<Bytes>> {
         }
     }
     let accesses: Vec<_> = keys.iter().map(|key| Access::key(verb, key)).collect();
-    call.caller.may(&accesses).map_err(errors::of_read)?;
+    call.caller.authorize(&accesses).map_err(errors::of_read)?;
     Ok(keys)
 }

@@ -12,7 +12,7 @@ use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::Verb;
 use crate::proto::client::{Manage, MemberKind, Refusal};
 use crate::proto::users::{Alarm, AlarmKind, UsersOp};
-use crate::server::patiently;
+use crate::server::retry_until;
 
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
@@ -123,7 +123,7 @@ pub(crate) async fn move_leader(
     let to = members.iter().find(|to| call.shared.member_id(to.id) == request.target_id);
     let to = to.ok_or(errors::BAD_TRANSFEREE)?.id;
     let manage = || service.manage(&call.caller, Manage::Transfer { to });
-    patiently(call.until, manage).await.map_err(|refusal| match refusal {
+    retry_until(call.until, manage).await.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } => errors::BAD_TRANSFEREE.into(),
         refusal => errors::of_read(refusal),
     })?;

@@ -5,7 +5,7 @@ use tonic::Status;
 use super::{Call, Result, errors, pb};
 use crate::auth::{Access, Verb};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
-use crate::server::patiently;
+use crate::server::retry_until;
 
 /// Lists the members with their URLs.
 pub(crate) async fn list(
@@ -82,7 +82,7 @@ fn find(call: &Call, id: u64) -> Result<MemberInfo> {
 async fn manage(call: &Call, manage: Manage) -> Result<()> {
     call.confirm().await?;
     let service = call.service();
-    let managed = patiently(call.until, || service.manage(&call.caller, manage.clone())).await;
+    let managed = retry_until(call.until, || service.manage(&call.caller, manage.clone())).await;
     managed.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {
             errors::LEARNER_NOT_READY.into()

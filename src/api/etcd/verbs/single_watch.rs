@@ -13,13 +13,13 @@ use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
 use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
-use crate::server::Watching;
+use crate::server::ActiveWatch;
 use crate::store::{Change, Reader};
 use crate::watch::Notifier;
 
 /// One watch on an etcd watch stream.
 pub(crate) struct One {
-    pub(crate) watching: Watching,
+    pub(crate) watching: ActiveWatch,
     has_previous: bool,
     /// Whether the client allows a large revision to be split into fragments.
     is_divided: bool,

@@ -44,7 +44,7 @@ impl Held {
         let account = Arc::clone(&caller.account);
         let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
         let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
-        let halves = Meter::child_of(&account.halves, CONNECTION_BYTES_MAX);
+        let halves = Meter::child_of(&account.partial_frames, CONNECTION_BYTES_MAX);
         let taken = AtomicUsize::new(0);
         Arc::new(Held { service, client, account, replies, events, halves, taken })
     }
@@ -76,7 +76,7 @@ impl Held {
     /// Whether the principal's partial requests exceed its limit. Connections that use little get
     /// twice the limit, but no more, so that many of them cannot exhaust the node's memory.
     fn has_too_much(&self) -> bool {
-        let bytes = self.account.halves.bytes();
+        let bytes = self.account.partial_frames.bytes();
         bytes > HALF_BYTES_MAX && (bytes > 2 * HALF_BYTES_MAX || self.halves.is_full())
     }
 
@@ -105,10 +105,10 @@ pub(crate) struct IsStream {
 impl Load {
     /// Counts a new request, or rejects it if its principal has too many open.
     pub(crate) fn begin(held: &Arc<Held>) -> Result<Load> {
-        if held.account.request_room() == 0 {
+        if held.account.request_capacity() == 0 {
             return Err(errors::TOO_MANY_REQUESTS.into());
         }
-        held.account.asked(1);
+        held.account.charge_requests(1);
         Ok(Load { held: Arc::clone(held), is_stream: false, weight: None })
     }
 
@@ -119,7 +119,7 @@ impl Load {
 
 impl Drop for Load {
     fn drop(&mut self) {
-        self.held.account.answered(1);
+        self.held.account.release_requests(1);
     }
 }
 
@@ -216,7 +216,7 @@ impl Buf for Part {
         let Some(load) = &self.load else { return };
         load.held.taken.fetch_add(1, Ordering::Relaxed);
         if let Some(made) = self.made.filter(|_| self.bytes.is_empty()) {
-            load.held.waited(Awaited::Answer, made.elapsed());
+            load.held.waited(Awaited::Response, made.elapsed());
         }
     }
 }

@@ -19,7 +19,7 @@ use super::series::{self, Happened, Series};
 use super::{stream, write};
 use crate::api::http::answer::Body;
 use crate::proto::client::Refusal;
-use crate::server::{Overview, Right, Service};
+use crate::server::{Overview, Service, StreamGrant};
 use crate::task;
 
 /// The cached cluster status, and the limits that all status pages share.
@@ -61,7 +61,7 @@ impl Board {
         {
             return json.clone();
         }
-        let facts = service.look(RECENT).await;
+        let facts = service.collect_reports(RECENT).await;
         let now = Instant::now();
         last.heard.retain(|id, _| facts.members.iter().any(|seen| seen.member.id == *id));
         for seen in &facts.members {
@@ -77,7 +77,7 @@ impl Board {
     /// Returns the members' samples and events since a time in Unix milliseconds, as JSON.
     pub(super) async fn history(&self, service: &Arc<Service>, since_ms: u64) -> Bytes {
         let _turn = self.history.lock().await;
-        let (told, own) = (service.look(HISTORY).await.members, service.node_id());
+        let (told, own) = (service.collect_reports(HISTORY).await.members, service.node_id());
         let series = series::of(&told, own, since_ms);
         let mut events = series::events(&told, own);
         events.retain(|event| event.at_ms >= since_ms);
@@ -92,7 +92,7 @@ impl Board {
 
 /// Streams the status once per second, while the client stays connected and authorized.
 pub(super) fn follow(
-    right: Right,
+    right: StreamGrant,
     board: &Arc<Board>,
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
@@ -102,7 +102,7 @@ pub(super) fn follow(
     task::spawn(async move {
         let _place = place;
         // Look the service up each time: a repair replaces it.
-        while let Some(service) = overview.service().filter(|service| right.holds(service)) {
+        while let Some(service) = overview.service().filter(|service| right.is_valid(service)) {
             let next = Instant::now() + EVERY;
             let status = board.status(&service).await;
             drop(service);

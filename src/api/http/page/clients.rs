@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::health::Seen;
+use crate::health::MemberView;
 use crate::text;
 
 /// A connected client, as shown on the status page.
@@ -18,7 +18,7 @@ pub(super) struct Client {
 }
 
 /// Merges the clients of all members, ordered by descending number of connections.
-pub(super) fn of(told: &[Seen]) -> Vec<Client> {
+pub(super) fn of(told: &[MemberView]) -> Vec<Client> {
     let mut all: BTreeMap<(String, String), Vec<(u64, u64)>> = BTreeMap::new();
     for told in told {
         for client in told.report.iter().flat_map(|report| &report.clients) {

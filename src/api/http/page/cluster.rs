@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::clients::{self, Client};
 use super::member::{Heard, Node, node};
 use super::series::{self, Happened, Series};
-use crate::health::{Facts, Finding, Judgement, Severity, Writes, judge};
+use crate::health::{Evaluation, Facts, Finding, Severity, Writes, evaluate};
 
 /// The cluster status as seen by one node.
 #[derive(Debug, Serialize)]
@@ -40,7 +40,7 @@ pub(super) struct View {
 
 /// Builds the current cluster status.
 pub(super) fn view(facts: &Facts, heard: &BTreeMap<u64, Heard>, own: u64, now: Instant) -> View {
-    let Judgement { takes_writes, writes, tolerance, findings, .. } = judge(facts);
+    let Evaluation { takes_writes, writes, tolerance, findings, .. } = evaluate(facts);
     let members = &facts.members;
     let own_report = members.iter().find(|seen| seen.member.id == own);
     let own_status = own_report.and_then(|seen| seen.status());

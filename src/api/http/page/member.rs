@@ -3,7 +3,7 @@
 use serde::{Serialize, Serializer};
 use tokio::time::Instant;
 
-use crate::health::{Facts, Seen};
+use crate::health::{Facts, MemberView};
 use crate::proto::client::{MemberKind, RoleName};
 use crate::proto::report::Report;
 use crate::text;
@@ -55,7 +55,7 @@ pub(super) struct Certificate {
 }
 
 /// Builds a member's row from its current report or, failing that, from its last one.
-pub(super) fn node(facts: &Facts, told: &Seen, heard: Option<&Heard>, now: Instant) -> Node {
+pub(super) fn node(facts: &Facts, told: &MemberView, heard: Option<&Heard>, now: Instant) -> Node {
     let member = &told.member;
     let node = Node {
         id: member.id,

@@ -96,7 +96,7 @@ pub(super) async fn answer(
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
     if ![Topic::Keys, Topic::Key, Topic::Watch].contains(&topic) {
-        ask.caller.may(&[Access::all(Verb::Look)])?;
+        ask.caller.authorize(&[Access::all(Verb::Look)])?;
     }
     match topic {
         Topic::Keys => list(&ask),
@@ -108,9 +108,9 @@ pub(super) async fn answer(
             Ok(json(StatusCode::OK, board.history(&ask.service, since_ms).await))
         }
         Topic::Events => {
-            board::follow(ask.service.right_of(&ask.caller, ask.until), board, overview)
+            board::follow(ask.service.stream_grant(&ask.caller, ask.until), board, overview)
         }
-        Topic::Settings => Ok(as_json(&diagnostics::own().map_or("", Diagnostics::config))),
+        Topic::Settings => Ok(as_json(&diagnostics::global().map_or("", Diagnostics::config))),
     }
 }
 
@@ -121,7 +121,7 @@ fn list(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
     let limit = limit.clamp(1, keys::ROWS_MAX as u64) as usize;
     let end = prefix_end(&prefix);
     let range = KeyRange::between(&prefix, end.as_deref());
-    ask.caller.may(&[Access::range(Verb::Read, range)])?;
+    ask.caller.authorize(&[Access::range(Verb::Read, range)])?;
     let ticket = ask.service.read_now()?;
     let delimiter = delimiter(ask.query)?;
     let wanted = keys::Wanted { prefix: &prefix, from: from.as_deref(), limit, delimiter };
@@ -130,7 +130,7 @@ fn list(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
 
 fn show(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
     let key = bytes(ask.query, "key")?.ok_or_else(|| invalid("missing parameter: key"))?;
-    ask.caller.may(&[Access::key(Verb::Read, &key)])?;
+    ask.caller.authorize(&[Access::key(Verb::Read, &key)])?;
     let ticket = ask.service.read_now()?;
     let at = ticket.at(number(ask.query, "revision")?)?;
     Ok(as_json(&keys::show(&ticket.reader, ticket.at, at, &key)))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::health::Seen;
+use crate::health::MemberView;
 use crate::proto::report::Sample;
 use crate::text;
 
@@ -36,7 +36,7 @@ pub(super) struct Happened {
 }
 
 /// Returns the time series of all members, starting at `since_ms`.
-pub(super) fn of(told: &[Seen], own: u64, since_ms: u64) -> Vec<Series> {
+pub(super) fn of(told: &[MemberView], own: u64, since_ms: u64) -> Vec<Series> {
     let samples = clocks(told, own).flat_map(|(told, clock)| {
         let samples = told.report.iter().flat_map(|report| &report.samples);
         samples.map(move |sample| (told.member.id, clock.read(sample.at_ms), sample))
@@ -49,7 +49,7 @@ pub(super) fn of(told: &[Seen], own: u64, since_ms: u64) -> Vec<Series> {
 }
 
 /// The events of all members, oldest first.
-pub(super) fn events(told: &[Seen], own: u64) -> Vec<Happened> {
+pub(super) fn events(told: &[MemberView], own: u64) -> Vec<Happened> {
     let mut all = Vec::new();
     for (told, clock) in clocks(told, own) {
         let Ok(report) = &told.report else { continue };
@@ -140,13 +140,13 @@ impl Clock {
 }
 
 /// Returns the current time on the responding node's clock.
-pub(super) fn now_ms(told: &[Seen], own: u64) -> u64 {
+pub(super) fn now_ms(told: &[MemberView], own: u64) -> u64 {
     let ours = told.iter().find(|told| told.member.id == own);
     ours.and_then(|told| told.report.as_ref().ok()).map_or(0, |report| report.now_ms)
 }
 
 /// Pairs each member with the clock reading from its report.
-fn clocks(told: &[Seen], own: u64) -> impl Iterator<Item = (&Seen, Clock)> {
+fn clocks(told: &[MemberView], own: u64) -> impl Iterator<Item = (&MemberView, Clock)> {
     let ours_ms = now_ms(told, own);
     told.iter().map(move |told| {
         let theirs_ms = told.report.as_ref().map_or(0, |report| report.now_ms);

@@ -18,7 +18,7 @@ use crate::api::http::answer::Body;
 use crate::api::subscription::Subscription;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::range::{KeyRange, prefix_end};
-use crate::server::{Right, Service};
+use crate::server::{Service, StreamGrant};
 use crate::store;
 use crate::task;
 
@@ -54,7 +54,7 @@ pub(super) async fn answer(ask: Ask<'_>, board: &Board) -> Result<Response<Body>
     let end = prefix_end(&prefix);
     let keys = KeyRange::between(&prefix, end.as_deref());
     let watch = Watch { keys, from, previous: false, kinds: ChangeKinds::All };
-    let right = service.right_of(&caller, until);
+    let right = service.stream_grant(&caller, until);
     let subscription = Subscription::begin(&service, &caller, &watch).await?;
     let (events, response) = stream::open();
     let node = Arc::downgrade(&service);
@@ -69,10 +69,10 @@ pub(super) async fn answer(ask: Ask<'_>, board: &Board) -> Result<Response<Body>
 async fn tell(
     mut subscription: Subscription,
     events: &Events,
-    (node, right): (Weak<Service>, Right),
+    (node, right): (Weak<Service>, StreamGrant),
 ) -> Result<(), Gone> {
     // A repair replaces the service, which ends the watch.
-    while let Some(service) = node.upgrade().filter(|service| right.holds(service)) {
+    while let Some(service) = node.upgrade().filter(|service| right.is_valid(service)) {
         let told = subscription.read(&service, |news| {
             let changes: Vec<Change> = news.changes.iter().map(change).collect();
             let until = (!news.is_fragment).then_some(news.until.0);

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::client::MemberInfo;
-use crate::health::Silence;
+use crate::health::Unreachable;
 use crate::proto::report::Report;
 
 /// A two-voter cluster with a leader and an unreachable follower.
@@ -30,14 +30,14 @@ fn facts() -> Facts {
         ..Status::default()
     };
     let report = Ok(Report { status, ..Report::default() });
-    let gone = Err(Silence::closed("127.0.0.1:7002"));
-    let seen = |id, report| Seen { member: member(id), report, round_trip: None };
+    let gone = Err(Unreachable::closed("127.0.0.1:7002"));
+    let seen = |id, report| MemberView { member: member(id), report, round_trip: None };
     Facts { own: None, members: vec![seen(1, report), seen(2, gone)] }
 }
 
 #[test]
 fn the_text_shows_lag_the_unreachable_and_what_follows() {
-    let judgement = judge(&facts());
+    let judgement = evaluate(&facts());
     let problem = judgement.problem().unwrap();
     let told = std::iter::once(problem.text.clone()).chain(more(problem));
     let text = text(&facts(), told, None);
@@ -74,7 +74,7 @@ fn a_narrow_terminal_shows_what_matters_most() {
 fn json_names_each_node_and_keeps_all_bits_of_the_hash() {
     let mut facts = facts();
     facts.members[0].report.as_mut().unwrap().status.doors.client.ignored = 3;
-    let json = json_nodes(&facts, &judge(&facts));
+    let json = json_nodes(&facts, &evaluate(&facts));
     assert_eq!(json["nodes"][0]["state_hash"], "ffffffffffffffff");
     assert_eq!(json["nodes"][0]["lag"], 2);
     assert_eq!(json["nodes"][0]["doors"]["client"]["ignored"], 3);

@@ -20,7 +20,7 @@ use crate::cli::keys::lease::id;
 use crate::cli::keys::scan::{FilterArgs, Order, mode};
 use crate::cli::tools::bytes_of;
 use crate::client::{self, Action, Condition, LeaseId, Relation, from_key, key, prefix, range};
-use crate::config::{Form, LEASE_TIME};
+use crate::config::{LEASE_TIME, ValueFormat};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

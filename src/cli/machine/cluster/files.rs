@@ -200,7 +200,7 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
         write_text(&config, &text)?;
     }
     let flags: Vec<_> = args.etcd_tls.iter().map(|how| ("etcd_tls", how.clone())).collect();
-    Ok(Config::gather(Some(&config), |_| None, &flags, None)?.settings)
+    Ok(Config::load(Some(&config), |_| None, &flags, None)?.settings)
 }
 
 /// Returns all addresses that a node listens on.
@@ -227,7 +227,7 @@ fn config_text(args: &ClusterArgs, members: &[Member], member: &Member) -> Resul
         ("etcd_listen", if cfg!(feature = "etcd") { etcd } else { off() }),
         ("http_listen", http),
     ];
-    Ok(Config::gather(None, |_| None, &[], None)?.first_file(&keys, members))
+    Ok(Config::load(None, |_| None, &[], None)?.initial_file(&keys, members))
 }
 
 /// Replaces the members' addresses in a node's configuration file, preserving all other text.

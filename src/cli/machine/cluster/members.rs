@@ -130,7 +130,7 @@ pub(super) fn existing(data: &Path) -> Result<Option<Vec<Member>>> {
         Some((number.ok()?, file.path()))
     });
     let Some((_, path)) = numbered.min() else { return Ok(None) };
-    Ok(Some(Config::gather(Some(&path), |_| None, &[], None)?.settings.members))
+    Ok(Some(Config::load(Some(&path), |_| None, &[], None)?.settings.members))
 }
 
 /// Rejects flags that contradict the existing cluster.

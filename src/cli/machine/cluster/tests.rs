@@ -41,7 +41,7 @@ fn refusal(args: &ClusterArgs) -> String {
 }
 
 fn settings(args: &ClusterArgs, name: &str) -> crate::server::Settings {
-    Config::gather(Some(&args.data.join(format!("{name}.toml"))), |_| None, &[], None)
+    Config::load(Some(&args.data.join(format!("{name}.toml"))), |_| None, &[], None)
         .unwrap()
         .settings
 }

@@ -110,11 +110,11 @@ impl Teller {
     fn tell(&mut self, is_over: bool) {
         let activity = self.overview.activity();
         let phase = if is_over { Phase::Stopping } else { activity.phase() };
-        let silence = activity.silence();
+        let silence = activity.stall_time();
         // A running node completes an event-loop iteration every few milliseconds.
         let has_turns = |watchdog| phase != Phase::Running || silence < watchdog / 2;
         let is_stuck = phase == Phase::Stopping && silence >= STOP_PATIENCE;
-        let goes_on = phase.goes_on(silence) && !is_stuck && self.watchdog.is_none_or(has_turns);
+        let goes_on = phase.is_alive(silence) && !is_stuck && self.watchdog.is_none_or(has_turns);
         let status = match self.overview.service() {
             _ if is_over => "stopped".to_owned(),
             Some(service) if phase == Phase::Running => {

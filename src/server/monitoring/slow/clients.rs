@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Lines, ms};
+use super::{LineLimiter, ms};
 use crate::lock::Mutex;
 use crate::metrics::{Cause, Metrics};
 use crate::node::run::clock_ns;
@@ -20,7 +20,7 @@ pub enum Awaited {
     /// The remainder of a partially received request.
     Request,
     /// Send capacity for the remainder of a response, because the client is not reading.
-    Answer,
+    Response,
 }
 
 /// Detects and logs slow clients.
@@ -29,7 +29,7 @@ pub struct SlowClients {
     limit: Duration,
     metrics: Arc<Metrics>,
     activity: Arc<Activity>,
-    lines: Mutex<Lines>,
+    lines: Mutex<LineLimiter>,
 }
 
 impl SlowClients {
@@ -50,7 +50,7 @@ impl SlowClients {
         }
         // Subtract the node's own stalls, during which it was not reading from the client.
         let late = Duration::from_nanos(self.metrics.turns.late_ns.get());
-        if took.saturating_sub(late.max(self.activity.silence())) < self.limit {
+        if took.saturating_sub(late.max(self.activity.stall_time())) < self.limit {
             return;
         }
         self.metrics.slow.count(Cause::Client, 1);
@@ -59,7 +59,7 @@ impl SlowClients {
         let (cause, client) = (Cause::Client, client.name());
         let what = match awaited {
             Awaited::Request => "request upload",
-            Awaited::Answer => "response download",
+            Awaited::Response => "response download",
         };
         tracing::warn!(took_ms, %cause, %client, also, "slow {what}");
     }
@@ -71,7 +71,7 @@ mod tests {
     use crate::pki::Role;
 
     #[test]
-    fn a_client_is_not_blamed_while_the_node_stands_still() {
+    fn a_client_is_not_blamed_while_the_node_is_stalled() {
         let (metrics, activity) = (Arc::default(), Arc::default());
         let slow = SlowClients::new(Duration::from_millis(100), &metrics, &activity);
         let client = Identity::client("demo", "a", Role::Admin);

@@ -24,40 +24,48 @@ use crate::server::setup::TICK;
 use crate::server::{SlowSyncs, Traffic};
 
 /// Detects and logs sustained causes of slow requests.
-pub(crate) struct LastingCauses {
+pub(crate) struct SustainedCauses {
     /// The slow-request threshold; 0 disables the log.
     limit_ns: u64,
     second: u64,
     /// Start time of the last turn.
-    turned_ns: u64,
+    last_turn_ns: u64,
     /// The longest event-loop delay in the current second, and in the previous one.
     late_ns: (u64, u64),
     /// The local fsync histogram at the start of the current second.
     synced: Counts,
     /// Packets sent to and lost for each peer, at the start of the current second.
     packets: BTreeMap<NodeId, (u64, u64)>,
-    lasting: BTreeMap<Measure, Lasting>,
+    windows: BTreeMap<Measure, Window>,
 }
 
 /// A monitored quantity, with the name of the node that it refers to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Measure {
     Disk(String),
-    Processor(String),
+    Cpu(String),
     RoundTrips(String),
     LostPackets(String),
 }
 
-impl LastingCauses {
+impl SustainedCauses {
     /// Takes the slow-request threshold; 0 disables the log.
-    pub(crate) fn new(limit_ns: u64, now_ns: u64) -> LastingCauses {
-        let (late_ns, synced, packets, lasting) = Default::default();
+    pub(crate) fn new(limit_ns: u64, now_ns: u64) -> SustainedCauses {
+        let (late_ns, synced, packets, windows) = Default::default();
         let second = now_ns / SECOND_NS;
-        LastingCauses { limit_ns, second, turned_ns: now_ns, late_ns, synced, packets, lasting }
+        SustainedCauses {
+            limit_ns,
+            second,
+            last_turn_ns: now_ns,
+            late_ns,
+            synced,
+            packets,
+            windows,
+        }
     }
 
     /// Updates the measurements after a turn that started at `now_ns`.
-    pub(crate) fn look(
+    pub(crate) fn update(
         &mut self,
         now_ns: u64,
         node: &Node,
@@ -66,9 +74,9 @@ impl LastingCauses {
         syncs: &SlowSyncs,
     ) {
         // Even an idle node runs a turn on every tick, so any longer gap is a delay.
-        let late_ns = now_ns.saturating_sub(self.turned_ns + TICK_NS);
+        let late_ns = now_ns.saturating_sub(self.last_turn_ns + TICK_NS);
         self.late_ns.0 = self.late_ns.0.max(late_ns);
-        self.turned_ns = now_ns;
+        self.last_turn_ns = now_ns;
         metrics.turns.late_ns.set(self.late_ns.0.max(self.late_ns.1));
         let second = now_ns / SECOND_NS;
         if second == self.second {
@@ -84,10 +92,10 @@ impl LastingCauses {
         self.synced = synced;
         let measured = self.measure(sync_ns, node, traffic, syncs);
         let leads = node.role() == RoleKind::Leader;
-        self.lasting.retain(|measure, lasting| {
+        self.windows.retain(|measure, window| {
             let is_watched = measured.contains_key(measure);
             // If the start was logged, also log that monitoring has stopped.
-            if !is_watched && lasting.since.is_some() {
+            if !is_watched && window.since.is_some() {
                 tracing::info!("no longer monitoring {measure}: {}", measure.end(leads));
             }
             is_watched
@@ -97,12 +105,12 @@ impl LastingCauses {
                 Measure::LostPackets(_) => LOST_PERCENT,
                 _ => self.limit_ns,
             };
-            match self.lasting.entry(measure.clone()).or_default().judge(worst, limit) {
+            match self.windows.entry(measure.clone()).or_default().observe(worst, limit) {
                 None => {}
-                Some(News::Begins { worst }) => {
+                Some(Change::Started { worst }) => {
                     tracing::warn!("{measure} is slow: {}", measure.describe(worst));
                 }
-                Some(News::Ends { after_s }) => {
+                Some(Change::Ended { after_s }) => {
                     tracing::info!("{measure} is back to normal after {after_s} s");
                 }
             }
@@ -119,7 +127,7 @@ impl LastingCauses {
     ) -> BTreeMap<Measure, u64> {
         let (own, members) = (node.core().id(), node.core().membership());
         let mut measured = BTreeMap::from([
-            (Measure::Processor(node.name_of(own)), self.late_ns.1),
+            (Measure::Cpu(node.name_of(own)), self.late_ns.1),
             (Measure::Disk(node.name_of(own)), sync_ns),
         ]);
         // Only the leader receives the fsync times of other nodes.
@@ -149,7 +157,7 @@ impl Measure {
         let time = Duration::from_millis(worst / 1_000_000);
         match self {
             Measure::Disk(_) => format!("fsyncs take up to {time:?}"),
-            Measure::Processor(_) => format!("the event loop is delayed by up to {time:?}"),
+            Measure::Cpu(_) => format!("the event loop is delayed by up to {time:?}"),
             Measure::RoundTrips(_) => format!("round trips take up to {time:?}"),
             Measure::LostPackets(_) => format!("packet loss is up to {worst}%"),
         }
@@ -171,7 +179,7 @@ impl fmt::Display for Measure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Measure::Disk(node) => write!(f, "the disk of {node}"),
-            Measure::Processor(node) => write!(f, "the CPU of {node}"),
+            Measure::Cpu(node) => write!(f, "the CPU of {node}"),
             Measure::RoundTrips(node) | Measure::LostPackets(node) => {
                 write!(f, "the network to {node}")
             }
@@ -201,8 +209,8 @@ impl Counts {
     /// A lower bound on the longest fsync since `before`: the greater of its bucket's lower bound
     /// and the mean.
     fn worst_since(&self, before: &Counts) -> u64 {
-        let new = |place: usize| self.counts[place].saturating_sub(before.counts[place]);
-        let Some(longest) = (0..=BUCKETS).rev().find(|&place| new(place) > 0) else { return 0 };
+        let new = |bucket: usize| self.counts[bucket].saturating_sub(before.counts[bucket]);
+        let Some(longest) = (0..=BUCKETS).rev().find(|&bucket| new(bucket) > 0) else { return 0 };
         let least = longest.checked_sub(1).map_or(Duration::ZERO, bound);
         let count: u64 = (0..=BUCKETS).map(new).sum();
         let mean_ns = self.sum.saturating_sub(before.sum).as_nanos() / u128::from(count);
@@ -212,7 +220,7 @@ impl Counts {
 
 /// A sliding window over one measurement.
 #[derive(Debug, Default)]
-struct Lasting {
+struct Window {
     /// Number of seconds observed so far.
     second: u64,
     /// The worst value in each recent second, newest first.
@@ -225,16 +233,16 @@ struct Lasting {
 
 /// A state change to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum News {
+enum Change {
     /// A slow episode started. `worst` is the highest value in the window.
-    Begins { worst: u64 },
+    Started { worst: u64 },
     /// The slow episode ended, having lasted `after_s` seconds.
-    Ends { after_s: u64 },
+    Ended { after_s: u64 },
 }
 
-impl Lasting {
+impl Window {
     /// Adds the worst value of the past second (0 if none), and returns any state change.
-    fn judge(&mut self, worst: u64, limit: u64) -> Option<News> {
+    fn observe(&mut self, worst: u64, limit: u64) -> Option<Change> {
         self.second += 1;
         self.worst.push_front(worst);
         self.worst.truncate(SECONDS);
@@ -246,11 +254,11 @@ impl Lasting {
             None if slow().count() >= SLOW_SECONDS => {
                 self.since = slow().map(|(ago, _)| self.second - ago).min();
                 let worst = self.worst.iter().copied().max().unwrap_or_default();
-                Some(News::Begins { worst })
+                Some(Change::Started { worst })
             }
             Some(since) if slow().count() == 0 => {
                 self.since = None;
-                Some(News::Ends { after_s: self.last_slow - since + 1 })
+                Some(Change::Ended { after_s: self.last_slow - since + 1 })
             }
             None | Some(_) => None,
         }
@@ -274,14 +282,14 @@ mod tests {
 
     /// Returns the state changes, with their seconds, for one latency digit per second. The
     /// threshold is 5.
-    fn news(seconds: &str) -> Vec<(usize, News)> {
-        let mut lasting = Lasting::default();
+    fn changes(seconds: &str) -> Vec<(usize, Change)> {
+        let mut window = Window::default();
         let times = seconds.bytes().map(|digit| u64::from(digit - b'0'));
-        (1..).zip(times).filter_map(|(at, time)| Some((at, lasting.judge(time, 5)?))).collect()
+        (1..).zip(times).filter_map(|(at, time)| Some((at, window.observe(time, 5)?))).collect()
     }
 
     #[test]
-    fn the_longest_sync_of_a_second_is_known_well_enough() {
+    fn the_longest_sync_is_estimated_from_the_histogram() {
         let log = Log::default();
         log.sync.observe(3_000_000_000, 1);
         let before = Counts::of(&log);
@@ -295,9 +303,9 @@ mod tests {
     }
 
     #[test]
-    fn a_lasting_cause_gets_a_line_at_its_begin_and_one_at_its_end() {
-        let begins = |at, worst| (at, News::Begins { worst });
-        let ends = |at, after_s| (at, News::Ends { after_s });
+    fn a_sustained_cause_is_logged_at_its_start_and_end() {
+        let begins = |at, worst| (at, Change::Started { worst });
+        let ends = |at, after_s| (at, Change::Ended { after_s });
         for (seconds, expected) in [
             ("", vec![]),
             ("11411111411", vec![]),
@@ -310,12 +318,12 @@ mod tests {
             ("66666000000000600000000000", vec![begins(5, 6), ends(25, 15)]),
             ("6666600000000006666600", vec![begins(5, 6), ends(15, 5), begins(20, 6)]),
         ] {
-            assert_eq!(news(seconds), expected, "{seconds}");
+            assert_eq!(changes(seconds), expected, "{seconds}");
         }
     }
 
     #[test]
-    fn a_lossy_way_is_known_by_its_lost_packets() {
+    fn packet_loss_is_computed_between_readings() {
         let mut before = (0, 0);
         let percents = [(100, 2), (200, 2), (300, 32), (310, 34), (50, 1), (150, 11)]
             .map(|packets| lost_percent(std::mem::replace(&mut before, packets), packets));

@@ -38,8 +38,8 @@ fn the_longest_stage_is_the_cause() {
 }
 
 #[test]
-fn beyond_the_limit_of_lines_requests_are_counted() {
-    let mut lines = Lines::default();
+fn suppressed_requests_are_counted() {
+    let mut lines = LineLimiter::default();
     let taken: Vec<_> = (0..2 * LINES_MAX).map(|_| lines.take(300 * MS, 3)).collect();
     assert_eq!(taken.iter().filter(|also| **also == Some(0)).count() as u32, LINES_MAX);
     assert_eq!(lines.take(2000 * MS, 3), Some(3 * u64::from(LINES_MAX)));
@@ -47,7 +47,7 @@ fn beyond_the_limit_of_lines_requests_are_counted() {
 }
 
 #[test]
-fn long_keys_are_cut() {
+fn long_keys_are_truncated() {
     let key = |bytes: &[u8]| {
         key(&Command::WriteOnce {
             id: 1,

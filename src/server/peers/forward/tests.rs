@@ -46,8 +46,8 @@ impl Leader {
 
     /// Waits for the requests that the next turn would receive.
     async fn turn(&self) -> Vec<Request> {
-        let rung = self.service.inbox.bell.notified();
-        timeout(PATIENCE, rung).await.expect("a request arrives");
+        let notified = self.service.inbox.notifier.notified();
+        timeout(TIMEOUT, notified).await.expect("a request arrives");
         let mut input = Input::default();
         self.service.take_input(&mut input);
         input.requests
@@ -78,11 +78,11 @@ fn client(role: Role) -> Identity {
     Identity::client(CLUSTER, "ann", role)
 }
 
-fn write(asker: Responder) -> Forward {
+fn write(responder: Responder) -> Forward {
     let mut command = Vec::new();
     proto::encode(&Command::OpenSession, &mut command);
     let client = client(Role::ReadWrite).to_string().into();
-    Forward { to: NodeId(1), responder: asker, client, what: Forwarded::Write(command.into()) }
+    Forward { to: NodeId(1), responder, client, what: Forwarded::Write(command.into()) }
 }
 
 fn frame(kind: FrameKind, number: u64, client: &str, command: &[u8]) -> Vec<u8> {
@@ -99,10 +99,10 @@ fn written(revision: u64) -> Response {
 }
 
 /// Waits for `count` responses.
-async fn answers(mailbox: &Mailbox, count: usize) -> Vec<(u64, Response)> {
+async fn responses(mailbox: &Mailbox, count: usize) -> Vec<(u64, Response)> {
     let (mut all, mut mail) = (Vec::new(), Vec::new());
     while all.len() < count {
-        timeout(PATIENCE, mailbox.notifier().notified()).await.expect("all responses arrive");
+        timeout(TIMEOUT, mailbox.notifier().notified()).await.expect("all responses arrive");
         mailbox.take(&mut mail);
         all.append(&mut mail);
     }
@@ -113,18 +113,18 @@ async fn answers(mailbox: &Mailbox, count: usize) -> Vec<(u64, Response)> {
 async fn replies(reader: &mut FrameReader, count: usize) -> Vec<Frame> {
     let mut frames = Vec::new();
     while frames.len() < count {
-        let read = timeout(PATIENCE, reader.read_batch(&mut frames)).await;
+        let read = timeout(TIMEOUT, reader.read_batch(&mut frames)).await;
         assert!(read.expect("all responses arrive").unwrap());
     }
     frames
 }
 
 #[tokio::test]
-async fn writes_of_a_turn_arrive_together_and_each_answer_finds_who_asked() {
+async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
     let leader = Leader::start().await;
-    let mut lane = Lane::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
-    (0..100).for_each(|number| lane.send(write(mailbox.responder(number))));
+    (0..100).for_each(|number| stream.send(write(mailbox.responder(number))));
     let requests = leader.turn().await;
     assert_eq!(requests.len(), 100);
     let owner = client(Role::ReadWrite).principal();
@@ -133,55 +133,59 @@ async fn writes_of_a_turn_arrive_together_and_each_answer_finds_who_asked() {
         assert_eq!(named, owner, "the client owns the session");
         request.responder.respond(written(revision as u64));
     }
-    for (number, answer) in answers(&mailbox, 100).await {
-        let Response::Applied(Outcome::Written { revision, .. }) = answer else { panic!("failed") };
+    for (number, response) in responses(&mailbox, 100).await {
+        let Response::Applied(Outcome::Written { revision, .. }) = response else {
+            panic!("failed")
+        };
         assert_eq!(revision, number);
     }
 }
 
 #[tokio::test]
-async fn what_a_lost_leader_did_not_answer_is_unknown() {
+async fn pending_writes_are_unknown_when_the_leader_is_lost() {
     for is_lost in [true, false] {
         let leader = Leader::start().await;
-        let mut road = Road { lane: Some(Lane::open(NodeId(1), leader.connection.clone())) };
+        let mut forwarder =
+            Forwarder { stream: Some(ForwardStream::open(NodeId(1), leader.connection.clone())) };
         let mailbox = Arc::<Mailbox>::default();
         (0..3).for_each(|number| {
-            road.lane.as_mut().unwrap().send(write(mailbox.responder(number)));
+            forwarder.stream.as_mut().unwrap().send(write(mailbox.responder(number)));
         });
         let mut requests = leader.turn().await;
         requests.remove(0).responder.respond(written(7));
-        assert!(matches!(answers(&mailbox, 1).await[..], [(0, Response::Applied(_))]));
-        road.follow(Some(NodeId(1)));
+        assert!(matches!(responses(&mailbox, 1).await[..], [(0, Response::Applied(_))]));
+        forwarder.follow(Some(NodeId(1)));
         if is_lost {
             leader.connection.close(0_u32.into(), b"");
         } else {
-            road.follow(Some(NodeId(2)));
+            forwarder.follow(Some(NodeId(2)));
         }
-        let open = answers(&mailbox, 2).await;
-        let is_unknown = |answer: &Response| matches!(answer, Response::Refused(Refusal::Unknown));
-        assert!(open.iter().all(|(_, answer)| is_unknown(answer)), "{open:?}");
+        let open = responses(&mailbox, 2).await;
+        let is_unknown =
+            |response: &Response| matches!(response, Response::Refused(Refusal::Unknown));
+        assert!(open.iter().all(|(_, response)| is_unknown(response)), "{open:?}");
         // Late responses are discarded.
         requests.into_iter().for_each(|request| request.responder.respond(written(8)));
     }
 }
 
 #[tokio::test]
-async fn more_writes_than_may_be_open_find_the_road_busy() {
+async fn writes_beyond_the_pending_limit_get_busy() {
     let leader = Leader::start().await;
-    let mut lane = Lane::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
-    (0..=OPEN_MAX as u64).for_each(|number| lane.send(write(mailbox.responder(number))));
-    let refused = answers(&mailbox, 1).await;
+    (0..=PENDING_MAX as u64).for_each(|number| stream.send(write(mailbox.responder(number))));
+    let refused = responses(&mailbox, 1).await;
     let [(last, Response::Refused(Refusal::Busy { .. }))] = refused[..] else {
         panic!("{refused:?}")
     };
-    assert_eq!(last, OPEN_MAX as u64);
-    drop(lane);
-    assert_eq!(answers(&mailbox, OPEN_MAX).await.len(), OPEN_MAX);
+    assert_eq!(last, PENDING_MAX as u64);
+    drop(stream);
+    assert_eq!(responses(&mailbox, PENDING_MAX).await.len(), PENDING_MAX);
 }
 
 #[tokio::test]
-async fn a_node_hands_on_no_nonsense_no_write_of_its_own_and_none_without_rights() {
+async fn malformed_unauthorized_and_node_owned_writes_are_rejected() {
     let leader = Leader::start().await;
     let (mut send, mut reader) = leader.stream().await;
     let node = Identity::node(CLUSTER, "n2").to_string();
@@ -215,11 +219,11 @@ async fn a_node_hands_on_no_nonsense_no_write_of_its_own_and_none_without_rights
 }
 
 #[tokio::test]
-async fn answers_that_nobody_reads_are_bounded_and_stop_no_other_stream() {
+async fn unread_responses_are_bounded_and_block_no_other_stream() {
     let leader = Leader::start().await;
     let (mut send, _unread) = leader.stream().await;
-    let nonsense = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
-    let burst = nonsense.repeat(1000);
+    let invalid = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
+    let burst = invalid.repeat(1000);
     let flood = async { while send.write_all(&burst).await.is_ok() {} };
     let account = leader.service.accounts.of("forwarded by n2");
     let fills = async {
@@ -231,18 +235,18 @@ async fn answers_that_nobody_reads_are_bounded_and_stop_no_other_stream() {
     };
     tokio::select! {
         () = flood => panic!("the stream was closed early"),
-        filled = timeout(PATIENCE, fills) => filled.expect("the window fills"),
+        filled = timeout(TIMEOUT, fills) => filled.expect("the window fills"),
     }
     assert!(account.replies.bytes() < 4 << 20, "{}", account.replies.bytes());
-    assert!(account.request_room() > 100_000, "completed requests are no longer pending");
+    assert!(account.request_capacity() > 100_000, "completed requests are no longer pending");
 
-    let mut lane = Lane::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
     let mailbox = Arc::<Mailbox>::default();
-    lane.send(write(mailbox.responder(1)));
+    stream.send(write(mailbox.responder(1)));
     leader.turn().await.remove(0).responder.respond(written(1));
-    assert!(matches!(answers(&mailbox, 1).await[..], [(1, Response::Applied(_))]));
+    assert!(matches!(responses(&mailbox, 1).await[..], [(1, Response::Applied(_))]));
 }
 
 /// Generous enough for a heavily loaded machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CLUSTER: &str = "demo-0123abcd";

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::*;
-use crate::health::{Seen, Silence};
+use crate::health::{MemberView, Unreachable};
 use crate::proto::client::{
     CertificateStatus, MemberInfo, MemberKind, PeerStatus, RoleName, Status,
 };
 use crate::proto::report::{self, Behind, Event, Peer, Report, Sample, Times};
 
-fn told(id: u64, now_ms: u64, role: RoleName) -> Seen {
+fn told(id: u64, now_ms: u64, role: RoleName) -> MemberView {
     let certificate = |name: &str, days_left| CertificateStatus {
         name: name.to_owned(),
         not_after_s: 0,
@@ -53,7 +53,7 @@ fn told(id: u64, now_ms: u64, role: RoleName) -> Seen {
         kind: MemberKind::Voter,
     };
     let round_trip = (id != 1).then_some(Duration::from_micros(300));
-    Seen { member, report: Ok(report), round_trip }
+    MemberView { member, report: Ok(report), round_trip }
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_silent_member_keeps_its_last_figures_and_times_are_those_of_this_node() {
         told(2, 5_000_000, RoleName::Follower),
         told(3, 9_000, RoleName::Follower),
     ];
-    let gone = std::mem::replace(&mut all[2].report, Err(Silence::default()));
+    let gone = std::mem::replace(&mut all[2].report, Err(Unreachable::default()));
     let heard = Heard { at: now - Duration::from_secs(7), report: gone.unwrap() };
     let facts = Facts { own: Some(1), members: all };
     let view = view(&facts, &BTreeMap::from([(3, heard)]), 1, now);
@@ -120,9 +120,9 @@ fn followers_tell_who_led_and_how_much_was_written_when_the_leader_cannot() {
             (sample.led_by, sample.entries) = (Some(1), 70);
         }
     }
-    let first = |all: &[Seen]| serde_json::to_value(&series::of(all, 2, 0)[0]).unwrap();
+    let first = |all: &[MemberView]| serde_json::to_value(&series::of(all, 2, 0)[0]).unwrap();
     assert_eq!(first(&all)["writes"], serde_json::json!([7, 7]), "own samples take precedence");
-    all[0].report = Err(Silence::default());
+    all[0].report = Err(Unreachable::default());
     let told = first(&all);
     assert_eq!(told["at_ms"], serde_json::json!([998_000, 999_000]));
     assert_eq!((&told["leads"], &told["writes"][0]), (&serde_json::json!([1, 1]), &70.into()));
