@@ -5,12 +5,12 @@ use tokio::task::JoinHandle;
 use crate::task;
 
 /// Runs `work` and holds `permit` until it returns, even if the client cancels the request.
-pub(super) fn beside<T: Send + 'static>(
-    place: impl Send + 'static,
+pub(super) fn spawn_blocking_with<T: Send + 'static>(
+    permit: impl Send + 'static,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     task::spawn_blocking(move || {
-        let _place = place;
+        let _permit = permit;
         work()
     })
 }

@@ -29,15 +29,15 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
 }
 
 /// Starts accepting enrollment requests.
-pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Open> {
+pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Running> {
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
-    let (places, refusals) = (TcpLimiter::for_http(), Arc::new(RejectionLog::default()));
+    let (limiter, refusals) = (TcpLimiter::for_http(), Arc::new(RejectionLog::default()));
     service.issuer.open();
-    let take = move || places.acquire();
-    port.serve(("join", 1), take, move |stream, _| {
+    let acquire = move || limiter.acquire();
+    port.serve(("join", 1), acquire, move |stream, _| {
         let (acceptors, service) = (Arc::clone(&acceptors), Arc::clone(&service));
         let refusals = Arc::clone(&refusals);
-        async move { timeout(PATIENCE, serve(stream, &acceptors, &service, &refusals)).await? }
+        async move { timeout(CONNECTION_TIMEOUT, serve(stream, &acceptors, &service, &refusals)).await? }
     })
 }
 
@@ -51,19 +51,19 @@ async fn serve(
     let mut stream = acceptors.accept(stream, service.credentials()).await?;
     let request: Request = receive(&mut stream).await?;
     let secret = channel_binding(stream.get_ref().1)?;
-    let answer: Response = match verify_signature(&request.public_key, &secret, &request.proof) {
+    let response: Response = match verify_signature(&request.public_key, &secret, &request.proof) {
         true => service.enroll(&request).await,
         false => Err("the joining machine did not prove that it holds its private key".to_owned()),
     };
-    match &answer {
+    match &response {
         Ok(Welcome { files, .. }) => {
             tracing::info!("accepted a join token: issued a certificate to {}", files.name);
         }
         Err(reason) => refusals.warn(reason, format!("rejected a join token: {reason}")),
     }
-    send(&mut stream, &answer).await?;
+    send(&mut stream, &response).await?;
     stream.shutdown().await
 }
 
 /// The time limit for an enrollment connection.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

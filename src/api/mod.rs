@@ -26,34 +26,34 @@ use crate::server::{Overview, Service, Settings};
 
 /// The frontends of a node, with the TCP listeners that they bind. The HTTP frontend is served as
 /// soon as it is bound, and stays available while the node is being repaired.
-pub struct Doors {
+pub struct Frontends {
     #[cfg(feature = "etcd")]
     site: Arc<http::Site>,
-    _http: Option<port::Open>,
+    _http: Option<port::Running>,
     join: Option<port::Port>,
     #[cfg(feature = "etcd")]
     etcd: Option<etcd::Port>,
 }
 
 /// A handle that keeps the etcd and enrollment frontends running until it is dropped.
-pub struct Open {
-    _etcd: Option<port::Open>,
-    _join: Option<port::Open>,
+pub struct Running {
+    _etcd: Option<port::Running>,
+    _join: Option<port::Running>,
 }
 
-impl Doors {
+impl Frontends {
     /// Binds the TCP ports and starts serving health probes from `overview`.
     ///
     /// # Errors
     /// If a port cannot be bound, or if this build does not support a configured port.
-    pub fn bind(settings: &Settings, overview: Arc<Overview>) -> io::Result<Doors> {
+    pub fn bind(settings: &Settings, overview: Arc<Overview>) -> io::Result<Frontends> {
         let site = Arc::new(http::Site::new(settings, overview).map_err(io::Error::other)?);
         #[cfg(not(feature = "etcd"))]
         if settings.etcd.listen.is_some() {
             let reason = "this binary was built without the etcd feature: remove etcd_listen";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
-        Ok(Doors {
+        Ok(Frontends {
             #[cfg(feature = "etcd")]
             etcd: etcd::Port::bind(settings)?,
             _http: http::open(settings, &site)?,
@@ -64,7 +64,7 @@ impl Doors {
     }
 
     /// Starts serving clients. Native clients connect through `endpoint`.
-    pub fn open(&self, service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) -> Open {
+    pub fn open(&self, service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) -> Running {
         #[cfg(feature = "etcd")]
         let etcd = self.etcd.as_ref().and_then(|port| {
             let opened = port.open(Arc::clone(&service), Arc::clone(&self.site), keyring.clone());
@@ -81,6 +81,6 @@ impl Doors {
                 .ok()
         });
         quic::open(service, endpoint, keyring);
-        Open { _etcd: etcd, _join: join }
+        Running { _etcd: etcd, _join: join }
     }
 }

@@ -27,7 +27,7 @@ pub(super) struct Port {
 }
 
 /// A handle that keeps a port served until it is dropped.
-pub(super) struct Open(Option<Runtime>);
+pub(super) struct Running(Option<Runtime>);
 
 impl Port {
     /// Binds the port.
@@ -57,9 +57,9 @@ impl Port {
     pub(super) fn serve<F: Future<Output = io::Result<()>> + Send + 'static>(
         &self,
         (name, threads): (&str, usize),
-        take: impl Fn() -> Option<TcpPermit> + Send + 'static,
-        door: impl Fn(TcpStream, Arc<TcpPermit>) -> F + Send + 'static,
-    ) -> io::Result<Open> {
+        acquire: impl Fn() -> Option<TcpPermit> + Send + 'static,
+        handler: impl Fn(TcpStream, Arc<TcpPermit>) -> F + Send + 'static,
+    ) -> io::Result<Running> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name(name)
@@ -77,20 +77,20 @@ impl Port {
                     Err(error) => {
                         tracing::debug!("cannot accept a connection for {clients}: {error}");
                         // The process may have run out of file descriptors.
-                        sleep(ACCEPT_PAUSE).await;
+                        sleep(ACCEPT_BACKOFF).await;
                         continue;
                     }
                 };
-                let Some(place) = take().map(Arc::new) else { continue };
+                let Some(permit) = acquire().map(Arc::new) else { continue };
                 // Without TCP keep-alive, an HTTP/1 watch whose client has vanished would hold its
                 // connection permit forever.
-                let _ = SockRef::from(&stream).set_tcp_keepalive(&PROBES);
-                let served = door(stream, Arc::clone(&place));
+                let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+                let served = handler(stream, Arc::clone(&permit));
                 task::spawn(async move {
                     let served = tokio::select! {
                         served = served => served,
                         // Eviction also applies during the handshake, which bounds handshakes.
-                        () = place.evicted() => Ok(()),
+                        () = permit.evicted() => Ok(()),
                     };
                     if let Err(error) = served {
                         // Debug level only, because unclean disconnects are common.
@@ -99,11 +99,11 @@ impl Port {
                 });
             }
         });
-        Ok(Open(Some(runtime)))
+        Ok(Running(Some(runtime)))
     }
 }
 
-impl Drop for Open {
+impl Drop for Running {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             // Do not wait for open requests: the node will never respond to them.
@@ -113,7 +113,8 @@ impl Drop for Open {
 }
 
 /// The TCP keep-alive settings for idle connections, as in etcd.
-const PROBES: TcpKeepalive = TcpKeepalive::new().with_time(PROBE_EVERY).with_interval(PROBE_EVERY);
-const PROBE_EVERY: Duration = Duration::from_secs(30);
+const KEEPALIVE: TcpKeepalive =
+    TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay after a failed `accept`.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);

@@ -11,7 +11,7 @@ use crate::watch::{ChangeBatch, Notifier};
 /// A watch together with the notifier that wakes its task.
 pub(super) struct Subscription {
     pub(super) watching: ActiveWatch,
-    bell: Arc<Notifier>,
+    notifier: Arc<Notifier>,
     /// Whether the last read left changes unread.
     pub(super) has_more: bool,
 }
@@ -21,15 +21,15 @@ impl Subscription {
     ///
     /// # Errors
     /// The rejection to send to the client.
-    pub(super) async fn begin(
+    pub(super) async fn start(
         service: &Service,
         caller: &Caller,
         watch: &Watch<'_>,
     ) -> Result<Subscription, Refusal> {
-        let bell = Arc::<Notifier>::default();
+        let notifier = Arc::<Notifier>::default();
         // Boxed, so that a long-lived watch does not retain the memory of this setup future.
-        let watching = Box::pin(service.watch(caller, watch, Arc::clone(&bell), 0)).await?;
-        Ok(Subscription { watching, bell, has_more: false })
+        let watching = Box::pin(service.watch(caller, watch, Arc::clone(&notifier), 0)).await?;
+        Ok(Subscription { watching, notifier, has_more: false })
     }
 
     /// Reads the next batch of changes, which may be empty, and passes it to the callback.
@@ -39,13 +39,13 @@ impl Subscription {
     pub(super) fn read<T>(
         &mut self,
         service: &Service,
-        tell: impl FnOnce(&ChangeBatch<'_>) -> T,
+        on_changes: impl FnOnce(&ChangeBatch<'_>) -> T,
     ) -> Result<T, Refusal> {
-        let ticket = service.read_changes()?;
-        let news = self.watching.watcher.read(&ticket.reader, ticket.at);
+        let view = service.read_changes()?;
+        let news = self.watching.watcher.read(&view.reader, view.at);
         let news = news.map_err(|compacted| Refusal::Compacted { oldest: compacted.oldest.0 })?;
         self.has_more = news.more;
-        Ok(tell(&news))
+        Ok(on_changes(&news))
     }
 
     /// Waits until there may be changes to read. Yields to other tasks even if some are pending.
@@ -53,7 +53,7 @@ impl Subscription {
         if self.has_more {
             yield_now().await;
         } else {
-            self.bell.notified().await;
+            self.notifier.notified().await;
         }
     }
 }

@@ -19,13 +19,13 @@ pub(super) struct Acceptors {
     protocols: &'static [&'static [u8]],
     clients: ClientAuth,
     /// The cached acceptor, and the credentials from which it was built.
-    made: Mutex<Option<(Arc<Credentials>, TlsAcceptor)>>,
+    cached: Mutex<Option<(Arc<Credentials>, TlsAcceptor)>>,
 }
 
 impl Acceptors {
     /// Creates acceptors that offer these ALPN protocols.
     pub(super) fn new(protocols: &'static [&'static [u8]], clients: ClientAuth) -> Acceptors {
-        Acceptors { protocols, clients, made: Mutex::default() }
+        Acceptors { protocols, clients, cached: Mutex::default() }
     }
 
     /// Performs the TLS handshake on a connection, using the given credentials.
@@ -35,22 +35,22 @@ impl Acceptors {
     pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: S,
-        now: Arc<Credentials>,
+        current: Arc<Credentials>,
     ) -> io::Result<TlsStream<S>> {
-        let acceptor = self.acceptor(now).map_err(io::Error::other)?;
-        timeout(HANDSHAKE_PATIENCE, acceptor.accept(stream)).await?
+        let acceptor = self.acceptor(current).map_err(io::Error::other)?;
+        timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?
     }
 
-    fn acceptor(&self, now: Arc<Credentials>) -> Result<TlsAcceptor, rustls::Error> {
-        let mut made = self.made.lock();
-        if let Some((credentials, acceptor)) = &*made
-            && Arc::ptr_eq(credentials, &now)
+    fn acceptor(&self, current: Arc<Credentials>) -> Result<TlsAcceptor, rustls::Error> {
+        let mut cached = self.cached.lock();
+        if let Some((credentials, acceptor)) = &*cached
+            && Arc::ptr_eq(credentials, &current)
         {
             return Ok(acceptor.clone());
         }
-        let settings = tls::tcp_server(self.protocols, self.clients, &now)?;
+        let settings = tls::tcp_server(self.protocols, self.clients, &current)?;
         let acceptor = TlsAcceptor::from(Arc::new(settings));
-        *made = Some((now, acceptor.clone()));
+        *cached = Some((current, acceptor.clone()));
         Ok(acceptor)
     }
 }
@@ -59,25 +59,25 @@ impl Acceptors {
 ///
 /// # Errors
 /// If the connection fails, or the client sends nothing in time.
-pub(super) async fn refuse_plain(stream: &mut TcpStream) -> io::Result<bool> {
-    let mut begin = [0; 4];
-    let bytes = timeout(HANDSHAKE_PATIENCE, stream.peek(&mut begin)).await??;
-    if bytes < begin.len() || !METHODS.contains(&&begin) {
+pub(super) async fn reject_plaintext(stream: &mut TcpStream) -> io::Result<bool> {
+    let mut prefix = [0; 4];
+    let bytes = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut prefix)).await??;
+    if bytes < prefix.len() || !METHODS.contains(&&prefix) {
         return Ok(false);
     }
     let text = "this port requires TLS: use https:// with the cluster's certificates\n";
     let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close";
-    let answer = format!("{head}\r\ncontent-length: {}\r\n\r\n{text}", text.len());
-    stream.write_all(answer.as_bytes()).await?;
+    let response = format!("{head}\r\ncontent-length: {}\r\n\r\n{text}", text.len());
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;
     // Drain the request: closing with unread data resets the connection and loses the response.
-    let _ = timeout(REST_PATIENCE, copy(stream, &mut sink())).await;
+    let _ = timeout(DRAIN_TIMEOUT, copy(stream, &mut sink())).await;
     Ok(true)
 }
 
 /// The first four bytes of plain HTTP requests.
 const METHODS: [&[u8; 4]; 7] = [b"GET ", b"HEAD", b"POST", b"PUT ", b"PATC", b"DELE", b"OPTI"];
 /// How long to drain the rest of a rejected request.
-const REST_PATIENCE: Duration = Duration::from_secs(1);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a TLS handshake may take.
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -61,22 +61,22 @@ pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     Access::all(match request {
         LeaseRequest::KeepAlive { .. } => Verb::Session,
         LeaseRequest::Show { .. } | LeaseRequest::RevisionAt { .. } | LeaseRequest::Ago { .. } => {
-            Verb::Look
+            Verb::Status
         }
         LeaseRequest::Keys { .. } | LeaseRequest::List { .. } => Verb::Read,
     })
 }
 
 /// Returns the access that an `Inspect` request requires.
-pub fn of_inspect(question: &Inspect) -> Access<'static> {
-    Access::all(match question {
+pub fn of_inspect(request: &Inspect) -> Access<'static> {
+    Access::all(match request {
         Inspect::Health
         | Inspect::Pass
         | Inspect::Metrics
         | Inspect::Facts
         | Inspect::Certificates(
             CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
-        ) => Verb::Look,
+        ) => Verb::Status,
         Inspect::LogLevel { .. }
         | Inspect::Report
         | Inspect::Invite { .. }
@@ -92,7 +92,7 @@ mod tests {
     use crate::proto::txn::{Compare, NewValue, Operand, Relation};
 
     #[test]
-    fn a_transaction_touches_the_keys_of_all_its_steps_whichever_are_done() {
+    fn a_transaction_requires_access_for_all_its_branches() {
         let some = |from: &'static str| KeyRange::between(from.as_bytes(), None);
         let operand = Operand::Version(0);
         let compare = Compare { keys: some("compared"), relation: Relation::Equal, operand };

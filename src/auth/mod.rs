@@ -14,14 +14,14 @@ mod rights;
 
 use std::sync::Arc;
 
-pub use self::rights::Rights;
+pub use self::rights::Permissions;
 use crate::proto::range::KeyRange;
 
 /// The kinds of access to keys or to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
     /// Read the status of the cluster.
-    Look,
+    Status,
     /// Read keys.
     Read,
     /// Write keys.
@@ -53,7 +53,7 @@ pub struct Principal {
     /// The types of access that the role grants, for all keys.
     pub verbs: &'static [Verb],
     /// The etcd user's permissions, if any. Both the role and the user must allow an access.
-    pub user: Option<Arc<Rights>>,
+    pub user: Option<Arc<Permissions>>,
 }
 
 /// An access that is not allowed.
@@ -68,10 +68,10 @@ pub struct Denied {
 ///
 /// # Errors
 /// [`Denied`] if any of the accesses is not allowed.
-pub fn authorise(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), Denied> {
+pub fn authorize(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), Denied> {
     let is_allowed = |access: &Access<'_>| {
         principal.verbs.contains(&access.verb)
-            && principal.user.as_ref().is_none_or(|rights| rights.allow(access))
+            && principal.user.as_ref().is_none_or(|permissions| permissions.allow(access))
     };
     if accesses.iter().all(is_allowed) { Ok(()) } else { Err(Denied { role: principal.role }) }
 }
@@ -99,7 +99,7 @@ impl Principal {
             Verb::Write,
             Verb::Read,
             Verb::Session,
-            Verb::Look,
+            Verb::Status,
             Verb::Compact,
             Verb::Join,
             Verb::Manage,
@@ -109,16 +109,16 @@ impl Principal {
     /// The role that may read and write all keys.
     pub const READ_WRITE: Principal = Principal {
         role: "readwrite",
-        verbs: &[Verb::Write, Verb::Read, Verb::Session, Verb::Look, Verb::Compact],
+        verbs: &[Verb::Write, Verb::Read, Verb::Session, Verb::Status, Verb::Compact],
         user: None,
     };
     /// The role that may read all keys.
     pub const READ_ONLY: Principal =
-        Principal { role: "readonly", verbs: &[Verb::Read, Verb::Look], user: None };
+        Principal { role: "readonly", verbs: &[Verb::Read, Verb::Status], user: None };
     /// The role of a node certificate on the native port: it may join and read the cluster status.
     /// Forwarded writes use the peer port instead.
     pub const NODE: Principal =
-        Principal { role: "node", verbs: &[Verb::Look, Verb::Join], user: None };
+        Principal { role: "node", verbs: &[Verb::Status, Verb::Join], user: None };
 }
 
 #[cfg(test)]
@@ -126,18 +126,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_role_does_what_it_may_and_no_more() {
+    fn each_role_allows_exactly_its_verbs() {
         use Verb::*;
-        let verbs = [Look, Read, Write, Session, Compact, Join, Manage];
+        let verbs = [Status, Read, Write, Session, Compact, Join, Manage];
         let allowed =
-            |who: &Principal| verbs.map(|verb| authorise(who, &[Access::key(verb, b"k")]).is_ok());
+            |who: &Principal| verbs.map(|verb| authorize(who, &[Access::key(verb, b"k")]).is_ok());
         let (yes, no) = (true, false);
         assert_eq!(allowed(&Principal::ADMIN), [yes; 7]);
         assert_eq!(allowed(&Principal::READ_WRITE), [yes, yes, yes, yes, yes, no, no]);
         assert_eq!(allowed(&Principal::READ_ONLY), [yes, yes, no, no, no, no, no]);
         assert_eq!(allowed(&Principal::NODE), [yes, no, no, no, no, yes, no]);
         let both = [Access::key(Read, b"k"), Access::key(Write, b"k")];
-        assert_eq!(authorise(&Principal::READ_ONLY, &both), Err(Denied { role: "readonly" }));
-        assert_eq!(authorise(&Principal { role: "none", verbs: &[], user: None }, &[]), Ok(()));
+        assert_eq!(authorize(&Principal::READ_ONLY, &both), Err(Denied { role: "readonly" }));
+        assert_eq!(authorize(&Principal { role: "none", verbs: &[], user: None }, &[]), Ok(()));
     }
 }

@@ -9,24 +9,24 @@ use crate::proto::users::Permission;
 
 /// The effective permissions of an etcd user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct Permissions {
     is_root: bool,
     reads: Spans,
     writes: Spans,
 }
 
-impl Rights {
+impl Permissions {
     /// Returns the permissions of `root`, which allow everything.
-    pub fn root() -> Rights {
-        Rights { is_root: true, ..Rights::default() }
+    pub fn root() -> Permissions {
+        Permissions { is_root: true, ..Permissions::default() }
     }
 
     /// Computes the union of these permissions.
-    pub fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Rights {
+    pub fn of<'a>(permissions: impl Iterator<Item = &'a Permission> + Clone) -> Permissions {
         let ranges = |wanted: fn(&Permission) -> bool| {
             Spans::of(permissions.clone().filter(|it| wanted(it)).map(|it| it.keys.range()))
         };
-        Rights { is_root: false, reads: ranges(|it| it.reads), writes: ranges(|it| it.writes) }
+        Permissions { is_root: false, reads: ranges(|it| it.reads), writes: ranges(|it| it.writes) }
     }
 
     /// Whether the user may do everything.
@@ -37,7 +37,7 @@ impl Rights {
     pub(super) fn allow(&self, access: &Access<'_>) -> bool {
         match access.verb {
             _ if self.is_root => true,
-            Verb::Look | Verb::Session => true,
+            Verb::Status | Verb::Session => true,
             Verb::Read => self.reads.cover(&access.range),
             Verb::Write => self.writes.cover(&access.range),
             Verb::Compact | Verb::Join | Verb::Manage => false,
@@ -118,8 +118,8 @@ mod tests {
             permission("r", KeyRange::key(b"x")),
             permission("r", between("q", "p")),
         ];
-        let rights = Rights::of(all.iter());
-        let may = |verb, range| rights.allow(&Access::range(verb, range));
+        let permissions = Permissions::of(all.iter());
+        let may = |verb, range| permissions.allow(&Access::range(verb, range));
         assert!(may(Verb::Read, between("b", "k")), "three adjacent permissions");
         assert!(may(Verb::Read, KeyRange::key(b"x")) && may(Verb::Read, between("x", "x\0")));
         assert!(!may(Verb::Read, between("b", "l")) && !may(Verb::Read, between("a", "c")));
@@ -133,7 +133,7 @@ mod tests {
         let end = [permission("rw", KeyRange::between(b"a", None))];
         let all = [permission("rw", KeyRange::ALL)];
         let may = |permissions: &[Permission], range| {
-            Rights::of(permissions.iter()).allow(&Access::range(Verb::Read, range))
+            Permissions::of(permissions.iter()).allow(&Access::range(Verb::Read, range))
         };
         let from_a = KeyRange::between(b"a", None);
         assert!(!may(&one, from_a) && may(&end, from_a) && may(&all, from_a));
@@ -145,10 +145,10 @@ mod tests {
     fn only_root_changes_more_than_keys() {
         let all = [permission("rw", KeyRange::ALL)];
         for verb in [Verb::Compact, Verb::Join, Verb::Manage] {
-            assert!(!Rights::of(all.iter()).allow(&Access::all(verb)), "{verb:?}");
-            assert!(Rights::root().allow(&Access::all(verb)), "{verb:?}");
+            assert!(!Permissions::of(all.iter()).allow(&Access::all(verb)), "{verb:?}");
+            assert!(Permissions::root().allow(&Access::all(verb)), "{verb:?}");
         }
-        assert!(Rights::default().allow(&Access::all(Verb::Look)));
-        assert!(!Rights::default().allow(&Access::key(Verb::Read, b"a")));
+        assert!(Permissions::default().allow(&Access::all(Verb::Status)));
+        assert!(!Permissions::default().allow(&Access::key(Verb::Read, b"a")));
     }
 }

@@ -10,8 +10,8 @@ use super::errors::{self, Result};
 use super::long_reads;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::shared::Shared;
-use super::wire::open_requests::Held;
-use crate::auth::{Access, Rights, Verb, accesses};
+use super::wire::open_requests::ConnectionBudget;
+use crate::auth::{Access, Permissions, Verb, accesses};
 use crate::node::ReadView;
 use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
@@ -26,19 +26,19 @@ pub(super) struct Call {
     pub(super) shared: Arc<Shared>,
     pub(super) caller: Arc<Caller>,
     /// The memory budget of the request's connection.
-    pub(super) held: Arc<Held>,
+    pub(super) budget: Arc<ConnectionBudget>,
     /// The time at which the request arrived.
-    pub(super) begun: Instant,
+    pub(super) started: Instant,
     /// The deadline for the response.
-    pub(super) until: Instant,
+    pub(super) deadline: Instant,
     /// Whether the response is a stream of messages.
     pub(super) is_stream: bool,
     /// The authenticated etcd user (`None` if auth is disabled), or the authentication error.
     pub(super) user: Result<Option<User>>,
     /// Whether the request was authenticated against up-to-date auth state.
-    pub(super) knows_users: bool,
+    pub(super) auth_is_current: bool,
     /// Whether the client asked for its stream to fail when there is no leader (`hasleader`).
-    pub(super) wants_leader: bool,
+    pub(super) requires_leader: bool,
 }
 
 /// The etcd user on whose behalf a request is made.
@@ -48,43 +48,47 @@ pub(super) struct User {
     /// The digest of the auth token that identified the user.
     pub(super) token: Option<[u8; 32]>,
     /// The auth revision from which the user's permissions were computed.
-    pub(super) judged_at: u64,
+    pub(super) auth_revision: u64,
 }
 
 /// An applied transaction, and a read view from which to read its results.
-type Done<'a> = (Txn<'a>, ReadView, TxnOutcome);
+type AppliedTxn<'a> = (Txn<'a>, ReadView, TxnOutcome);
 
 impl Call {
-    pub(super) fn new(shared: Arc<Shared>, caller: Arc<Caller>, held: Arc<Held>) -> Call {
-        let begun = Instant::now();
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        caller: Arc<Caller>,
+        budget: Arc<ConnectionBudget>,
+    ) -> Call {
+        let started = Instant::now();
         Call {
             shared,
             caller,
-            held,
-            begun,
-            until: begun + PATIENCE,
+            budget,
+            started,
+            deadline: started + REQUEST_TIMEOUT,
             is_stream: false,
             user: Ok(None),
-            knows_users: false,
-            wants_leader: false,
+            auth_is_current: false,
+            requires_leader: false,
         }
     }
 
     /// Returns a copy with a fresh deadline, for long-running calls such as `Lock`.
-    pub(super) fn again(&self) -> Call {
-        Call { until: Instant::now() + PATIENCE, ..self.clone() }
+    pub(super) fn with_new_deadline(&self) -> Call {
+        Call { deadline: Instant::now() + REQUEST_TIMEOUT, ..self.clone() }
     }
 
     /// Restarts the request timeout, once the request has been received in full.
-    pub(super) fn renew(&mut self) {
-        self.until = Instant::now() + PATIENCE;
+    pub(super) fn reset_deadline(&mut self) {
+        self.deadline = Instant::now() + REQUEST_TIMEOUT;
     }
 
     /// Returns a copy with the frontend's own admin permissions, for internal operations that the
     /// client is not allowed to perform directly.
-    pub(super) fn as_door(&self) -> Call {
-        let caller = Arc::clone(&self.shared.door);
-        Call { caller, user: Ok(None), knows_users: true, ..self.clone() }
+    pub(super) fn as_frontend(&self) -> Call {
+        let caller = Arc::clone(&self.shared.frontend);
+        Call { caller, user: Ok(None), auth_is_current: true, ..self.clone() }
     }
 
     pub(super) fn service(&self) -> &Service {
@@ -97,29 +101,29 @@ impl Call {
     /// If this node has been without a leader for too long. Only clients that require a leader get
     /// `no leader`, because etcd client libraries do not reopen a stream after that error.
     pub(super) fn read_changes(&self) -> Result<ReadView> {
-        self.service().read_changes().map_err(|_| match self.wants_leader {
+        self.service().read_changes().map_err(|_| match self.requires_leader {
             true => errors::NO_LEADER.into(),
             false => errors::TIMED_OUT.into(),
         })
     }
 
     /// Authorizes a read and returns its view. A `serializable` read uses the local state.
-    pub(super) async fn ticket(
+    pub(super) async fn read_view(
         &self,
         accesses: &[Access<'_>],
         serializable: bool,
     ) -> Result<ReadView> {
         let consistency = if serializable { Consistency::Local } else { Consistency::Linearizable };
         if !serializable {
-            self.confirm().await?;
+            self.confirm_auth().await?;
         }
-        let ticket =
-            retry_until(self.until, || self.service().read(&self.caller, accesses, consistency));
-        let ticket = ticket.await.map_err(errors::of_read)?;
-        self.calm().await?;
+        let view =
+            retry_until(self.deadline, || self.service().read(&self.caller, accesses, consistency));
+        let view = view.await.map_err(errors::of_read)?;
+        self.wait_for_memory().await?;
         // If this node was lagging, the view may be newer than the auth state checked so far.
-        self.check_by(&ticket.users)?;
-        Ok(ticket)
+        self.check_auth(&view.users)?;
+        Ok(view)
     }
 
     /// Returns the header for a response that has no revision of its own. Its revision covers every
@@ -128,18 +132,18 @@ impl Call {
         if self.service().position().leader == Some(self.service().node_id()) {
             return Ok(self.shared.header_now());
         }
-        Ok(self.shared.header(self.ticket(&[], false).await?.at))
+        Ok(self.shared.header(self.read_view(&[], false).await?.at))
     }
 
     /// Applies an operation exactly once, and waits until the local store has applied it.
     pub(super) async fn apply(&self, op: &Op<'_>) -> Result<Outcome> {
-        self.confirm().await?;
+        self.confirm_auth().await?;
         if self.check_alarms(op).is_err() {
             // The alarm may have been cleared without this node knowing yet.
             Box::pin(self.catch_up_all()).await?;
             self.check_alarms(op)?;
         }
-        let applied = self.service().apply(&self.caller, op, self.until).await;
+        let applied = self.service().apply(&self.caller, op, self.deadline).await;
         let outcome = applied.map_err(errors::of_write)?;
         if let Outcome::Written { revision, .. } = outcome {
             self.catch_up(Revision(revision)).await?;
@@ -178,23 +182,26 @@ impl Call {
     }
 
     /// Applies a transaction exactly once, and returns a read view for its results.
-    pub(super) async fn transact<'a>(&self, txn: Txn<'a>) -> Result<Done<'a>> {
+    pub(super) async fn transact<'a>(&self, txn: Txn<'a>) -> Result<AppliedTxn<'a>> {
         self.try_transact(txn).await?.map_err(errors::of_outcome)
     }
 
     /// Like `transact`, but returns the outcome if the store rejected the transaction.
-    pub(super) async fn try_transact<'a>(&self, txn: Txn<'a>) -> Result<Result<Done<'a>, Outcome>> {
+    pub(super) async fn try_transact<'a>(
+        &self,
+        txn: Txn<'a>,
+    ) -> Result<Result<AppliedTxn<'a>, Outcome>> {
         let op = Op::Transact(txn);
         let outcome = self.apply(&op).await?;
         let Outcome::Transacted { revision, has_changed, .. } = outcome else {
             return Ok(Err(outcome));
         };
         let done = TxnOutcome { revision: Revision(revision), has_changed };
-        let ticket = self.catch_up(done.revision).await?;
+        let view = self.catch_up(done.revision).await?;
         // The transaction is already applied, so the error must not claim a rejection.
-        self.calm().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
+        self.wait_for_memory().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
         let Op::Transact(txn) = op else { unreachable!("op was built from a transaction") };
-        Ok(Ok((txn, ticket, done)))
+        Ok(Ok((txn, view, done)))
     }
 
     /// Evaluates a read-only transaction.
@@ -203,22 +210,22 @@ impl Call {
         txn: &Txn<'_>,
         serializable: bool,
     ) -> Result<(ReadView, TxnOutcome)> {
-        let ticket = self.ticket(&accesses::of_txn(txn), serializable).await?;
+        let view = self.read_view(&accesses::of_txn(txn), serializable).await?;
         // Only the revisions requested by the branch that is taken have to be valid.
-        let choose = || ticket.reader.choose(txn, ticket.at);
+        let choose = || view.reader.choose(txn, view.at);
         // The comparisons may visit many keys.
-        let taken = long_reads::read(&ticket.reader, long_reads::ranges(txn), choose);
-        for place in taken.steps {
-            if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[place] {
+        let chosen = long_reads::read(&view.reader, long_reads::ranges(txn), choose);
+        for index in chosen.steps {
+            if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[index] {
                 // 0 stands for a negative revision in the request.
                 if at == 0 {
                     return Err(errors::COMPACTED.into());
                 }
-                revision(&ticket, at as i64)?;
+                revision(&view, at as i64)?;
             }
         }
-        let done = TxnOutcome { revision: ticket.at, has_changed: false };
-        Ok((ticket, done))
+        let done = TxnOutcome { revision: view.at, has_changed: false };
+        Ok((view, done))
     }
 
     /// Returns the auth state, including every acknowledged change.
@@ -232,15 +239,15 @@ impl Call {
     ///
     /// # Errors
     /// If no leader responds in time. The client then retries, possibly on another node.
-    pub(super) async fn has_begun(&self) -> Result<()> {
-        let until = self.until.min(Instant::now() + BEGIN_PATIENCE);
-        let caught_up = self.service().catch_up(&self.shared.door, until).await;
+    pub(super) async fn initial_catch_up(&self) -> Result<()> {
+        let deadline = self.deadline.min(Instant::now() + STARTUP_TIMEOUT);
+        let caught_up = self.service().catch_up(&self.shared.frontend, deadline).await;
         caught_up.map_err(|_| errors::NO_LEADER.into())
     }
 
     /// Waits until the local store reflects every write acknowledged so far.
     pub(super) async fn catch_up_all(&self) -> Result<()> {
-        let caught_up = self.service().catch_up(&self.shared.door, self.until).await;
+        let caught_up = self.service().catch_up(&self.shared.frontend, self.deadline).await;
         caught_up.map_err(errors::of_read)?;
         self.service().knows_users.store(true, Ordering::Release);
         Ok(())
@@ -252,53 +259,53 @@ impl Call {
     ///
     /// # Errors
     /// If the permissions have changed. The client then retries.
-    pub(super) async fn confirm(&self) -> Result<()> {
-        if self.knows_users {
+    pub(super) async fn confirm_auth(&self) -> Result<()> {
+        if self.auth_is_current {
             return Ok(());
         }
         // Boxed, so that this rarely used future does not enlarge the future of every call.
         Box::pin(self.catch_up_all()).await?;
-        self.check_again()
+        self.recheck_auth()
     }
 
     /// Checks that the user's permissions are unchanged, which matters for long-lived streams.
     ///
     /// # Errors
     /// If they have changed. The client opens a new stream, which is authorized again.
-    pub(super) fn check_again(&self) -> Result<()> {
-        self.service().users().map_or(Ok(()), |users| self.check_by(&users))
+    pub(super) fn recheck_auth(&self) -> Result<()> {
+        self.service().users().map_or(Ok(()), |users| self.check_auth(&users))
     }
 
     /// Checks that the given auth state still grants the permissions that the call started with.
-    fn check_by(&self, users: &Users) -> Result<()> {
+    fn check_auth(&self, users: &Users) -> Result<()> {
         let is_same = match &self.user {
             _ if !users.is_enabled => true,
-            Ok(Some(user)) if users.revision == user.judged_at => true,
+            Ok(Some(user)) if users.revision == user.auth_revision => true,
             Ok(Some(User { name, token, .. })) => {
                 // Changing a password invalidates the user's tokens.
                 let has_token = token.is_none_or(|it| users.user_of(&it) == Some(&**name));
-                has_token && self.caller.user() == Some(&rights_of(users, name))
+                has_token && self.caller.user() == Some(&permissions_of(users, name))
             }
             Ok(None) => false,
             Err(_) => true,
         };
         match self.is_stream {
             _ if is_same => Ok(()),
-            false => Err(errors::OLD_RIGHTS.into()),
-            true => Err(errors::RIGHTS_CHANGED.into()),
+            false => Err(errors::AUTH_OLD_REVISION.into()),
+            true => Err(errors::PERMISSIONS_CHANGED.into()),
         }
     }
 
     /// Checks that the caller may read the entire store. Among etcd users, only root may.
-    pub(super) fn may_copy(&self) -> Result<()> {
-        if self.caller.user().is_some_and(|rights| !rights.is_root()) {
+    pub(super) fn authorize_copy(&self) -> Result<()> {
+        if self.caller.user().is_some_and(|permissions| !permissions.is_root()) {
             return Err(errors::DENIED.into());
         }
-        self.may(Verb::Read)
+        self.authorize(Verb::Read)
     }
 
     /// Checks that the caller may perform this action on all keys.
-    pub(super) fn may(&self, verb: Verb) -> Result<()> {
+    pub(super) fn authorize(&self, verb: Verb) -> Result<()> {
         self.caller.authorize(&[Access::all(verb)]).map_err(errors::of_read)
     }
 
@@ -312,43 +319,43 @@ impl Call {
 
     /// Waits until the client has read enough responses for a large one to fit in the connection's
     /// budget. Small responses do not have to wait.
-    pub(super) async fn room(&self) -> Result<()> {
-        let room = timeout_at(self.until, self.held.replies.wait_for_capacity()).await;
-        room.map_err(|_| errors::TOO_MANY_REQUESTS.into())
+    pub(super) async fn ready(&self) -> Result<()> {
+        let ready = timeout_at(self.deadline, self.budget.replies.wait_for_capacity()).await;
+        ready.map_err(|_| errors::TOO_MANY_REQUESTS.into())
     }
 
     /// Waits while unread responses exhaust the node-wide memory limit for responses.
-    async fn calm(&self) -> Result<()> {
-        if self.held.replies.is_overloaded() { Box::pin(self.room()).await } else { Ok(()) }
+    async fn wait_for_memory(&self) -> Result<()> {
+        if self.budget.replies.is_overloaded() { Box::pin(self.ready()).await } else { Ok(()) }
     }
 
     /// Waits until the local store has reached an acknowledged revision.
     pub(super) async fn catch_up(&self, revision: Revision) -> Result<ReadView> {
         let caught_up =
-            retry_until(self.until, || self.service().read_from(&self.caller, revision));
+            retry_until(self.deadline, || self.service().read_from(&self.caller, revision));
         caught_up.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
     }
 }
 
-pub(super) fn rights_of(users: &Users, name: &str) -> Rights {
+pub(super) fn permissions_of(users: &Users, name: &str) -> Permissions {
     match users.is_root(name) {
-        true => Rights::root(),
-        false => Rights::of(users.permissions_of(name).collect::<Vec<_>>().into_iter()),
+        true => Permissions::root(),
+        false => Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter()),
     }
 }
 
 /// Validates the revision that a request wants to read; 0 means the latest.
-pub(super) fn revision(ticket: &ReadView, wanted: i64) -> Result<Revision> {
+pub(super) fn revision(view: &ReadView, wanted: i64) -> Result<Revision> {
     match u64::try_from(wanted).unwrap_or(0) {
-        0 => Ok(ticket.at),
-        wanted if wanted > ticket.at.0 => Err(errors::FUTURE_REVISION.into()),
-        wanted if wanted < ticket.reader.oldest().0 => Err(errors::COMPACTED.into()),
+        0 => Ok(view.at),
+        wanted if wanted > view.at.0 => Err(errors::FUTURE_REVISION.into()),
+        wanted if wanted < view.reader.oldest().0 => Err(errors::COMPACTED.into()),
         wanted => Ok(Revision(wanted)),
     }
 }
 
 /// How long a request waits for a leader or a quorum, as in etcd.
-const PATIENCE: Duration = Duration::from_secs(7);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a request waits for a newly started node to find a leader. Shorter than the 5-second
 /// timeout of `etcdctl`, so that the client sees the error.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(3);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -67,14 +67,15 @@ pub(super) const CORRUPT: Error = Error(Code::DataLoss, "corrupt cluster");
 pub(super) const STOPPED: Error = Error(Code::Unavailable, "server stopped");
 pub(super) const DENIED: Error = Error(Code::PermissionDenied, "permission denied");
 /// Permissions changed during a unary call. etcd client libraries reauthenticate and retry.
-pub(super) const OLD_RIGHTS: Error = Error(Code::InvalidArgument, "revision of auth store is old");
+pub(super) const AUTH_OLD_REVISION: Error =
+    Error(Code::InvalidArgument, "revision of auth store is old");
 /// Permissions changed during a stream. etcd clients reopen a stream only after `Unavailable`.
-pub(super) const RIGHTS_CHANGED: Error =
+pub(super) const PERMISSIONS_CHANGED: Error =
     Error(Code::Unavailable, "the user's permissions have changed");
 pub(super) const NO_LEADER: Error = Error(Code::Unavailable, "no leader");
 pub(super) const TOO_MANY_REQUESTS: Error = Error(Code::ResourceExhausted, "too many requests");
 /// The results of a read-only transaction exceed the response size limit.
-pub(super) const TOO_LONG_ANSWER: Error =
+pub(super) const RESPONSE_TOO_LARGE: Error =
     Error(Code::ResourceExhausted, "the transaction's response is too large");
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
 /// The write may or may not have been applied.

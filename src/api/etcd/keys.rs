@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_longer_key_than_any_is_a_place_between_keys() {
+    fn an_oversized_key_is_a_bound_between_valid_keys() {
         let longest = [b'a'; KEY_BYTES_MAX];
         for more in [1, 2, 100_000] {
             let beyond = vec![b'a'; KEY_BYTES_MAX + more];

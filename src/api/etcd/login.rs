@@ -10,16 +10,16 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::time::timeout_at;
 
-use super::call::{Call, User, rights_of};
+use super::call::{Call, User, permissions_of};
 use super::errors::{self, Result};
-use crate::auth::Rights;
+use crate::auth::Permissions;
 use crate::pki::token_digest;
 use crate::store::Users;
 
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
-pub(super) async fn identify(call: &mut Call, headers: &HeaderMap) {
+pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
     // The flag must be loaded before the auth state is read.
-    call.knows_users = call.service().knows_users.load(Ordering::Acquire);
+    call.auth_is_current = call.service().knows_users.load(Ordering::Acquire);
     // The two rarely awaited futures are boxed, so that they do not enlarge every request.
     let is_started = call.service().activity.phase().is_started();
     let has_started = is_started || Box::pin(has_started(call)).await;
@@ -28,11 +28,11 @@ pub(super) async fn identify(call: &mut Call, headers: &HeaderMap) {
         Some(users) => Ok(users),
         None => Err(errors::NO_LEADER.into()),
     };
-    let (user, rights) = match Box::pin(find(call, headers, users)).await {
-        Ok((user, rights)) => (Ok(Some(user)), rights),
-        Err(status) => (Err(status), Rights::default()),
+    let (user, permissions) = match Box::pin(find(call, headers, users)).await {
+        Ok((user, permissions)) => (Ok(Some(user)), permissions),
+        Err(status) => (Err(status), Permissions::default()),
     };
-    call.caller = Arc::new(call.caller.on_behalf(Arc::new(rights)));
+    call.caller = Arc::new(call.caller.on_behalf(Arc::new(permissions)));
     call.user = user;
 }
 
@@ -40,7 +40,7 @@ async fn find(
     call: &Call,
     headers: &HeaderMap,
     users: Result<Arc<Users>>,
-) -> Result<(User, Rights)> {
+) -> Result<(User, Permissions)> {
     let mut users = users?;
     let token = token(headers).map(|token| (token, token_digest(token)));
     let name = match token {
@@ -50,22 +50,22 @@ async fn find(
                 users = call.users().await?;
             }
             let name = users.user_of(&digest);
-            let name = name.filter(|_| call.shared.tokens.uses(token, digest));
+            let name = name.filter(|_| call.shared.tokens.touch(token, digest));
             name.ok_or(errors::INVALID_TOKEN)?.to_owned()
         }
         None if call.shared.has_certificates => call.caller.identity.name().to_owned(),
         None => return Err(errors::USER_EMPTY.into()),
     };
-    let rights = rights_of(&users, &name);
+    let permissions = permissions_of(&users, &name);
     let token = token.map(|(_, digest)| digest);
-    Ok((User { name, token, judged_at: users.revision }, rights))
+    Ok((User { name, token, auth_revision: users.revision }, permissions))
 }
 
 /// Waits for WAL replay, before which the auth state is stale or missing. False on timeout.
 async fn has_started(call: &Call) -> bool {
     let mut phases = call.service().activity.phases();
     let started = async { phases.wait_for(|phase| phase.is_started()).await.is_ok() };
-    timeout_at(call.until, started).await.unwrap_or(false)
+    timeout_at(call.deadline, started).await.unwrap_or(false)
 }
 
 fn token(headers: &HeaderMap) -> Option<&str> {

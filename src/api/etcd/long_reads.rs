@@ -7,15 +7,15 @@ use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
 
 use super::errors::{self, Result};
-use crate::api::blocking::beside;
+use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Txn;
 use crate::store::Reader;
 
-static PLACES: Semaphore = Semaphore::const_new(PLACES_MAX);
+static LONG_READS: Semaphore = Semaphore::const_new(LONG_READS_MAX);
 /// Limits full scans. Separate from the native port, whose long transactions may queue for long.
-static WHOLE: Semaphore = Semaphore::const_new(WHOLE_MAX);
+static FULL_SCANS: Semaphore = Semaphore::const_new(FULL_SCANS_MAX);
 
 /// Runs `work`, as a long read if the ranges contain many keys.
 pub(super) fn read<'a, T>(
@@ -31,18 +31,18 @@ pub(super) fn run<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     if !is_long {
         return work();
     }
-    match PLACES.try_acquire() {
-        Ok(_place) => block_in_place(work),
+    match LONG_READS.try_acquire() {
+        Ok(_permit) => block_in_place(work),
         Err(_) => work(),
     }
 }
 
 /// Runs work that reads the entire store on a blocking thread, after waiting for a permit.
-pub(super) async fn whole<T: Send + 'static>(
+pub(super) async fn full_scan<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    let place = WHOLE.acquire().await.map_err(|_| errors::STOPPED)?;
-    beside(place, work).await.map_err(|_| errors::STOPPED.into())
+    let permit = FULL_SCANS.acquire().await.map_err(|_| errors::STOPPED)?;
+    spawn_blocking_with(permit, work).await.map_err(|_| errors::STOPPED.into())
 }
 
 /// The key ranges that a transaction visits, including those that it compares or deletes.
@@ -55,9 +55,9 @@ pub(super) fn ranges<'a>(txn: &Txn<'a>) -> impl Iterator<Item = KeyRange<'a>> {
 const SHORT_KEYS: usize = 4096;
 /// The maximum number of concurrent `block_in_place` reads. Without a limit, hundreds of threads
 /// would starve the node's event loop of CPU.
-const PLACES_MAX: usize = 4;
+const LONG_READS_MAX: usize = 4;
 /// The maximum number of concurrent scans of the entire store.
-const WHOLE_MAX: usize = 2;
+const FULL_SCANS_MAX: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -69,10 +69,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_whose_client_has_given_up_keeps_its_place() {
+    async fn cancelled_work_keeps_its_permit() {
         let (end, ended) = mpsc::channel::<()>();
-        assert!(timeout(Duration::ZERO, whole(move || ended.recv())).await.is_err());
-        assert_eq!(WHOLE.available_permits(), WHOLE_MAX - 1);
+        assert!(timeout(Duration::ZERO, full_scan(move || ended.recv())).await.is_err());
+        assert_eq!(FULL_SCANS.available_permits(), FULL_SCANS_MAX - 1);
         drop(end);
     }
 }

@@ -65,17 +65,17 @@ impl Port {
         service: Arc<Service>,
         site: Arc<Site>,
         keyring: Keyring,
-    ) -> io::Result<port::Open> {
+    ) -> io::Result<port::Running> {
         let activity = Arc::clone(&service.activity);
         let shared = Shared::new(service, site, &self.settings, keyring, routes::calls);
         let shared = Arc::new(shared);
-        let places = TcpLimiter::for_etcd();
-        let take = move || match activity.phase() {
+        let limiter = TcpLimiter::for_etcd();
+        let acquire = move || match activity.phase() {
             Phase::Stopping => None,
-            _ => places.acquire(),
+            _ => limiter.acquire(),
         };
-        self.port.serve(("api", self.settings.etcd.threads), take, move |stream, place| {
-            endpoint::connection::serve(stream, Arc::clone(&shared), place)
+        self.port.serve(("api", self.settings.etcd.threads), acquire, move |stream, permit| {
+            endpoint::connection::serve(stream, Arc::clone(&shared), permit)
         })
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::errors::{self, Result};
-use crate::api::blocking::beside;
+use crate::api::blocking::spawn_blocking_with;
 use crate::proto::users::Secret;
 
 /// Limits the number of running and queued bcrypt computations.
@@ -34,9 +34,9 @@ impl Passwords {
     }
 
     /// Verifies a password against its hash. `hash` is `None` if the user does not exist.
-    pub(super) async fn is_right(&self, password: String, hash: Option<Secret>) -> Result<bool> {
+    pub(super) async fn verify(&self, password: String, hash: Option<Secret>) -> Result<bool> {
         let is_known = hash.is_some();
-        let Secret(hash) = hash.unwrap_or_else(|| Secret(HASH_OF_NOBODY.to_owned()));
+        let Secret(hash) = hash.unwrap_or_else(|| Secret(DUMMY_HASH.to_owned()));
         let compared = self.work(move || bcrypt::non_truncating_verify(password, &hash)).await?;
         Ok(compared.unwrap_or(false) && is_known)
     }
@@ -48,7 +48,7 @@ impl Passwords {
         let _waiting = self.waiting.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
         let working = Arc::clone(&self.working).acquire_owned().await;
         let working = working.map_err(|_| errors::STOPPED)?;
-        beside(working, work).await.map_err(|_| errors::STOPPED.into())
+        spawn_blocking_with(working, work).await.map_err(|_| errors::STOPPED.into())
     }
 }
 
@@ -61,7 +61,7 @@ const COST: u32 = 10;
 /// The maximum password length. bcrypt would ignore further bytes.
 const PASSWORD_BYTES_MAX: usize = 71;
 /// A valid hash that matches no password, verified in place of an unknown user's hash.
-const HASH_OF_NOBODY: &str = "$2b$10$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
+const DUMMY_HASH: &str = "$2b$10$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW";
 
 #[cfg(test)]
 mod tests {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_whose_client_has_given_up_keeps_its_place() {
+    async fn cancelled_work_keeps_its_permit() {
         let (passwords, (end, ended)) = (Passwords::new(), mpsc::channel::<()>());
         let work = passwords.work(move || ended.recv());
         assert!(timeout(Duration::ZERO, work).await.is_err());
@@ -82,17 +82,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_right_password_of_a_user_is_right() {
+    async fn only_the_correct_password_is_accepted() {
         let passwords = Passwords::new();
         let hash = passwords.hash("secret".to_owned()).await.unwrap();
-        let is_right = async |password: &str, hash: Option<&Secret>| {
-            passwords.is_right(password.to_owned(), hash.cloned()).await.unwrap()
+        let verify = async |password: &str, hash: Option<&Secret>| {
+            passwords.verify(password.to_owned(), hash.cloned()).await.unwrap()
         };
-        assert!(is_right("secret", Some(&hash)).await);
-        assert!(!is_right("Secret", Some(&hash)).await);
-        assert!(!is_right("secret", None).await);
-        assert!(!is_right("secret", Some(&Secret("no hash".to_owned()))).await);
-        assert!(bcrypt::non_truncating_verify("", HASH_OF_NOBODY).is_ok(), "a valid hash");
+        assert!(verify("secret", Some(&hash)).await);
+        assert!(!verify("Secret", Some(&hash)).await);
+        assert!(!verify("secret", None).await);
+        assert!(!verify("secret", Some(&Secret("no hash".to_owned()))).await);
+        assert!(bcrypt::non_truncating_verify("", DUMMY_HASH).is_ok(), "a valid hash");
         let long = passwords.hash("x".repeat(PASSWORD_BYTES_MAX + 1)).await;
         assert_eq!(long.unwrap_err().code(), Code::InvalidArgument);
         assert!(passwords.hash("x".repeat(PASSWORD_BYTES_MAX)).await.is_ok());

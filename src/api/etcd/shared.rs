@@ -34,7 +34,7 @@ pub(super) struct Shared {
     /// The interval between progress notifications on an idle watch.
     pub(super) progress: Duration,
     /// The admin caller that the frontend uses for its internal operations.
-    pub(super) door: Arc<Caller>,
+    pub(super) frontend: Arc<Caller>,
     cluster_id: u64,
     member_id: u64,
 }
@@ -64,7 +64,7 @@ impl Shared {
             passwords: Passwords::new(),
             has_certificates: settings.etcd.tls == EtcdTls::Mutual,
             progress: settings.etcd.progress,
-            door: Arc::new(service.caller(Identity::client(&name, DOOR, Role::Admin))),
+            frontend: Arc::new(service.caller(Identity::client(&name, FRONTEND_NAME, Role::Admin))),
             service,
             site,
             cluster_id,
@@ -101,7 +101,7 @@ impl Shared {
 }
 
 /// The client name under which the frontend performs its own writes.
-const DOOR: &str = "etcd-door";
+const FRONTEND_NAME: &str = "etcd-door";
 /// The allowance for everything in a request except one value, such as a transaction's keys.
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 512 << 10;
 

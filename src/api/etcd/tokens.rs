@@ -28,16 +28,16 @@ impl Tokens {
     }
 
     /// Returns whether the token was used or issued within the TTL, and if so records this use.
-    pub(super) fn uses(&self, token: &str, digest: [u8; 32]) -> bool {
-        self.uses_at(token, digest, Instant::now())
+    pub(super) fn touch(&self, token: &str, digest: [u8; 32]) -> bool {
+        self.touch_at(token, digest, Instant::now())
     }
 
-    fn uses_at(&self, token: &str, digest: [u8; 32], now: Instant) -> bool {
+    fn touch_at(&self, token: &str, digest: [u8; 32], now: Instant) -> bool {
         let mut used = self.used.lock();
         let is_fresh = match used.get(&digest) {
             Some(last) => now.duration_since(*last) <= self.ttl,
-            None => made_ms(token).is_some_and(|made_ms| {
-                u128::from(wall_ms().saturating_sub(made_ms)) <= self.ttl.as_millis()
+            None => created_ms(token).is_some_and(|created_ms| {
+                u128::from(wall_ms().saturating_sub(created_ms)) <= self.ttl.as_millis()
             }),
         };
         if is_fresh {
@@ -51,7 +51,7 @@ impl Tokens {
 
     /// Records another use of the token with this digest, by a stream that was authenticated with
     /// it. An expired token stays expired.
-    pub(super) fn uses_again(&self, digest: &[u8; 32]) {
+    pub(super) fn refresh(&self, digest: &[u8; 32]) {
         let mut used = self.used.lock();
         if let Some(last) = used.get_mut(digest).filter(|last| last.elapsed() <= self.ttl) {
             *last = Instant::now();
@@ -60,13 +60,13 @@ impl Tokens {
 }
 
 /// Generates a random auth token, with its creation time as a suffix.
-pub(super) fn draw() -> Result<String> {
-    let letters = draw_token();
-    let letters = letters.ok_or_else(|| Status::internal("cannot generate random bytes"))?;
-    Ok(format!("{letters}.{}", wall_ms()))
+pub(super) fn generate() -> Result<String> {
+    let random = draw_token();
+    let random = random.ok_or_else(|| Status::internal("cannot generate random bytes"))?;
+    Ok(format!("{random}.{}", wall_ms()))
 }
 
-fn made_ms(token: &str) -> Option<u64> {
+fn created_ms(token: &str) -> Option<u64> {
     token.rsplit_once('.')?.1.parse().ok()
 }
 
@@ -80,18 +80,18 @@ mod tests {
     use crate::pki::token_digest;
 
     #[test]
-    fn each_use_gives_a_token_its_whole_time_again() {
+    fn each_use_resets_the_ttl_of_a_token() {
         let tokens = Tokens::new(Duration::from_secs(10));
-        let (token, begin) = (draw().unwrap(), Instant::now());
+        let (token, start) = (generate().unwrap(), Instant::now());
         let uses = |after_s| {
-            tokens.uses_at(&token, token_digest(&token), begin + Duration::from_secs(after_s))
+            tokens.touch_at(&token, token_digest(&token), start + Duration::from_secs(after_s))
         };
         assert!(uses(0) && uses(8) && uses(16) && uses(24));
         assert!(!uses(35) && !uses(36));
-        let (letters, made_ms) = token.rsplit_once('.').unwrap();
-        let old = format!("{letters}.{}", made_ms.parse::<u64>().unwrap() - 60_000);
+        let (random, created_ms) = token.rsplit_once('.').unwrap();
+        let old = format!("{random}.{}", created_ms.parse::<u64>().unwrap() - 60_000);
         for token in [&old, "", "a.b"] {
-            assert!(!tokens.uses(token, token_digest(token)), "{token}");
+            assert!(!tokens.touch(token, token_digest(token)), "{token}");
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::answer::{Body, text};
 use super::hosts;
-use super::page::Ask;
+use super::page::ApiRequest;
 use super::query::Query;
 use super::site::Site;
 use crate::pki::Token;
@@ -21,49 +21,49 @@ use crate::server::{Caller, Service};
 use crate::tls;
 
 /// The port on which an HTTP request arrived, and the certificate that its client presented.
-pub(crate) enum Visitor {
+pub(crate) enum Requester {
     /// A client on the etcd port. Only a UI token is accepted, because on that port a certificate
     /// may identify an etcd user with fewer permissions than its role.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "this build has no etcd port"))]
-    OfEtcd,
+    EtcdPort,
     /// A client on the HTTP port, with its certificate chain (empty if it presented none).
-    Somebody(Vec<CertificateDer<'static>>),
+    HttpPort(Vec<CertificateDer<'static>>),
 }
 
 /// Authenticates a request by its UI token or client certificate.
 ///
 /// # Errors
 /// The error response, if the request has no valid credentials or the node is not serving.
-pub(super) fn admit<'a, B>(
+pub(super) fn authenticate<'a, B>(
     site: &Site,
-    visitor: &Visitor,
+    requester: &Requester,
     request: &'a Request<B>,
-) -> Result<Ask<'a>, Response<Body>> {
+) -> Result<ApiRequest<'a>, Response<Body>> {
     let Some(service) = site.overview.service() else {
         let reason = format!("the node {}\n", site.overview.activity());
         return Err(text(StatusCode::SERVICE_UNAVAILABLE, reason));
     };
-    let admitted = match (token(request.headers()), visitor) {
+    let admitted = match (token(request.headers()), requester) {
         (Some(token), _) => service.token_holder(token),
-        (None, Visitor::Somebody(chain)) => by_certificate(&service, chain),
-        (None, Visitor::OfEtcd) => None,
+        (None, Requester::HttpPort(chain)) => by_certificate(&service, chain),
+        (None, Requester::EtcdPort) => None,
     };
     let Some((caller, until)) = admitted else {
-        return Err(refuse("not authenticated: run `quicraft ui` to get a new link\n"));
+        return Err(unauthorized("not authenticated: run `quicraft ui` to get a new link\n"));
     };
-    Ok(Ask { service, caller, until, query: Query::of(request), headers: request.headers() })
+    Ok(ApiRequest { service, caller, until, query: Query::of(request), headers: request.headers() })
 }
 
 /// Whether the request may read the metrics.
 pub(crate) fn may_scrape<B>(site: &Site, request: &Request<B>) -> bool {
     let token = token(request.headers());
-    let is_it = |expected: &Token| token.is_some_and(|token| expected.is(token));
-    site.metrics_token.as_ref().is_none_or(is_it)
-        && hosts::are_ours(request, |name| site.is_own_name(name))
+    let matches = |expected: &Token| token.is_some_and(|token| expected.is(token));
+    site.metrics_token.as_ref().is_none_or(matches)
+        && hosts::are_allowed(request, |name| site.is_own_name(name))
 }
 
 /// Builds a 401 response that asks for a bearer token.
-pub(super) fn refuse(advice: &'static str) -> Response<Body> {
+pub(super) fn unauthorized(advice: &'static str) -> Response<Body> {
     let mut refused = text(StatusCode::UNAUTHORIZED, advice);
     refused.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     refused
@@ -79,13 +79,13 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 fn by_certificate(service: &Service, chain: &[CertificateDer<'_>]) -> Option<(Caller, Instant)> {
     let certificate = tls::certificate(chain).ok()?;
     let identity = certificate.identity().ok()?.clone();
-    let is_over = tls::revalidate(chain, &service.credentials()).is_some();
-    if is_over || service.membership.is_fenced(&identity.who) {
+    let is_invalid = tls::revalidate(chain, &service.credentials()).is_some();
+    if is_invalid || service.membership.is_fenced(&identity.who) {
         return None;
     }
-    let left = tls::time_left(&certificate).min(CERTIFICATE_LOOK);
+    let left = tls::time_left(&certificate).min(RECHECK_INTERVAL);
     Some((service.caller(identity), Instant::now() + left))
 }
 
 /// The interval after which a client certificate is validated again.
-const CERTIFICATE_LOOK: Duration = Duration::from_secs(3600);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);

@@ -16,12 +16,12 @@ use crate::server::RequestGuard;
 pub(crate) type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>;
 
 /// A response body that keeps its connection marked as busy until the body has been sent.
-pub(in crate::api) struct Leaving<B> {
+pub(in crate::api) struct BusyBody<B> {
     pub(in crate::api) body: B,
     pub(in crate::api) _busy: RequestGuard,
 }
 
-impl<B: HttpBody + Unpin> HttpBody for Leaving<B> {
+impl<B: HttpBody + Unpin> HttpBody for BusyBody<B> {
     type Data = B::Data;
     type Error = B::Error;
 
@@ -44,29 +44,29 @@ impl<B: HttpBody + Unpin> HttpBody for Leaving<B> {
 
 /// Builds a plain-text response.
 pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    whole(status, "text/plain; charset=utf-8", text)
+    full(status, "text/plain; charset=utf-8", text)
 }
 
 /// Builds a response from serialized JSON.
 pub(super) fn json(status: StatusCode, json: impl Into<Bytes>) -> Response<Body> {
-    whole(status, "application/json", json)
+    full(status, "application/json", json)
 }
 
 /// Builds a response with a complete body of the given content type.
-pub(crate) fn whole(
+pub(crate) fn full(
     status: StatusCode,
-    kind: &'static str,
+    content_type: &'static str,
     body: impl Into<Bytes>,
 ) -> Response<Body> {
     let mut response = Response::new(Full::new(body.into()).boxed_unsync());
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
 /// Adds the browser security headers to a response. Headers that the response already has are not
 /// overwritten.
-pub(super) fn protect(response: &mut Response<Body>) {
+pub(super) fn add_security_headers(response: &mut Response<Body>) {
     for (name, value) in &HEADERS {
         let value = HeaderValue::from_static(value);
         response.headers_mut().entry(name).or_insert(value);

@@ -11,7 +11,7 @@ use super::answer::{Body, json};
 use super::query::Query;
 use crate::server::Facts;
 
-pub(super) fn answer(facts: &Facts, query: Query<'_>) -> Response<Body> {
+pub(super) fn respond(facts: &Facts, query: Query<'_>) -> Response<Body> {
     match problem(facts, query) {
         None => json(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
         Some(reason) => {

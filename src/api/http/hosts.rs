@@ -11,14 +11,14 @@ use http::header::HOST;
 
 /// Whether the request addresses this node by IP address or by one of its own host names. A request
 /// without a host is accepted: only browsers are vulnerable, and they always send one.
-pub(super) fn are_ours<B>(request: &Request<B>, is_own: impl Fn(&str) -> bool) -> bool {
+pub(super) fn are_allowed<B>(request: &Request<B>, is_own: impl Fn(&str) -> bool) -> bool {
     let headers = request.headers().get_all(HOST).iter();
-    let in_headers = headers.map(|host| host.to_str().unwrap_or(NOBODY));
+    let in_headers = headers.map(|host| host.to_str().unwrap_or(INVALID_HOST));
     let in_path = request.uri().authority().map(|authority| authority.as_str());
-    in_headers.chain(in_path).all(|host| is_ours(host, &is_own))
+    in_headers.chain(in_path).all(|host| is_allowed(host, &is_own))
 }
 
-fn is_ours(host: &str, is_own: impl Fn(&str) -> bool) -> bool {
+fn is_allowed(host: &str, is_own: impl Fn(&str) -> bool) -> bool {
     if let Some(rest) = host.strip_prefix('[') {
         return rest.split_once(']').is_some_and(|(ip, _)| ip.parse::<Ipv6Addr>().is_ok());
     }
@@ -28,14 +28,14 @@ fn is_ours(host: &str, is_own: impl Fn(&str) -> bool) -> bool {
 }
 
 /// Replaces a `Host` value that is not valid text; matches no host name.
-const NOBODY: &str = "";
+const INVALID_HOST: &str = "";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_addresses_and_own_names_are_ours() {
+    fn only_ip_addresses_and_own_host_names_are_allowed() {
         let is_own = |name: &str| ["n1.example"].contains(&name);
         for host in [
             "127.0.0.1",
@@ -47,7 +47,7 @@ mod tests {
             "n1.example:7201",
             "N1.Example.",
         ] {
-            assert!(is_ours(host, is_own), "{host}");
+            assert!(is_allowed(host, is_own), "{host}");
         }
         for host in [
             "evil.example",
@@ -60,16 +60,16 @@ mod tests {
             "",
             "user@n1.example",
         ] {
-            assert!(!is_ours(host, is_own), "{host}");
+            assert!(!is_allowed(host, is_own), "{host}");
         }
-        let are_ours = |uri: &str, hosts: &[&str]| {
+        let are_allowed = |uri: &str, hosts: &[&str]| {
             let request = Request::get(uri);
             let request = hosts.iter().fold(request, |request, host| request.header(HOST, *host));
-            are_ours(&request.body(()).unwrap(), is_own)
+            are_allowed(&request.body(()).unwrap(), is_own)
         };
-        assert!(are_ours("/livez", &[]), "HTTP/1.0 probes send no Host header");
-        assert!(are_ours("/livez", &["localhost"]));
-        assert!(!are_ours("http://evil.example/livez", &["localhost"]));
-        assert!(!are_ours("/livez", &["localhost", "evil.example"]));
+        assert!(are_allowed("/livez", &[]), "HTTP/1.0 probes send no Host header");
+        assert!(are_allowed("/livez", &["localhost"]));
+        assert!(!are_allowed("http://evil.example/livez", &["localhost"]));
+        assert!(!are_allowed("/livez", &["localhost", "evil.example"]));
     }
 }

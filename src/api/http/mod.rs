@@ -42,11 +42,11 @@ use std::io;
 use std::sync::Arc;
 
 #[cfg(feature = "etcd")]
-pub(super) use access::{Visitor, may_scrape};
+pub(super) use access::{Requester, may_scrape};
 #[cfg(feature = "etcd")]
-pub(super) use answer::{Leaving, whole};
+pub(super) use answer::{BusyBody, full};
 #[cfg(feature = "etcd")]
-pub(super) use routes::answer;
+pub(super) use routes::respond;
 pub use site::Site;
 
 use super::port::{self, Port};
@@ -56,10 +56,10 @@ use crate::server::{Settings, TcpLimiter};
 ///
 /// # Errors
 /// If the address cannot be bound, or the thread cannot be started.
-pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::Open>> {
+pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::Running>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
-    let (places, site) = (TcpLimiter::for_http(), Arc::clone(site));
+    let (limiter, site) = (TcpLimiter::for_http(), Arc::clone(site));
     // One dedicated thread is enough, and it responds however busy the other frontends are.
-    let door = move |stream, place| connection::serve(stream, Arc::clone(&site), place);
-    Port::bind(address, "HTTP")?.serve(("http", 1), move || places.acquire(), door).map(Some)
+    let handler = move |stream, permit| connection::serve(stream, Arc::clone(&site), permit);
+    Port::bind(address, "HTTP")?.serve(("http", 1), move || limiter.acquire(), handler).map(Some)
 }

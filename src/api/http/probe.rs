@@ -14,7 +14,7 @@ use crate::server::{Activity, Check, Facts};
 
 /// `/livez`: whether the process is making progress.
 pub(super) fn livez(facts: &Facts, query: Query<'_>) -> Response<Body> {
-    answer(Check::ALIVE, facts, query)
+    respond(Check::ALIVE, facts, query)
 }
 
 /// `/readyz`: whether the node is ready to serve clients. `/readyz/CHECK` runs a single check.
@@ -22,15 +22,15 @@ pub(super) fn readyz(facts: &Facts, only: Option<&str>, query: Query<'_>) -> Res
     let checks = match only {
         None => Check::READY,
         Some(name) => match Check::READY.iter().position(|check| check.name() == name) {
-            Some(place) => &Check::READY[place..=place],
+            Some(index) => &Check::READY[index..=index],
             None => return text(StatusCode::NOT_FOUND, "unknown check\n"),
         },
     };
-    answer(checks, facts, query)
+    respond(checks, facts, query)
 }
 
 /// Whether `only` selects a `/readyz` check that needs only local state, and no quorum read.
-pub(super) fn is_own(only: Option<&str>) -> bool {
+pub(super) fn is_local(only: Option<&str>) -> bool {
     only.is_some_and(|name| Check::OWN.iter().any(|check| check.name() == name))
 }
 
@@ -43,7 +43,7 @@ pub(super) fn startupz(activity: &Activity) -> Response<Body> {
 }
 
 /// Evaluates the checks and builds the probe response.
-fn answer(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
+fn respond(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
     let (mut lines, mut is_good) = (String::new(), true);
     let is_excluded = |check: &Check| query.is("exclude", check.name());
     for check in checks.iter().copied() {

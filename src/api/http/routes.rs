@@ -5,9 +5,9 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::access::{Visitor, admit, may_scrape, refuse};
-use super::answer::{Body, json, protect, text};
-use super::page::{self, File, Topic};
+use super::access::{Requester, authenticate, may_scrape, unauthorized};
+use super::answer::{Body, add_security_headers, json, text};
+use super::page::{self, Endpoint, File};
 use super::query::Query;
 use super::site::Site;
 use super::{health, hosts, metrics, probe};
@@ -24,7 +24,7 @@ enum Route<'a> {
     MetricsOfEtcd,
     Whoami,
     File(File),
-    Api(Topic),
+    Api(Endpoint),
 }
 
 impl Route<'_> {
@@ -41,8 +41,8 @@ impl Route<'_> {
             _ => {
                 if let Some(check) = path.strip_prefix("/readyz/") {
                     Route::Readyz(Some(check))
-                } else if let Some(topic) = path.strip_prefix("/api/v1/") {
-                    Route::Api(Topic::of(topic)?)
+                } else if let Some(endpoint) = path.strip_prefix("/api/v1/") {
+                    Route::Api(Endpoint::of(endpoint)?)
                 } else {
                     Route::File(File::at(path)?)
                 }
@@ -52,31 +52,32 @@ impl Route<'_> {
 }
 
 /// Handles a request. No path takes a body.
-pub(crate) async fn answer<B>(
+pub(crate) async fn respond<B>(
     site: &Site,
-    visitor: &Visitor,
+    requester: &Requester,
     request: &Request<B>,
 ) -> Response<Body> {
-    let found = match is_ours(site, visitor, request) {
-        true => find(site, visitor, request).await,
-        false => Err(text(StatusCode::MISDIRECTED_REQUEST, NOT_OURS)),
+    let found = match is_host_allowed(site, requester, request) {
+        true => dispatch(site, requester, request).await,
+        false => Err(text(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST)),
     };
     let (Ok(mut response) | Err(mut response)) = found;
-    protect(&mut response);
+    add_security_headers(&mut response);
     response
 }
 
 /// Whether the request's `Host` is acceptable. `/health` on the etcd port accepts any host, because
 /// load balancers use arbitrary names.
-fn is_ours<B>(site: &Site, visitor: &Visitor, request: &Request<B>) -> bool {
-    let is_for_balancers = matches!(visitor, Visitor::OfEtcd) && request.uri().path() == "/health";
-    is_for_balancers || hosts::are_ours(request, |name| site.is_own_name(name))
+fn is_host_allowed<B>(site: &Site, requester: &Requester, request: &Request<B>) -> bool {
+    let is_for_balancers =
+        matches!(requester, Requester::EtcdPort) && request.uri().path() == "/health";
+    is_for_balancers || hosts::are_allowed(request, |name| site.is_own_name(name))
 }
 
 /// Calls the handler for the request's path. The error is the response to a rejected request.
-async fn find<B>(
+async fn dispatch<B>(
     site: &Site,
-    visitor: &Visitor,
+    requester: &Requester,
     request: &Request<B>,
 ) -> Result<Response<Body>, Response<Body>> {
     let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
@@ -89,37 +90,38 @@ async fn find<B>(
     }
     Ok(match route {
         Route::Livez => probe::livez(&Facts::of(site.overview.activity()), query),
-        Route::Readyz(only) if probe::is_own(only) => {
+        Route::Readyz(only) if probe::is_local(only) => {
             probe::readyz(&Facts::of(site.overview.activity()), only, query)
         }
         Route::Readyz(only) => probe::readyz(&site.overview.facts().await, only, query),
         Route::Startupz => probe::startupz(site.overview.activity()),
-        Route::Health => health::answer(&site.overview.facts().await, query),
+        Route::Health => health::respond(&site.overview.facts().await, query),
         Route::Version => {
             json(StatusCode::OK, concat!("{\"quicraft\":\"", env!("CARGO_PKG_VERSION"), "\"}"))
         }
         Route::Metrics | Route::MetricsOfEtcd if !may_scrape(site, request) => {
-            return Err(refuse("the node's metrics_token is required\n"));
+            return Err(unauthorized("the node's metrics_token is required\n"));
         }
-        Route::Metrics => metrics::own(site, request.headers()).await,
+        Route::Metrics => metrics::native(site, request.headers()).await,
         #[cfg(feature = "etcd")]
         Route::MetricsOfEtcd => metrics::of_etcd(site).await,
         #[cfg(not(feature = "etcd"))]
         Route::MetricsOfEtcd => not_found(),
         Route::Whoami => {
-            let ask = admit(site, visitor, request)?;
-            let left = ask.until.saturating_duration_since(Instant::now()).as_secs();
-            let whose = json!({"name": ask.caller.identity.name(), "seconds_left": left});
-            json(StatusCode::OK, whose.to_string())
+            let api_request = authenticate(site, requester, request)?;
+            let left = api_request.until.saturating_duration_since(Instant::now()).as_secs();
+            let identity =
+                json!({"name": api_request.caller.identity.name(), "seconds_left": left});
+            json(StatusCode::OK, identity.to_string())
         }
-        Route::File(file) => file.answer(),
-        Route::Api(topic) => {
-            let ask = admit(site, visitor, request)?;
-            let answered = page::answer(topic, ask, &site.board, &site.overview).await;
-            answered.map_err(page::refused)?
+        Route::File(file) => file.respond(),
+        Route::Api(endpoint) => {
+            let api_request = authenticate(site, requester, request)?;
+            let result = page::value(endpoint, api_request, &site.cache, &site.overview).await;
+            result.map_err(page::error_response)?
         }
     })
 }
 
-const NOT_OURS: &str =
+const UNKNOWN_HOST: &str =
     "unknown host name: use the node's IP address, or add the name to http_hosts\n";

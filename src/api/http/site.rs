@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::page::Board;
+use super::page::StatusCache;
 use crate::api::tls::Acceptors;
 use crate::lock::Mutex;
 use crate::pki::{self, Credentials, Stamp, Token};
@@ -18,7 +18,7 @@ pub struct Site {
     /// The bearer token that is required to scrape metrics, if one is configured.
     pub(super) metrics_token: Option<Token>,
     /// The cached status of all members.
-    pub(super) board: Arc<Board>,
+    pub(super) cache: Arc<StatusCache>,
     /// The TLS acceptors; `None` if TLS is off.
     pub(super) acceptors: Option<Acceptors>,
     files: Files,
@@ -44,7 +44,7 @@ impl Site {
         let acceptors = || Acceptors::new(&[b"http/1.1"], ClientAuth::Optional);
         let acceptors = settings.is_tls.then(acceptors);
         let metrics_token = settings.metrics_token.as_deref().map(Token::load).transpose()?;
-        Ok(Site { overview, settings, metrics_token, board: Arc::default(), acceptors, files })
+        Ok(Site { overview, settings, metrics_token, cache: Arc::default(), acceptors, files })
     }
 
     /// Whether `name` is one of the host names in the node's certificate or in `http_hosts`.
@@ -86,7 +86,7 @@ mod tests {
     use crate::pki::{Authority, Issue};
 
     #[test]
-    fn new_certificates_are_shown_while_a_node_is_without_a_service() {
+    fn new_certificates_are_loaded_while_the_node_has_no_service() {
         let dir = tempfile::tempdir().unwrap();
         let files =
             Files { dir: dir.path().to_owned(), name: "n1".to_owned(), read: Mutex::default() };

@@ -10,17 +10,17 @@ use crate::server::{Activity, Alarms, Condition, Facts, Phase};
 fn codes(facts: &Facts) -> [u16; 4] {
     let activity = Activity::default();
     activity.enter(facts.phase);
-    let answers = [
+    let responses = [
         probe::livez(facts, Query("")),
         probe::readyz(facts, None, Query("")),
-        health::answer(facts, Query("")),
+        health::respond(facts, Query("")),
         probe::startupz(&activity),
     ];
-    answers.map(|answer| answer.status().as_u16())
+    responses.map(|response| response.status().as_u16())
 }
 
 #[test]
-fn only_a_process_that_hangs_is_dead_and_only_a_useful_node_is_ready() {
+fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
     let alarms = Alarms::default();
     let good = Condition {
         has_leader: true,
@@ -63,7 +63,7 @@ fn only_a_process_that_hangs_is_dead_and_only_a_useful_node_is_ready() {
 }
 
 #[test]
-fn checks_can_be_left_out_and_asked_for_alone() {
+fn checks_can_be_excluded_or_run_individually() {
     let condition = Condition { local_read_ok: true, has_leader: true, ..Condition::default() };
     let facts = Facts { phase: Phase::Running, stall_time: Duration::ZERO, condition };
     let code = |only, query| probe::readyz(&facts, only, Query(query)).status().as_u16();
@@ -73,6 +73,6 @@ fn checks_can_be_left_out_and_asked_for_alone() {
     assert_eq!(code(Some("serializable_read"), "verbose"), 200);
     assert_eq!(code(Some("linearizable_read"), ""), 503);
     assert_eq!(code(Some("nothing"), ""), 404);
-    let health = |query| health::answer(&facts, Query(query)).status().as_u16();
+    let health = |query| health::respond(&facts, Query(query)).status().as_u16();
     assert_eq!((health(""), health("serializable=true")), (503, 200));
 }

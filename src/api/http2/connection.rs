@@ -16,11 +16,11 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use super::frame::{self, Code};
 use super::frames::Frames;
 use super::limits::{
-    BURST_BYTES_MAX, END_PATIENCE, OUT_BYTES_MAX, PING_EVERY, PING_PATIENCE, READ_BYTES,
+    BURST_BYTES_MAX, CLOSE_TIMEOUT, OUT_BYTES_MAX, PING_INTERVAL, PING_TIMEOUT, READ_BYTES,
 };
 use super::receive::Incoming;
 use super::reply;
-use super::streams::{AllEnd, Streams};
+use super::streams::{AbortOnDrop, Streams};
 
 /// The connection preface that every HTTP/2 client sends first.
 pub(in crate::api) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -33,7 +33,7 @@ pub(in crate::api) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// On an I/O error, a protocol violation by the client, or a ping timeout.
 pub(in crate::api) async fn serve<S, A, F, B>(
     mut stream: S,
-    answer: A,
+    handler: A,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()>
 where
@@ -43,19 +43,19 @@ where
     B: Body<Data: Send, Error: Send + Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
     let streams = Arc::new(Streams::default());
-    let all_end = AllEnd(Arc::clone(&streams));
-    let begin = |id: u64, request: Request<()>| {
+    let guard = AbortOnDrop(Arc::clone(&streams));
+    let spawn = |id: u64, request: Request<()>| {
         // The stream may have been reset by a later frame of the same read.
         if !streams.lock().open.contains_key(&id) {
             return;
         }
         let is_head = request.method() == Method::HEAD;
-        let body = Incoming { streams: Arc::clone(&streams), id, is_over: false };
-        let answering = answer(request.map(|()| body));
+        let body = Incoming { streams: Arc::clone(&streams), id, is_finished: false };
+        let responding = handler(request.map(|()| body));
         let shared = Arc::clone(&streams);
         let task = tokio::spawn(async move {
             // Ignore the error: the client has reset the stream.
-            let _ = reply::send(shared, id, answering.await, is_head).await;
+            let _ = reply::send(shared, id, responding.await, is_head).await;
         });
         if let Some(stream) = streams.lock().open.get_mut(&id) {
             stream.task = Some(task.abort_handle());
@@ -64,27 +64,27 @@ where
     let mut connection = Connection {
         stream: &mut stream,
         input: Vec::new(),
-        leaving: Vec::new(),
-        left: 0,
+        output: Vec::new(),
+        written: 0,
         is_delayed: false,
         frames: Frames::new(Arc::clone(&streams)),
-        heard: Instant::now(),
-        silence: Box::pin(sleep_until(Instant::now() + PING_EVERY)),
-        is_asked: false,
+        last_read: Instant::now(),
+        idle_timer: Box::pin(sleep_until(Instant::now() + PING_INTERVAL)),
+        is_pinged: false,
     };
     let mut stop = pin!(stop);
     let mut is_stopping = false;
     let ended = poll_fn(|context| {
         if !is_stopping && stop.as_mut().poll(context).is_ready() {
             is_stopping = true;
-            connection.frames.announce_end();
+            connection.frames.start_shutdown();
         }
-        connection.poll(context, &begin)
+        connection.poll(context, &spawn)
     });
     let ended = ended.await;
-    drop(all_end);
+    drop(guard);
     // Send `close_notify`: without it, some TLS clients report a truncation attack.
-    let _ = timeout(END_PATIENCE, stream.shutdown()).await;
+    let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
     ended
 }
 
@@ -93,47 +93,47 @@ struct Connection<'a, S> {
     /// Received bytes that do not form a complete frame yet.
     input: Vec<u8>,
     /// The write buffer. Its first `written` bytes have been sent.
-    leaving: Vec<u8>,
-    left: usize,
+    output: Vec<u8>,
+    written: usize,
     /// Whether the write was deferred so that other ready tasks can add their responses. A write
     /// system call costs more than producing a response.
     is_delayed: bool,
     frames: Frames,
     /// The time at which the client last sent data.
-    heard: Instant,
-    silence: Pin<Box<Sleep>>,
+    last_read: Instant,
+    idle_timer: Pin<Box<Sleep>>,
     /// Whether a keep-alive PING is outstanding.
-    is_asked: bool,
+    is_pinged: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn poll(
         &mut self,
         context: &mut Context<'_>,
-        begin: &impl Fn(u64, Request<()>),
+        spawn: &impl Fn(u64, Request<()>),
     ) -> Poll<io::Result<()>> {
         loop {
-            self.poll_silence(context)?;
+            self.poll_keep_alive(context)?;
             // Backpressure: stop reading from a client that does not read its responses.
             let unsent = self.frames.streams.lock().out.len();
             if unsent < 2 * OUT_BYTES_MAX
                 && let Poll::Ready(read) = self.poll_read(context)?
             {
-                self.frames.begun.drain(..).for_each(|(id, request)| begin(id, request));
+                self.frames.new_requests.drain(..).for_each(|(id, request)| spawn(id, request));
                 match read {
                     Ok(true) => continue,
                     Ok(false) => return Poll::Ready(Ok(())),
                     Err(code) => return self.fail(code, context),
                 }
             }
-            if !self.is_delayed && self.leaving.is_empty() && (1..BURST_BYTES_MAX).contains(&unsent)
+            if !self.is_delayed && self.output.is_empty() && (1..BURST_BYTES_MAX).contains(&unsent)
             {
                 self.is_delayed = true;
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
             let is_written = self.poll_write(context)?.is_ready();
-            if is_written && self.frames.is_over() {
+            if is_written && self.frames.is_finished() {
                 return Poll::Ready(Ok(()));
             }
             let mut streams = self.frames.streams.lock();
@@ -149,26 +149,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     /// Writes and flushes all pending output.
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
-            if self.left == self.leaving.len() {
-                self.leaving.clear();
-                self.left = 0;
+            if self.written == self.output.len() {
+                self.output.clear();
+                self.written = 0;
                 // Shrink the buffer, so that an idle connection holds little memory.
-                self.leaving.shrink_to(BURST_BYTES_MAX);
+                self.output.shrink_to(BURST_BYTES_MAX);
                 let mut streams = self.frames.streams.lock();
                 streams.connection = None;
-                std::mem::swap(&mut self.leaving, &mut streams.out);
+                std::mem::swap(&mut self.output, &mut streams.out);
                 streams.wake_next();
             }
-            if self.leaving.is_empty() {
+            if self.output.is_empty() {
                 self.is_delayed = false;
                 return Pin::new(&mut self.stream).poll_flush(context);
             }
-            let unsent = &self.leaving[self.left..];
+            let unsent = &self.output[self.written..];
             let sent = ready!(Pin::new(&mut self.stream).poll_write(context, unsent))?;
             if sent == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.left += sent;
+            self.written += sent;
         }
     }
 
@@ -181,29 +181,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if read.is_empty() {
             return Poll::Ready(Ok(Ok(false)));
         }
-        (self.heard, self.is_asked) = (Instant::now(), false);
-        let taken = if self.input.is_empty() {
+        (self.last_read, self.is_pinged) = (Instant::now(), false);
+        let consumed = if self.input.is_empty() {
             // Most frames arrive in one read and need no copy.
-            self.frames.take(read).map(|taken| self.input = read[taken..].to_vec())
+            self.frames.process(read).map(|consumed| self.input = read[consumed..].to_vec())
         } else {
             self.input.extend_from_slice(read);
-            self.frames.take(&self.input).map(|taken| drop(self.input.drain(..taken)))
+            self.frames.process(&self.input).map(|consumed| drop(self.input.drain(..consumed)))
         };
-        Poll::Ready(Ok(taken.map(|()| true)))
+        Poll::Ready(Ok(consumed.map(|()| true)))
     }
 
     /// Sends a PING to an idle client, and fails if the client does not respond in time.
-    fn poll_silence(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        while self.silence.as_mut().poll(context).is_ready() {
-            let next = self.heard + PING_EVERY;
+    fn poll_keep_alive(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while self.idle_timer.as_mut().poll(context).is_ready() {
+            let next = self.last_read + PING_INTERVAL;
             if next > Instant::now() {
-                self.silence.as_mut().reset(next);
-            } else if self.is_asked {
+                self.idle_timer.as_mut().reset(next);
+            } else if self.is_pinged {
                 return Err(io::ErrorKind::TimedOut.into());
             } else {
-                self.is_asked = true;
+                self.is_pinged = true;
                 frame::write(&mut self.frames.streams.lock().out, (frame::PING, 0), 0, &[0; 8]);
-                self.silence.as_mut().reset(Instant::now() + PING_PATIENCE);
+                self.idle_timer.as_mut().reset(Instant::now() + PING_TIMEOUT);
             }
         }
         Ok(())

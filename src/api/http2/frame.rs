@@ -10,12 +10,12 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 pub(super) const PRIORITY: u8 = 2;
-pub(super) const RESET: u8 = 3;
+pub(super) const RST_STREAM: u8 = 3;
 pub(super) const SETTINGS: u8 = 4;
-pub(super) const PUSH: u8 = 5;
+pub(super) const PUSH_PROMISE: u8 = 5;
 pub(super) const PING: u8 = 6;
 pub(super) const GO_AWAY: u8 = 7;
-pub(super) const WINDOW: u8 = 8;
+pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
 
 pub(super) const END_STREAM: u8 = 0x1;
@@ -27,7 +27,7 @@ pub(super) const WITH_PRIORITY: u8 = 0x20;
 /// The error code of a RST_STREAM or GOAWAY frame (RFC 9113 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Code {
-    Done = 0,
+    NoError = 0,
     Protocol = 1,
     Internal = 2,
     FlowControl = 3,
@@ -35,7 +35,7 @@ pub(super) enum Code {
     FrameSize = 6,
     Refused = 7,
     Compression = 9,
-    TooMuch = 11,
+    EnhanceYourCalm = 11,
 }
 
 /// The header of a frame.
@@ -81,12 +81,12 @@ pub(super) fn write(out: &mut Vec<u8>, (kind, flags): (u8, u8), stream: u32, pay
 
 /// Appends a RST_STREAM frame.
 pub(super) fn reset(out: &mut Vec<u8>, stream: u32, code: Code) {
-    write(out, (RESET, 0), stream, &(code as u32).to_be_bytes());
+    write(out, (RST_STREAM, 0), stream, &(code as u32).to_be_bytes());
 }
 
 /// Appends a WINDOW_UPDATE frame that lets the client send `bytes` more.
-pub(super) fn window(out: &mut Vec<u8>, stream: u32, bytes: usize) {
-    write(out, (WINDOW, 0), stream, &(bytes as u32).to_be_bytes());
+pub(super) fn window_update(out: &mut Vec<u8>, stream: u32, bytes: usize) {
+    write(out, (WINDOW_UPDATE, 0), stream, &(bytes as u32).to_be_bytes());
 }
 
 /// Appends a GOAWAY frame: streams with IDs above `last` will not be processed.

@@ -6,26 +6,27 @@ use bytes::BufMut;
 use http::{HeaderMap, Request, StatusCode};
 
 use super::frame::{self, Code, Header};
-use super::head::{self, Head};
+use super::head::{self, RequestHeaders};
 use super::hpack::Decoder;
 use super::limits::{
-    FIRST_WINDOW_BYTES, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, TASKS_MAX, WINDOW_BYTES,
+    DEFAULT_WINDOW_BYTES, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, TASKS_MAX,
+    WINDOW_BYTES,
 };
-use super::streams::{ROOM_BYTES_MAX, Streams};
+use super::streams::{SEND_WINDOW_MAX, Streams};
 
 /// The state for processing the incoming frames of a connection.
 pub(super) struct Frames {
     pub(super) streams: Arc<Streams>,
     /// New requests from the frames just processed, whose tasks have yet to be spawned.
-    pub(super) begun: Vec<(u64, Request<()>)>,
+    pub(super) new_requests: Vec<(u64, Request<()>)>,
     /// The highest stream ID that the client has used.
     pub(super) last: u32,
     decoder: Decoder,
     /// A header block that awaits CONTINUATION frames.
     partial: Option<Partial>,
     /// Whether the client has sent its initial SETTINGS frame.
-    is_settled: bool,
-    ending: Ending,
+    has_settings: bool,
+    shutdown: Shutdown,
 }
 
 struct Partial {
@@ -36,91 +37,91 @@ struct Partial {
 
 /// The stage of a graceful shutdown (RFC 9113 6.8).
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum Shutdown {
     No,
     /// The first GOAWAY has been sent, but the client may not have received it yet.
     Announced,
     /// The final GOAWAY has been sent, and new streams are ignored.
-    Begun,
+    Draining,
 }
 
 impl Frames {
     /// Creates the state and queues the server's initial SETTINGS frame.
     pub(super) fn new(streams: Arc<Streams>) -> Frames {
-        greet(&mut streams.lock().out);
+        write_settings(&mut streams.lock().out);
         Frames {
             streams,
-            begun: Vec::new(),
+            new_requests: Vec::new(),
             last: 0,
             decoder: Decoder::default(),
             partial: None,
-            is_settled: false,
-            ending: Ending::No,
+            has_settings: false,
+            shutdown: Shutdown::No,
         }
     }
 
     /// Starts a graceful shutdown with GOAWAY and PING. Requests in flight are still served,
     /// because the acknowledgement of the PING arrives after them.
-    pub(super) fn announce_end(&mut self) {
-        self.ending = Ending::Announced;
+    pub(super) fn start_shutdown(&mut self) {
+        self.shutdown = Shutdown::Announced;
         let out = &mut self.streams.lock().out;
-        frame::go_away(out, STREAM_MAX, Code::Done);
-        frame::write(out, (frame::PING, 0), 0, &LAST_PING);
+        frame::go_away(out, STREAM_MAX, Code::NoError);
+        frame::write(out, (frame::PING, 0), 0, &SHUTDOWN_PING);
     }
 
     /// Whether the graceful shutdown is complete: all responses have been written.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         let streams = self.streams.lock();
-        self.ending == Ending::Begun && streams.open.is_empty() && streams.out.is_empty()
+        self.shutdown == Shutdown::Draining && streams.open.is_empty() && streams.out.is_empty()
     }
 
     /// Processes all complete frames, and returns the number of bytes consumed.
     ///
     /// # Errors
     /// On a connection error, after which the connection must be closed.
-    pub(super) fn take(&mut self, input: &[u8]) -> Result<usize, Code> {
-        let mut begin = 0;
-        while let Some(header) = Header::read(&input[begin..]) {
+    pub(super) fn process(&mut self, input: &[u8]) -> Result<usize, Code> {
+        let mut offset = 0;
+        while let Some(header) = Header::read(&input[offset..]) {
             if header.length > frame::PAYLOAD_BYTES_MAX {
                 return Err(Code::FrameSize);
             }
-            let payload = begin + frame::HEADER_BYTES;
+            let payload = offset + frame::HEADER_BYTES;
             let Some(payload) = input.get(payload..payload + header.length) else { break };
-            self.take_one(header, payload)?;
-            begin += frame::HEADER_BYTES + header.length;
+            self.process_frame(header, payload)?;
+            offset += frame::HEADER_BYTES + header.length;
         }
-        Ok(begin)
+        Ok(offset)
     }
 
-    fn take_one(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn process_frame(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
         let is_expected = match &self.partial {
             Some(partial) => (header.kind, header.stream) == (frame::CONTINUATION, partial.stream),
             None => header.kind != frame::CONTINUATION,
         };
-        if !is_expected || !self.is_settled && header.kind != frame::SETTINGS {
+        if !is_expected || !self.has_settings && header.kind != frame::SETTINGS {
             return Err(Code::Protocol);
         }
         match header.kind {
             frame::DATA => self.data(header, payload),
             frame::HEADERS => self.headers(header, payload),
             frame::CONTINUATION => self.continuation(header, payload),
-            frame::RESET => self.reset(header, payload),
+            frame::RST_STREAM => self.reset(header, payload),
             frame::SETTINGS => self.settings(header, payload),
             frame::PING => self.ping(header, payload),
-            frame::WINDOW => self.window(header, payload),
+            frame::WINDOW_UPDATE => self.window(header, payload),
             frame::PRIORITY if header.stream == 0 => Err(Code::Protocol),
             frame::PRIORITY if payload.len() != 5 => Err(Code::FrameSize),
             frame::GO_AWAY if header.stream != 0 => Err(Code::Protocol),
-            frame::PUSH => Err(Code::Protocol),
+            frame::PUSH_PROMISE => Err(Code::Protocol),
             _ => Ok(()),
         }
     }
 
     fn data(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
-        self.has_begun(header.stream)?;
+        self.check_opened(header.stream)?;
         let data = without_padding(header, payload)?;
         let is_last = header.has(frame::END_STREAM);
-        self.streams.lock().take(u64::from(header.stream), data, payload.len(), is_last)
+        self.streams.lock().recv_data(u64::from(header.stream), data, payload.len(), is_last)
     }
 
     fn headers(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
@@ -133,7 +134,7 @@ impl Frames {
         }
         let is_last = header.has(frame::END_STREAM);
         if header.has(frame::END_HEADERS) {
-            return self.head(header.stream, is_last, fields);
+            return self.on_header_block(header.stream, is_last, fields);
         }
         self.partial = Some(Partial { stream: header.stream, is_last, fields: fields.into() });
         Ok(())
@@ -143,61 +144,61 @@ impl Frames {
         let partial = self.partial.as_mut().ok_or(Code::Protocol)?;
         partial.fields.extend_from_slice(payload);
         if partial.fields.len() > HEADER_BYTES_MAX {
-            return Err(Code::TooMuch);
+            return Err(Code::EnhanceYourCalm);
         }
         if !header.has(frame::END_HEADERS) {
             return Ok(());
         }
         let Partial { stream, is_last, fields } = self.partial.take().ok_or(Code::Protocol)?;
-        self.head(stream, is_last, &fields)
+        self.on_header_block(stream, is_last, &fields)
     }
 
     /// Processes a complete header block: the headers of a request, or its trailers.
-    fn head(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), Code> {
-        let head = head::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
-        let head = head.map_err(|_| Code::Compression)?;
+    fn on_header_block(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), Code> {
+        let block = head::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
+        let block = block.map_err(|_| Code::Compression)?;
         let mut streams = self.streams.lock();
         if id <= self.last {
             // Trailers are ignored. The client may not know yet that the stream is closed.
             return match is_last {
-                true => streams.take(u64::from(id), &[], 0, true),
+                true => streams.recv_data(u64::from(id), &[], 0, true),
                 false => Err(Code::Protocol),
             };
         }
         self.last = id;
-        let request = match head {
-            _ if self.ending == Ending::Begun => return Ok(()),
+        let request = match block {
+            _ if self.shutdown == Shutdown::Draining => return Ok(()),
             _ if streams.open.len() >= STREAMS_MAX
                 || Arc::strong_count(&self.streams) >= TASKS_MAX =>
             {
                 frame::reset(&mut streams.out, id, Code::Refused);
                 return Ok(());
             }
-            Head::Malformed => {
+            RequestHeaders::Malformed => {
                 frame::reset(&mut streams.out, id, Code::Protocol);
                 return Ok(());
             }
-            Head::TooLong => {
-                streams.begin(u64::from(id), is_last, None);
+            RequestHeaders::TooLong => {
+                streams.open_stream(u64::from(id), is_last, None);
                 let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
                 let write = |out: &mut _| head::write(out, status, &HeaderMap::new());
-                let _ = streams.send_head(u64::from(id), true, write);
+                let _ = streams.send_headers(u64::from(id), true, write);
                 return Ok(());
             }
-            Head::Request(request) => request,
+            RequestHeaders::Request(request) => request,
         };
-        let promised = head::promised(request.headers());
-        if is_last && promised.is_some_and(|bytes| bytes > 0) {
+        let length = head::content_length(request.headers());
+        if is_last && length.is_some_and(|bytes| bytes > 0) {
             frame::reset(&mut streams.out, id, Code::Protocol);
             return Ok(());
         }
-        streams.begin(u64::from(id), is_last, promised);
-        self.begun.push((u64::from(id), request));
+        streams.open_stream(u64::from(id), is_last, length);
+        self.new_requests.push((u64::from(id), request));
         Ok(())
     }
 
     fn reset(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
-        self.has_begun(header.stream)?;
+        self.check_opened(header.stream)?;
         if payload.len() != 4 {
             return Err(Code::FrameSize);
         }
@@ -209,7 +210,7 @@ impl Frames {
         if header.stream != 0 {
             return Err(Code::Protocol);
         }
-        self.is_settled = true;
+        self.has_settings = true;
         if header.has(frame::ACK) {
             return if payload.is_empty() { Ok(()) } else { Err(Code::FrameSize) };
         }
@@ -218,14 +219,14 @@ impl Frames {
             return Err(Code::FrameSize);
         }
         let mut streams = self.streams.lock();
-        let mut first_room = None;
+        let mut new_window = None;
         for [name_1, name_2, value @ ..] in settings {
             let value = u32::from_be_bytes(*value);
             match u16::from_be_bytes([*name_1, *name_2]) {
                 ENABLE_PUSH if value > 1 => return Err(Code::Protocol),
-                HEADER_TABLE_SIZE => streams.forgets_fields = true,
-                INITIAL_WINDOW_SIZE if value > ROOM_BYTES_MAX => return Err(Code::FlowControl),
-                INITIAL_WINDOW_SIZE => first_room = Some(value),
+                HEADER_TABLE_SIZE => streams.table_size_changed = true,
+                INITIAL_WINDOW_SIZE if value > SEND_WINDOW_MAX => return Err(Code::FlowControl),
+                INITIAL_WINDOW_SIZE => new_window = Some(value),
                 MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
                     return Err(Code::Protocol);
                 }
@@ -233,7 +234,7 @@ impl Frames {
             }
         }
         // Apply only the last value, because each change visits every stream.
-        first_room.map_or(Ok(()), |room| streams.set_first_room(room))?;
+        new_window.map_or(Ok(()), |bytes| streams.set_initial_window(bytes))?;
         frame::write(&mut streams.out, (frame::SETTINGS, frame::ACK), 0, &[]);
         Ok(())
     }
@@ -248,9 +249,9 @@ impl Frames {
         let out = &mut self.streams.lock().out;
         if !header.has(frame::ACK) {
             frame::write(out, (frame::PING, frame::ACK), 0, payload);
-        } else if self.ending == Ending::Announced && payload == LAST_PING {
-            self.ending = Ending::Begun;
-            frame::go_away(out, self.last, Code::Done);
+        } else if self.shutdown == Shutdown::Announced && payload == SHUTDOWN_PING {
+            self.shutdown = Shutdown::Draining;
+            frame::go_away(out, self.last, Code::NoError);
         }
         Ok(())
     }
@@ -258,12 +259,12 @@ impl Frames {
     fn window(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
         let bytes = frame::number(payload.try_into().map_err(|_| Code::FrameSize)?);
         if header.stream != 0 {
-            self.has_begun(header.stream)?;
+            self.check_opened(header.stream)?;
         }
         let mut streams = self.streams.lock();
         let widened = match bytes {
             0 => Err(Code::Protocol),
-            _ => streams.widen(u64::from(header.stream), bytes),
+            _ => streams.grow_window(u64::from(header.stream), bytes),
         };
         match widened {
             Err(code) if header.stream != 0 => {
@@ -276,12 +277,12 @@ impl Frames {
     }
 
     /// Fails with a protocol error unless the client has opened this stream.
-    fn has_begun(&self, stream: u32) -> Result<(), Code> {
+    fn check_opened(&self, stream: u32) -> Result<(), Code> {
         if stream == 0 || stream > self.last { Err(Code::Protocol) } else { Ok(()) }
     }
 }
 
-fn greet(out: &mut Vec<u8>) {
+fn write_settings(out: &mut Vec<u8>) {
     let settings = [
         (MAX_CONCURRENT_STREAMS, STREAMS_MAX),
         (INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
@@ -293,7 +294,7 @@ fn greet(out: &mut Vec<u8>) {
         payload.put_u32(value as u32);
     }
     frame::write(out, (frame::SETTINGS, 0), 0, &payload);
-    frame::window(out, 0, WINDOW_BYTES - FIRST_WINDOW_BYTES);
+    frame::window_update(out, 0, WINDOW_BYTES - DEFAULT_WINDOW_BYTES);
 }
 
 /// Strips the padding from a frame's payload.
@@ -315,4 +316,4 @@ const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// The highest possible stream ID.
 const STREAM_MAX: u32 = 0x7fff_ffff;
 /// The payload of the shutdown PING, whose acknowledgement follows the client's last requests.
-const LAST_PING: [u8; 8] = *b"last one";
+const SHUTDOWN_PING: [u8; 8] = *b"last one";

@@ -5,11 +5,11 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING, UPGR
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, uri};
 
-use super::hpack::{Decoder, Field, Name, TARGET, Unreadable};
+use super::hpack::{DecodeError, Decoder, Field, Name, PSEUDO_HEADERS};
 
 /// The result of decoding a request's header block.
 #[derive(Debug)]
-pub(super) enum Head {
+pub(super) enum RequestHeaders {
     Request(Request<()>),
     /// The header list exceeds the server's size limit.
     TooLong,
@@ -23,41 +23,44 @@ pub(super) enum Head {
 /// On an HPACK error, after which no later header block can be decoded.
 pub(super) fn read(
     decoder: &mut Decoder,
-    head: &[u8],
+    block: &[u8],
     bytes_max: usize,
-) -> Result<Head, Unreadable> {
-    let (mut target, mut headers) = (Target::default(), HeaderMap::new());
-    let (mut bytes, mut is_wrong) = (0, false);
-    decoder.read(head, |field| {
+) -> Result<RequestHeaders, DecodeError> {
+    let (mut pseudo, mut headers) = (PseudoHeaders::default(), HeaderMap::new());
+    let (mut bytes, mut is_malformed) = (0, false);
+    decoder.read(block, |field| {
         bytes += field.bytes();
         if bytes > bytes_max {
             return;
         }
         let Field { name, value } = field;
-        let place = match name {
-            Name::Target(place) => &mut target[place],
+        let slot = match name {
+            Name::Pseudo(slot) => &mut pseudo[slot],
             Name::Header(name) => {
                 // Connection-specific HTTP/1 headers are forbidden (RFC 9113 8.2.2).
-                is_wrong |= [CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
+                is_malformed |= [CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
                     || name == TE && value != "trailers";
                 headers.append(name, value);
                 return;
             }
         };
-        is_wrong |= !headers.is_empty() || place.is_some();
-        *place = Some(value);
+        is_malformed |= !headers.is_empty() || slot.is_some();
+        *slot = Some(value);
     })?;
     if bytes > bytes_max {
-        return Ok(Head::TooLong);
+        return Ok(RequestHeaders::TooLong);
     }
-    let request = if is_wrong { None } else { request(target, headers) };
-    Ok(request.map_or(Head::Malformed, Head::Request))
+    let request = if is_malformed { None } else { request(pseudo, headers) };
+    Ok(request.map_or(RequestHeaders::Malformed, RequestHeaders::Request))
 }
 
 /// The values of the pseudo-header fields, in the order of [`PSEUDO_HEADERS`].
-type Target = [Option<HeaderValue>; TARGET.len()];
+type PseudoHeaders = [Option<HeaderValue>; PSEUDO_HEADERS.len()];
 
-fn request([method, scheme, authority, path]: Target, headers: HeaderMap) -> Option<Request<()>> {
+fn request(
+    [method, scheme, authority, path]: PseudoHeaders,
+    headers: HeaderMap,
+) -> Option<Request<()>> {
     let bytes = |value: &HeaderValue| Bytes::copy_from_slice(value.as_bytes());
     let mut parts = uri::Parts::default();
     let scheme = Scheme::try_from(scheme?.as_bytes()).ok()?;
@@ -78,7 +81,7 @@ fn request([method, scheme, authority, path]: Target, headers: HeaderMap) -> Opt
 }
 
 /// Returns the value of the `Content-Length` header.
-pub(super) fn promised(headers: &HeaderMap) -> Option<u64> {
+pub(super) fn content_length(headers: &HeaderMap) -> Option<u64> {
     headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
@@ -133,7 +136,7 @@ mod tests {
         out
     }
 
-    fn head(fields: &[(&'static str, &str)]) -> Head {
+    fn decode(fields: &[(&'static str, &str)]) -> RequestHeaders {
         read(&mut Decoder::default(), &encoded(fields), 1000).unwrap()
     }
 
@@ -141,23 +144,25 @@ mod tests {
         [(":method", "POST"), (":scheme", "http"), (":path", "/a/b?c"), (":authority", "db:2379")];
 
     #[test]
-    fn a_request_has_its_target_and_its_headers() {
+    fn a_request_has_its_uri_and_its_headers() {
         let long = "x".repeat(500);
         let all = [&POST[..], &[("te", "trailers"), ("a", "1"), ("a", &long)]].concat();
-        let Head::Request(request) = head(&all) else { panic!("expected a request") };
+        let RequestHeaders::Request(request) = decode(&all) else { panic!("expected a request") };
         assert_eq!(request.method(), Method::POST);
         assert_eq!(request.uri(), "http://db:2379/a/b?c");
         assert_eq!(request.headers().get_all("a").iter().next_back().unwrap(), &long);
         for authority in [None, Some(":authority")] {
             let field = authority.map(|name| (name, "#initially=[http://db:2379]"));
             let fields: Vec<_> = POST[..3].iter().copied().chain(field).collect();
-            let Head::Request(request) = head(&fields) else { panic!("expected a request") };
+            let RequestHeaders::Request(request) = decode(&fields) else {
+                panic!("expected a request")
+            };
             assert_eq!(request.uri(), "/a/b?c");
         }
     }
 
     #[test]
-    fn what_is_no_request_is_told_from_one() {
+    fn malformed_and_oversized_requests_are_detected() {
         for fields in [
             [&POST[..], &[(":path", "/")]].concat(),
             [&[("a", "1")], &POST[..]].concat(),
@@ -166,14 +171,14 @@ mod tests {
             POST[1..].to_vec(),
             [&POST[..2], &[(":path", "")]].concat(),
         ] {
-            assert!(matches!(head(&fields), Head::Malformed), "{fields:?}");
+            assert!(matches!(decode(&fields), RequestHeaders::Malformed), "{fields:?}");
         }
         let long = "x".repeat(1000);
-        assert!(matches!(head(&[&POST[..], &[("a", &long)]].concat()), Head::TooLong));
+        assert!(matches!(decode(&[&POST[..], &[("a", &long)]].concat()), RequestHeaders::TooLong));
     }
 
     #[test]
-    fn an_answer_is_read_as_it_was_written() {
+    fn response_headers_round_trip() {
         let mut headers = HeaderMap::new();
         headers.insert("grpc-message", "x".repeat(300).parse().unwrap());
         let mut out = Vec::new();

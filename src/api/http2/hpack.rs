@@ -23,16 +23,16 @@ pub(super) struct Field {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Name {
     /// A pseudo-header, identified by its index in [`PSEUDO_HEADERS`].
-    Target(usize),
+    Pseudo(usize),
     Header(HeaderName),
 }
 
 /// The pseudo-header fields of a request.
-pub(super) const TARGET: [&str; 4] = [":method", ":scheme", ":authority", ":path"];
+pub(super) const PSEUDO_HEADERS: [&str; 4] = [":method", ":scheme", ":authority", ":path"];
 
 /// An HPACK decoding error, after which the dynamic table may differ from the client's.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Unreadable;
+pub(super) struct DecodeError;
 
 /// The HPACK decoder of one connection.
 #[derive(Debug)]
@@ -57,56 +57,56 @@ impl Decoder {
     /// If the header block is not valid HPACK.
     pub(super) fn read(
         &mut self,
-        head: &[u8],
-        mut take: impl FnMut(Field),
-    ) -> Result<(), Unreadable> {
-        let mut rest = head;
-        let mut has_begun = false;
+        block: &[u8],
+        mut on_field: impl FnMut(Field),
+    ) -> Result<(), DecodeError> {
+        let mut rest = block;
+        let mut has_fields = false;
         while let Some(&first) = rest.first() {
             match first {
-                0x80.. => take(self.earlier(number(&mut rest, 7)?)?),
+                0x80.. => on_field(self.indexed(number(&mut rest, 7)?)?),
                 0x40.. => {
                     let field = self.literal(&mut rest, 6)?;
-                    self.keep(field.clone());
-                    take(field);
+                    self.insert(field.clone());
+                    on_field(field);
                 }
                 0x20.. => {
                     let bytes_max = number(&mut rest, 5)?;
-                    if has_begun || bytes_max > TABLE_BYTES_MAX {
-                        return Err(Unreadable);
+                    if has_fields || bytes_max > TABLE_BYTES_MAX {
+                        return Err(DecodeError);
                     }
                     self.bytes_max = bytes_max;
-                    self.shrink(0);
+                    self.evict(0);
                     continue;
                 }
-                _ => take(self.literal(&mut rest, 4)?),
+                _ => on_field(self.literal(&mut rest, 4)?),
             }
-            has_begun = true;
+            has_fields = true;
         }
         Ok(())
     }
 
-    fn earlier(&self, number: usize) -> Result<Field, Unreadable> {
-        let place = number.checked_sub(1).ok_or(Unreadable)?;
-        let found = match place.checked_sub(FIXED.len()) {
-            None => FIXED[place].as_ref(),
-            Some(place) => self.table.get(place),
+    fn indexed(&self, number: usize) -> Result<Field, DecodeError> {
+        let index = number.checked_sub(1).ok_or(DecodeError)?;
+        let found = match index.checked_sub(STATIC_TABLE.len()) {
+            None => STATIC_TABLE[index].as_ref(),
+            Some(index) => self.table.get(index),
         };
-        found.cloned().ok_or(Unreadable)
+        found.cloned().ok_or(DecodeError)
     }
 
-    fn literal(&self, rest: &mut &[u8], bits: u32) -> Result<Field, Unreadable> {
+    fn literal(&self, rest: &mut &[u8], bits: u32) -> Result<Field, DecodeError> {
         let name = match number(rest, bits)? {
             0 => name(&text(rest)?)?,
-            known => self.earlier(known)?.name,
+            known => self.indexed(known)?.name,
         };
-        let value = HeaderValue::from_maybe_shared(text(rest)?).map_err(|_| Unreadable)?;
+        let value = HeaderValue::from_maybe_shared(text(rest)?).map_err(|_| DecodeError)?;
         Ok(Field { name, value })
     }
 
-    fn keep(&mut self, field: Field) {
+    fn insert(&mut self, field: Field) {
         let bytes = field.bytes();
-        self.shrink(bytes);
+        self.evict(bytes);
         if bytes <= self.bytes_max {
             self.bytes += bytes;
             self.table.push_front(field);
@@ -114,8 +114,8 @@ impl Decoder {
     }
 
     /// Evicts the oldest entries until the dynamic table has space for `needed` more bytes.
-    fn shrink(&mut self, room: usize) {
-        while self.bytes + room > self.bytes_max
+    fn evict(&mut self, needed: usize) {
+        while self.bytes + needed > self.bytes_max
             && let Some(oldest) = self.table.pop_back()
         {
             self.bytes -= oldest.bytes();
@@ -127,25 +127,25 @@ impl Field {
     /// The size of the field as a table entry (RFC 7541 4.1).
     pub(super) fn bytes(&self) -> usize {
         let name = match &self.name {
-            Name::Target(place) => TARGET[*place].len(),
+            Name::Pseudo(index) => PSEUDO_HEADERS[*index].len(),
             Name::Header(name) => name.as_str().len(),
         };
         name + self.value.len() + 32
     }
 }
 
-fn name(text: &[u8]) -> Result<Name, Unreadable> {
-    match TARGET.iter().position(|name| name.as_bytes() == text) {
-        Some(place) => Ok(Name::Target(place)),
-        None => HeaderName::from_lowercase(text).map(Name::Header).map_err(|_| Unreadable),
+fn name(text: &[u8]) -> Result<Name, DecodeError> {
+    match PSEUDO_HEADERS.iter().position(|name| name.as_bytes() == text) {
+        Some(index) => Ok(Name::Pseudo(index)),
+        None => HeaderName::from_lowercase(text).map(Name::Header).map_err(|_| DecodeError),
     }
 }
 
 /// Decodes an integer with a prefix of `bits` bits (RFC 7541 5.1).
-fn number(rest: &mut &[u8], bits: u32) -> Result<usize, Unreadable> {
+fn number(rest: &mut &[u8], bits: u32) -> Result<usize, DecodeError> {
     let mut next = || {
-        let (&first, behind) = rest.split_first().ok_or(Unreadable)?;
-        *rest = behind;
+        let (&first, tail) = rest.split_first().ok_or(DecodeError)?;
+        *rest = tail;
         Ok(usize::from(first))
     };
     let full = (1 << bits) - 1;
@@ -160,23 +160,23 @@ fn number(rest: &mut &[u8], bits: u32) -> Result<usize, Unreadable> {
             return Ok(number);
         }
     }
-    Err(Unreadable)
+    Err(DecodeError)
 }
 
-fn text(rest: &mut &[u8]) -> Result<Bytes, Unreadable> {
+fn text(rest: &mut &[u8]) -> Result<Bytes, DecodeError> {
     let is_coded = rest.first().is_some_and(|first| *first >= 0x80);
     let length = number(rest, 7)?;
-    let (text, behind) = rest.split_at_checked(length).ok_or(Unreadable)?;
-    *rest = behind;
+    let (text, tail) = rest.split_at_checked(length).ok_or(DecodeError)?;
+    *rest = tail;
     match is_coded {
-        true => huffman::decode(text).map(Bytes::from).ok_or(Unreadable),
+        true => huffman::decode(text).map(Bytes::from).ok_or(DecodeError),
         false => Ok(Bytes::copy_from_slice(text)),
     }
 }
 
 /// The static table. Entries that are valid only in responses (`:status`) are `None`.
-static FIXED: LazyLock<Vec<Option<Field>>> = LazyLock::new(|| {
-    let fields = FIXED_FIELDS.iter().map(|&(text, value)| {
+static STATIC_TABLE: LazyLock<Vec<Option<Field>>> = LazyLock::new(|| {
+    let fields = STATIC_FIELDS.iter().map(|&(text, value)| {
         let name = name(text.as_bytes()).ok()?;
         Some(Field { name, value: HeaderValue::from_static(value) })
     });
@@ -187,7 +187,7 @@ static FIXED: LazyLock<Vec<Option<Field>>> = LazyLock::new(|| {
 const TABLE_BYTES_MAX: usize = 4096;
 
 /// The entries of the static table (RFC 7541, appendix A).
-const FIXED_FIELDS: [(&str, &str); 61] = [
+const STATIC_FIELDS: [(&str, &str); 61] = [
     (":authority", ""),
     (":method", "GET"),
     (":method", "POST"),
@@ -257,12 +257,12 @@ mod tests {
 
     use super::*;
 
-    fn read(decoder: &mut Decoder, head: &[u8]) -> Result<Vec<(String, String)>, Unreadable> {
+    fn read(decoder: &mut Decoder, block: &[u8]) -> Result<Vec<(String, String)>, DecodeError> {
         let mut fields = Vec::new();
-        decoder.read(head, |field| {
+        decoder.read(block, |field| {
             let name = match field.name {
                 Name::Header(name) => name.to_string(),
-                Name::Target(place) => TARGET[place].to_owned(),
+                Name::Pseudo(index) => PSEUDO_HEADERS[index].to_owned(),
             };
             fields.push((name, field.value.to_str().unwrap_or("not text").to_owned()));
         })?;
@@ -275,7 +275,7 @@ mod tests {
 
     /// RFC 7541, appendix C.4.
     #[test]
-    fn the_requests_of_the_specification_are_read() {
+    fn the_rfc_example_requests_are_decoded() {
         let decoder = &mut Decoder::default();
         let first = b"\x82\x86\x84\x41\x8c\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
         let common = [(":method", "GET"), (":scheme", "http"), (":path", "/")];
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_fields_give_way() {
+    fn the_oldest_entries_are_evicted() {
         let decoder = &mut Decoder::default();
         let field = [b"\x40\x01a\x7f\x09".as_slice(), &[b'x'; 136]].concat();
         for _ in 0..50 {
@@ -309,12 +309,12 @@ mod tests {
         // The client shrinks the dynamic table, and then clears it.
         read(decoder, &[0x3f, 0xe1, 0x02]).unwrap();
         assert_eq!((decoder.bytes_max, decoder.table.len()), (384, 2));
-        assert_eq!(read(decoder, &[0x20, 0xbe]), Err(Unreadable));
+        assert_eq!(read(decoder, &[0x20, 0xbe]), Err(DecodeError));
     }
 
     #[test]
-    fn what_no_client_may_send_is_refused() {
-        for head in [
+    fn invalid_header_blocks_are_rejected() {
+        for block in [
             &b"\x80"[..],                    // Index 0.
             b"\x88",                         // `:status`, which only responses have.
             b"\xbe",                         // An index beyond the dynamic table.
@@ -325,16 +325,16 @@ mod tests {
             b"\x3f\xe2\x1f",                 // A table size above the limit.
             b"\xff\xff\xff\xff\xff\xff\x01", // An integer that is too large.
         ] {
-            assert_eq!(read(&mut Decoder::default(), head), Err(Unreadable), "{head:x?}");
+            assert_eq!(read(&mut Decoder::default(), block), Err(DecodeError), "{block:x?}");
         }
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(heads in prop::collection::vec(any::<Vec<u8>>(), 0..8)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(blocks in prop::collection::vec(any::<Vec<u8>>(), 0..8)) {
             let decoder = &mut Decoder::default();
-            for head in heads {
-                if read(decoder, &head).is_err() {
+            for block in blocks {
+                if read(decoder, &block).is_err() {
                     break;
                 }
                 let bytes: usize = decoder.table.iter().map(Field::bytes).sum();

@@ -22,31 +22,31 @@ const LENGTHS: [u8; 257] = [
 
 /// The codewords of one length.
 #[derive(Clone, Copy, Default)]
-struct Words {
+struct Codewords {
     /// The first codeword of this length.
     first: u32,
     /// The exclusive upper bound of these codewords, left-aligned to `LENGTH_MAX` bits.
     end: u64,
     /// The index in [`Code::bytes`] of the first codeword's symbol.
-    place: u32,
+    index: u32,
 }
 
 struct Code {
-    words: [Words; LENGTH_MAX + 1],
+    words: [Codewords; LENGTH_MAX + 1],
     /// All symbols, in codeword order.
     bytes: Vec<u16>,
 }
 
 static CODE: LazyLock<Code> = LazyLock::new(|| {
-    let mut bytes: Vec<u16> = (0..=END).collect();
+    let mut bytes: Vec<u16> = (0..=EOS).collect();
     bytes.sort_by_key(|&byte| LENGTHS[usize::from(byte)]);
-    let mut words = [Words::default(); LENGTH_MAX + 1];
-    let (mut first, mut place) = (0, 0);
+    let mut words = [Codewords::default(); LENGTH_MAX + 1];
+    let (mut first, mut index) = (0, 0);
     for (length, of_length) in words.iter_mut().enumerate() {
         let count = LENGTHS.iter().filter(|&&it| usize::from(it) == length).count() as u32;
         let end = u64::from(first + count) << (LENGTH_MAX - length);
-        *of_length = Words { first, end, place };
-        (first, place) = ((first + count) << 1, place + count);
+        *of_length = Codewords { first, end, index };
+        (first, index) = ((first + count) << 1, index + count);
     }
     Code { words, bytes }
 });
@@ -71,19 +71,19 @@ pub(super) fn decode(bits: &[u8]) -> Option<Vec<u8>> {
         let length = code.words.iter().position(|words| ahead < words.end)?;
         if length > count {
             // The last byte must be padded with ones.
-            let filling = (1 << count) - 1;
-            return (count < 8 && next & filling == filling).then_some(text);
+            let padding = (1 << count) - 1;
+            return (count < 8 && next & padding == padding).then_some(text);
         }
-        let Words { first, place, .. } = code.words[length];
+        let Codewords { first, index, .. } = code.words[length];
         let word = (ahead >> (LENGTH_MAX - length)) as u32;
-        text.push(u8::try_from(code.bytes[(place + word - first) as usize]).ok()?);
+        text.push(u8::try_from(code.bytes[(index + word - first) as usize]).ok()?);
         count -= length;
         next &= (1 << count) - 1;
     }
 }
 
 /// The end-of-string symbol, which is invalid inside a string.
-const END: u16 = 256;
+const EOS: u16 = 256;
 const LENGTH_MAX: usize = 30;
 
 #[cfg(test)]
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_examples_of_the_specification_are_read() {
+    fn the_rfc_examples_are_decoded() {
         let text = |bits: &[u8]| decode(bits).map(|text| String::from_utf8(text).unwrap());
         let host = [0xf1, 0xe3, 0xc2, 0xe5, 0xf2, 0x3a, 0x6b, 0xa0, 0xab, 0x90, 0xf4, 0xff];
         assert_eq!(text(&host).as_deref(), Some("www.example.com"));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_ends_with_less_than_a_byte_of_ones() {
+    fn padding_is_less_than_a_byte_of_ones() {
         // The codeword for `a` has five bits.
         assert_eq!(decode(&[0b0001_1111]), Some(b"a".to_vec()));
         assert_eq!(decode(&[0b0001_1110]), None);

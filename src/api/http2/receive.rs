@@ -16,7 +16,7 @@ use super::streams::{State, Streams};
 pub(in crate::api) struct Incoming {
     pub(super) streams: Arc<Streams>,
     pub(super) id: u64,
-    pub(super) is_over: bool,
+    pub(super) is_finished: bool,
 }
 
 impl Body for Incoming {
@@ -27,22 +27,22 @@ impl Body for Incoming {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if self.is_over {
+        if self.is_finished {
             return Poll::Ready(None);
         }
         let (streams, id) = (Arc::clone(&self.streams), self.id);
-        let polled = streams.lock().poll_data(id, &mut self.is_over, context);
+        let polled = streams.lock().poll_data(id, &mut self.is_finished, context);
         polled.map_ok(Frame::data)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_over
+        self.is_finished
     }
 }
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        if !self.is_over {
+        if !self.is_finished {
             self.streams.lock().ignore(self.id);
         }
     }
@@ -50,28 +50,28 @@ impl Drop for Incoming {
 
 impl State {
     /// Buffers the payload of a DATA frame. `length` includes the padding.
-    pub(super) fn take(
+    pub(super) fn recv_data(
         &mut self,
         id: u64,
         data: &[u8],
         length: usize,
         is_last: bool,
     ) -> Result<(), Code> {
-        self.window = self.window.checked_sub(length).ok_or(Code::FlowControl)?;
-        let Some(stream) = self.open.get_mut(&id).filter(|stream| !stream.is_whole) else {
+        self.recv_window = self.recv_window.checked_sub(length).ok_or(Code::FlowControl)?;
+        let Some(stream) = self.open.get_mut(&id).filter(|stream| !stream.is_complete) else {
             // The client may not know yet that the stream is closed.
-            self.give_back(length);
+            self.release_window(length);
             frame::reset(&mut self.out, id as u32, Code::StreamClosed);
             return Ok(());
         };
-        stream.window = stream.window.checked_sub(length).ok_or(Code::FlowControl)?;
-        stream.is_whole = is_last;
+        stream.recv_window = stream.recv_window.checked_sub(length).ok_or(Code::FlowControl)?;
+        stream.is_complete = is_last;
         if let Some(missing) = &mut stream.missing {
             let rest = missing.checked_sub(data.len() as u64);
             match rest.filter(|rest| *rest == 0 || !is_last) {
                 Some(rest) => *missing = rest,
                 None => {
-                    self.give_back(length);
+                    self.release_window(length);
                     frame::reset(&mut self.out, id as u32, Code::Protocol);
                     self.cancel(id);
                     return Ok(());
@@ -79,14 +79,14 @@ impl State {
             }
         }
         if stream.is_ignored {
-            self.give_back(length);
+            self.release_window(length);
             return Ok(());
         }
         stream.data.put_slice(data);
         if let Some(reader) = stream.reader.take() {
             reader.wake();
         }
-        self.give_back(length - data.len());
+        self.release_window(length - data.len());
         Ok(())
     }
 
@@ -94,16 +94,16 @@ impl State {
     pub(super) fn poll_data(
         &mut self,
         id: u64,
-        is_over: &mut bool,
+        is_finished: &mut bool,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Bytes>>> {
         let Some(stream) = self.open.get_mut(&id) else {
-            *is_over = true;
+            *is_finished = true;
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
         };
-        *is_over = stream.is_whole;
+        *is_finished = stream.is_complete;
         if stream.data.is_empty() {
-            if stream.is_whole {
+            if stream.is_complete {
                 return Poll::Ready(None);
             }
             stream.reader = Some(context.waker().clone());
@@ -111,13 +111,13 @@ impl State {
         }
         let data = std::mem::take(&mut stream.data).freeze();
         // A stream on which the client has finished sending needs no window update.
-        let used = STREAM_WINDOW_BYTES - stream.window;
-        if !stream.is_whole && used >= STREAM_WINDOW_BYTES / 2 {
-            stream.window = STREAM_WINDOW_BYTES;
-            frame::window(&mut self.out, id as u32, used);
+        let used = STREAM_WINDOW_BYTES - stream.recv_window;
+        if !stream.is_complete && used >= STREAM_WINDOW_BYTES / 2 {
+            stream.recv_window = STREAM_WINDOW_BYTES;
+            frame::window_update(&mut self.out, id as u32, used);
             self.wake();
         }
-        self.give_back(data.len());
+        self.release_window(data.len());
         Poll::Ready(Some(Ok(data)))
     }
 
@@ -126,15 +126,15 @@ impl State {
         let Some(stream) = self.open.get_mut(&id) else { return };
         stream.is_ignored = true;
         let unread = std::mem::take(&mut stream.data).len();
-        self.give_back(unread);
+        self.release_window(unread);
     }
 
     /// Returns bytes to the connection's receive window. WINDOW_UPDATE frames are batched.
-    pub(super) fn give_back(&mut self, bytes: usize) {
-        self.owed += bytes;
-        if self.owed >= WINDOW_BYTES / 2 {
-            frame::window(&mut self.out, 0, self.owed);
-            self.window += std::mem::take(&mut self.owed);
+    pub(super) fn release_window(&mut self, bytes: usize) {
+        self.unreleased += bytes;
+        if self.unreleased >= WINDOW_BYTES / 2 {
+            frame::window_update(&mut self.out, 0, self.unreleased);
+            self.recv_window += std::mem::take(&mut self.unreleased);
             self.wake();
         }
     }

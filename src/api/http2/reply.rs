@@ -12,7 +12,7 @@ use hyper::body::Body;
 
 use super::frame::{self, Code};
 use super::head;
-use super::streams::{Gone, Streams};
+use super::streams::{StreamClosed, Streams};
 
 /// Sends a response as flow control allows. The response to a `HEAD` request has no body.
 ///
@@ -23,30 +23,30 @@ pub(super) async fn send<B>(
     id: u64,
     response: Response<B>,
     is_head: bool,
-) -> Result<(), Gone>
+) -> Result<(), StreamClosed>
 where
     B: Body<Error: Into<Box<dyn Error + Send + Sync>>>,
 {
-    let (mut head, body) = response.into_parts();
+    let (mut parts, body) = response.into_parts();
     let mut body = pin!(body);
     if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
-        head.headers.insert(CONTENT_LENGTH, bytes.into());
+        parts.headers.insert(CONTENT_LENGTH, bytes.into());
     }
-    let mut is_over = is_head || body.is_end_stream();
-    let write = |out: &mut _| head::write(out, head.status, &head.headers);
-    streams.lock().send_head(id, is_over, write)?;
-    while !is_over {
+    let mut is_finished = is_head || body.is_end_stream();
+    let write = |out: &mut _| head::write(out, parts.status, &parts.headers);
+    streams.lock().send_headers(id, is_finished, write)?;
+    while !is_finished {
         match poll_fn(|context| body.as_mut().poll_frame(context)).await {
             None => return send_data(&streams, id, Bytes::new(), true).await,
             Some(Ok(frame)) => match frame.into_data() {
                 Ok(data) => {
-                    is_over = body.is_end_stream();
-                    send_data(&streams, id, data, is_over).await?;
+                    is_finished = body.is_end_stream();
+                    send_data(&streams, id, data, is_finished).await?;
                 }
                 Err(frame) => {
                     let trailers = frame.into_trailers().unwrap_or_default();
                     let write = |out: &mut _| head::fields(out, &trailers);
-                    return streams.lock().send_head(id, true, write);
+                    return streams.lock().send_headers(id, true, write);
                 }
             },
             Some(Err(error)) => {
@@ -66,7 +66,7 @@ async fn send_data(
     id: u64,
     mut data: impl Buf,
     is_last: bool,
-) -> Result<(), Gone> {
+) -> Result<(), StreamClosed> {
     let mut is_sent = !data.has_remaining() && !is_last;
     while !is_sent {
         poll_fn(|context| streams.lock().poll_send(id, &mut data, is_last, context)).await?;

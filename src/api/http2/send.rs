@@ -10,20 +10,20 @@ use bytes::{Buf, BufMut};
 
 use super::frame::{self, Code, Header};
 use super::limits::OUT_BYTES_MAX;
-use super::streams::{Gone, ROOM_BYTES_MAX, State, Turn};
+use super::streams::{QueueState, SEND_WINDOW_MAX, State, StreamClosed};
 
 impl State {
     /// Appends a HEADERS frame for a response or its trailers. `write` encodes the fields.
-    pub(super) fn send_head(
+    pub(super) fn send_headers(
         &mut self,
         id: u64,
         is_last: bool,
         write: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<(), Gone> {
+    ) -> Result<(), StreamClosed> {
         if !self.open.contains_key(&id) {
-            return Err(Gone);
+            return Err(StreamClosed);
         }
-        let begin = self.out.len();
+        let start = self.out.len();
         let flags = if is_last { frame::END_STREAM } else { 0 };
         let header = Header {
             length: 0,
@@ -32,16 +32,16 @@ impl State {
             stream: id as u32,
         };
         header.write(&mut self.out);
-        if std::mem::take(&mut self.forgets_fields) {
+        if std::mem::take(&mut self.table_size_changed) {
             self.out.put_u8(0x20);
         }
         write(&mut self.out);
-        let length = self.out.len() - begin - frame::HEADER_BYTES;
+        let length = self.out.len() - start - frame::HEADER_BYTES;
         if length <= frame::PAYLOAD_BYTES_MAX {
-            self.out[begin..begin + 3].copy_from_slice(&(length as u32).to_be_bytes()[1..]);
+            self.out[start..start + 3].copy_from_slice(&(length as u32).to_be_bytes()[1..]);
         } else {
-            let fields = self.out.split_off(begin).split_off(frame::HEADER_BYTES);
-            self.divide(id as u32, &fields, flags);
+            let fields = self.out.split_off(start).split_off(frame::HEADER_BYTES);
+            self.split_headers(id as u32, &fields, flags);
         }
         if is_last {
             self.finish(id);
@@ -51,7 +51,7 @@ impl State {
     }
 
     /// Splits an oversized header block into HEADERS and CONTINUATION frames.
-    fn divide(&mut self, stream: u32, fields: &[u8], flags: u8) {
+    fn split_headers(&mut self, stream: u32, fields: &[u8], flags: u8) {
         let (mut kind, mut flags) = (frame::HEADERS, flags);
         let mut parts = fields.chunks(frame::PAYLOAD_BYTES_MAX).peekable();
         while let Some(part) = parts.next() {
@@ -71,28 +71,28 @@ impl State {
         data: &mut impl Buf,
         is_last: bool,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(), Gone>> {
-        let Some(stream) = self.open.get_mut(&id) else { return Poll::Ready(Err(Gone)) };
+    ) -> Poll<Result<(), StreamClosed>> {
+        let Some(stream) = self.open.get_mut(&id) else { return Poll::Ready(Err(StreamClosed)) };
         let is_empty = !data.has_remaining();
-        if !is_empty && stream.room <= 0 {
-            stream.answer = Some(context.waker().clone());
+        if !is_empty && stream.send_window <= 0 {
+            stream.writer = Some(context.waker().clone());
             self.wake_next();
             return Poll::Pending;
         }
-        if !is_empty && (self.room <= 0 || self.out.len() >= OUT_BYTES_MAX) {
-            stream.answer = Some(context.waker().clone());
-            match std::mem::replace(&mut stream.turn, Turn::Waits) {
-                Turn::None => self.waiting.push_back(id),
-                Turn::Next => self.waiting.push_front(id),
-                Turn::Waits => {}
+        if !is_empty && (self.send_window <= 0 || self.out.len() >= OUT_BYTES_MAX) {
+            stream.writer = Some(context.waker().clone());
+            match std::mem::replace(&mut stream.queue_state, QueueState::Queued) {
+                QueueState::None => self.waiting.push_back(id),
+                QueueState::Next => self.waiting.push_front(id),
+                QueueState::Queued => {}
             }
             return Poll::Pending;
         }
-        let room = stream.room.min(self.room).max(0) as usize;
-        let length = data.remaining().min(room).min(frame::PAYLOAD_BYTES_MAX);
-        stream.turn = Turn::None;
-        stream.room -= length as i64;
-        self.room -= length as i64;
+        let window = stream.send_window.min(self.send_window).max(0) as usize;
+        let length = data.remaining().min(window).min(frame::PAYLOAD_BYTES_MAX);
+        stream.queue_state = QueueState::None;
+        stream.send_window -= length as i64;
+        self.send_window -= length as i64;
         let is_last = is_last && length == data.remaining();
         let flags = if is_last { frame::END_STREAM } else { 0 };
         Header { length, kind: frame::DATA, flags, stream: id as u32 }.write(&mut self.out);
@@ -107,48 +107,48 @@ impl State {
 
     /// Wakes the next blocked response, if the connection window and the buffer have space.
     pub(super) fn wake_next(&mut self) {
-        while self.room > 0
+        while self.send_window > 0
             && self.out.len() < OUT_BYTES_MAX
             && let Some(id) = self.waiting.pop_front()
         {
             let Some(stream) = self.open.get_mut(&id) else { continue };
-            stream.turn = Turn::Next;
-            if let Some(answer) = stream.answer.take() {
-                answer.wake();
+            stream.queue_state = QueueState::Next;
+            if let Some(writer) = stream.writer.take() {
+                writer.wake();
                 return;
             }
         }
     }
 
     /// Applies a WINDOW_UPDATE to a stream, or to the connection if `stream` is 0.
-    pub(super) fn widen(&mut self, stream: u64, bytes: u32) -> Result<(), Code> {
-        let room = match self.open.get_mut(&stream) {
-            _ if stream == 0 => &mut self.room,
-            Some(stream) => &mut stream.room,
+    pub(super) fn grow_window(&mut self, stream: u64, bytes: u32) -> Result<(), Code> {
+        let window = match self.open.get_mut(&stream) {
+            _ if stream == 0 => &mut self.send_window,
+            Some(stream) => &mut stream.send_window,
             None => return Ok(()),
         };
-        *room += i64::from(bytes);
-        if *room > i64::from(ROOM_BYTES_MAX) {
+        *window += i64::from(bytes);
+        if *window > i64::from(SEND_WINDOW_MAX) {
             return Err(Code::FlowControl);
         }
-        match self.open.get_mut(&stream).and_then(|stream| stream.answer.take()) {
-            Some(answer) => answer.wake(),
+        match self.open.get_mut(&stream).and_then(|stream| stream.writer.take()) {
+            Some(writer) => writer.wake(),
             None => self.wake_next(),
         }
         Ok(())
     }
 
     /// Applies a new `SETTINGS_INITIAL_WINDOW_SIZE`, which adjusts the send window of every stream.
-    pub(super) fn set_first_room(&mut self, bytes: u32) -> Result<(), Code> {
-        let more = i64::from(bytes) - self.first_room;
-        self.first_room = i64::from(bytes);
+    pub(super) fn set_initial_window(&mut self, bytes: u32) -> Result<(), Code> {
+        let more = i64::from(bytes) - self.initial_window;
+        self.initial_window = i64::from(bytes);
         for stream in self.open.values_mut() {
-            stream.room += more;
-            if stream.room > i64::from(ROOM_BYTES_MAX) {
+            stream.send_window += more;
+            if stream.send_window > i64::from(SEND_WINDOW_MAX) {
                 return Err(Code::FlowControl);
             }
-            if let Some(answer) = stream.answer.take() {
-                answer.wake();
+            if let Some(writer) = stream.writer.take() {
+                writer.wake();
             }
         }
         Ok(())

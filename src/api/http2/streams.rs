@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use tokio::task::AbortHandle;
 
 use super::frame::{self, Code};
-use super::limits::{FIRST_WINDOW_BYTES, STREAM_WINDOW_BYTES, WINDOW_BYTES};
+use super::limits::{DEFAULT_WINDOW_BYTES, STREAM_WINDOW_BYTES, WINDOW_BYTES};
 use crate::lock::Mutex;
 use crate::quic::IdMap;
 
@@ -24,67 +24,67 @@ pub(super) struct State {
     pub(super) connection: Option<Waker>,
     /// Whether the client has changed its HPACK table size. The next header block must then start
     /// with a dynamic table size update, which sets the size to 0.
-    pub(super) forgets_fields: bool,
+    pub(super) table_size_changed: bool,
     pub(super) open: IdMap<Stream>,
     /// The connection's send window.
-    pub(super) room: i64,
+    pub(super) send_window: i64,
     /// The send window of a new stream.
-    pub(super) first_room: i64,
+    pub(super) initial_window: i64,
     /// The streams whose responses are blocked on the connection window or the output buffer.
     pub(super) waiting: VecDeque<u64>,
     /// The connection's receive window.
-    pub(super) window: usize,
+    pub(super) recv_window: usize,
     /// Consumed request bytes that have not yet been returned to the client by a WINDOW_UPDATE.
-    pub(super) owed: usize,
+    pub(super) unreleased: usize,
 }
 
 /// The state of an open stream.
 pub(super) struct Stream {
     /// The stream's send window. A settings change can make it negative.
-    pub(super) room: i64,
+    pub(super) send_window: i64,
     /// The waker of the response task while it is blocked by flow control.
-    pub(super) answer: Option<Waker>,
-    pub(super) turn: Turn,
+    pub(super) writer: Option<Waker>,
+    pub(super) queue_state: QueueState,
     pub(super) task: Option<AbortHandle>,
     /// Request body bytes that have been received but not yet read.
     pub(super) data: BytesMut,
     /// The waker of the task that is waiting for more of the request body.
     pub(super) reader: Option<Waker>,
     /// Whether the client has sent the entire request (END_STREAM).
-    pub(super) is_whole: bool,
+    pub(super) is_complete: bool,
     /// Whether the handler has dropped the request body, so that further data is discarded.
     pub(super) is_ignored: bool,
     /// The stream's receive window.
-    pub(super) window: usize,
+    pub(super) recv_window: usize,
     /// The number of body bytes still expected, if the request has a `Content-Length`.
     pub(super) missing: Option<u64>,
 }
 
 /// The state of a stream in the queue of blocked responses.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum QueueState {
     None,
-    Waits,
+    Queued,
     /// The stream was woken. If it is blocked again, it returns to the front of the queue.
     Next,
 }
 
 /// The stream is closed: the client has reset it or has disconnected.
 #[derive(Debug)]
-pub(super) struct Gone;
+pub(super) struct StreamClosed;
 
 impl Default for State {
     fn default() -> State {
         State {
             out: Vec::new(),
             connection: None,
-            forgets_fields: false,
+            table_size_changed: false,
             open: IdMap::default(),
-            room: ROOM_BYTES,
-            first_room: ROOM_BYTES,
+            send_window: SEND_WINDOW_BYTES,
+            initial_window: SEND_WINDOW_BYTES,
             waiting: VecDeque::new(),
-            window: WINDOW_BYTES,
-            owed: 0,
+            recv_window: WINDOW_BYTES,
+            unreleased: 0,
         }
     }
 }
@@ -97,17 +97,17 @@ impl Streams {
 
 impl State {
     /// Registers a new stream.
-    pub(super) fn begin(&mut self, id: u64, is_whole: bool, missing: Option<u64>) {
+    pub(super) fn open_stream(&mut self, id: u64, is_complete: bool, missing: Option<u64>) {
         let stream = Stream {
-            room: self.first_room,
-            answer: None,
-            turn: Turn::None,
+            send_window: self.initial_window,
+            writer: None,
+            queue_state: QueueState::None,
             task: None,
             data: BytesMut::new(),
             reader: None,
-            is_whole,
+            is_complete,
             is_ignored: false,
-            window: STREAM_WINDOW_BYTES,
+            recv_window: STREAM_WINDOW_BYTES,
             missing,
         };
         self.open.insert(id, stream);
@@ -122,8 +122,8 @@ impl State {
 
     pub(super) fn end(&mut self, id: u64) -> Option<Stream> {
         let stream = self.open.remove(&id)?;
-        self.give_back(stream.data.len());
-        if stream.turn == Turn::Waits {
+        self.release_window(stream.data.len());
+        if stream.queue_state == QueueState::Queued {
             self.waiting.retain(|waiting| *waiting != id);
         }
         if let Some(reader) = &stream.reader {
@@ -137,8 +137,8 @@ impl State {
 
     /// Closes a stream after its last response frame, and resets it if the request is unfinished.
     pub(super) fn finish(&mut self, id: u64) {
-        if self.end(id).is_some_and(|stream| !stream.is_whole) {
-            frame::reset(&mut self.out, id as u32, Code::Done);
+        if self.end(id).is_some_and(|stream| !stream.is_complete) {
+            frame::reset(&mut self.out, id as u32, Code::NoError);
         }
     }
 
@@ -151,9 +151,9 @@ impl State {
 }
 
 /// Aborts all request tasks of a connection when dropped.
-pub(super) struct AllEnd(pub(super) Arc<Streams>);
+pub(super) struct AbortOnDrop(pub(super) Arc<Streams>);
 
-impl Drop for AllEnd {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         let open = std::mem::take(&mut self.0.lock().open);
         for stream in open.into_values() {
@@ -168,5 +168,5 @@ impl Drop for AllEnd {
 }
 
 /// The initial send window of a connection and of its streams.
-const ROOM_BYTES: i64 = FIRST_WINDOW_BYTES as i64;
-pub(super) const ROOM_BYTES_MAX: u32 = 0x7fff_ffff;
+const SEND_WINDOW_BYTES: i64 = DEFAULT_WINDOW_BYTES as i64;
+pub(super) const SEND_WINDOW_MAX: u32 = 0x7fff_ffff;

@@ -20,12 +20,12 @@ use tokio::time::{sleep, timeout};
 use super::frame::{self, Code, Header};
 use super::{Incoming, PREFACE, serve};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type EchoResponse = Response<BoxBody<Bytes, Infallible>>;
 
 /// A handler that echoes the complete request body and adds trailers.
-async fn echo(request: Request<Incoming>) -> Answer {
+async fn echo(request: Request<Incoming>) -> EchoResponse {
     match request.uri().path() {
         "/never" => pending().await,
         "/later" => sleep(Duration::from_millis(100)).await,
@@ -62,81 +62,81 @@ async fn client(
     sender
 }
 
-async fn ask(mut client: SendRequest<Full<Bytes>>, path: &str, body: Bytes) -> (u16, Bytes) {
+async fn post(mut client: SendRequest<Full<Bytes>>, path: &str, body: Bytes) -> (u16, Bytes) {
     let request = Request::post(format!("http://a{path}")).body(Full::new(body)).unwrap();
-    let answered = async {
-        let answer = client.send_request(request).await.unwrap();
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.unwrap();
+    let exchange = async {
+        let response = client.send_request(request).await.unwrap();
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.unwrap();
         let bytes = body.trailers().unwrap()["bytes"].to_str().unwrap().to_owned();
         let body = body.to_bytes();
         assert_eq!(body.len().to_string(), bytes);
         (status, body)
     };
-    timeout(PATIENCE, answered).await.expect("timed out waiting for the response")
+    timeout(TIMEOUT, exchange).await.expect("timed out waiting for the response")
 }
 
 #[tokio::test]
-async fn requests_of_any_length_are_answered_side_by_side() {
+async fn requests_of_any_size_are_served_concurrently() {
     for (window, buffer) in [(1 << 20, 1 << 20), (70, 100), (65_535, 20_000)] {
         let (near, far) = duplex(buffer);
         let _server = server(far, pending());
         let mut builder = Builder::new(TokioExecutor::new());
         builder.initial_stream_window_size(window).initial_connection_window_size(1 << 16);
         let client = client(&builder, near).await;
-        assert_eq!(ask(client.clone(), "/none", Bytes::new()).await, (404, Bytes::new()));
-        let mut asked = JoinSet::new();
+        assert_eq!(post(client.clone(), "/none", Bytes::new()).await, (404, Bytes::new()));
+        let mut requests = JoinSet::new();
         for number in 0..60_usize {
             // Some bodies exceed the window and the maximum frame size.
             let length =
                 [0, 1, 1000, 16_384, 40_000][number % 5] * if window < 100 { 1 } else { 3 };
             let (client, body) = (client.clone(), Bytes::from(vec![number as u8; length]));
-            asked.spawn(
-                async move { assert_eq!(ask(client, "/", body.clone()).await, (200, body)) },
-            );
+            requests.spawn(async move {
+                assert_eq!(post(client, "/", body.clone()).await, (200, body))
+            });
         }
-        while let Some(asked) = asked.join_next().await {
-            asked.unwrap();
+        while let Some(requests) = requests.join_next().await {
+            requests.unwrap();
         }
     }
 }
 
 #[tokio::test]
-async fn a_body_of_many_windows_is_taken() {
+async fn a_body_larger_than_the_window_is_received() {
     let (near, far) = duplex(1 << 16);
     let _server = server(far, pending());
     let client = client(&Builder::new(TokioExecutor::new()), near).await;
     let body = Bytes::from(vec![7; 20 << 20]);
-    assert_eq!(ask(client, "/", body.clone()).await, (200, body));
+    assert_eq!(post(client, "/", body.clone()).await, (200, body));
 }
 
 #[tokio::test]
-async fn a_connection_that_is_to_end_answers_its_open_requests() {
+async fn graceful_shutdown_completes_open_requests() {
     let (near, far) = duplex(1 << 16);
     let (stop, stopped) = oneshot::channel::<()>();
     let server = server(far, async { drop(stopped.await) });
     let mut client = client(&Builder::new(TokioExecutor::new()), near).await;
-    let open = tokio::spawn(ask(client.clone(), "/later", Bytes::from("a")));
-    ask(client.clone(), "/", Bytes::new()).await;
+    let open = tokio::spawn(post(client.clone(), "/later", Bytes::from("a")));
+    post(client.clone(), "/", Bytes::new()).await;
     drop(stop);
     assert_eq!(open.await.unwrap(), (200, Bytes::from("a")));
     // The client may close the connection first.
-    let _ = timeout(PATIENCE, server).await.expect("the server did not stop in time").unwrap();
+    let _ = timeout(TIMEOUT, server).await.expect("the server did not stop in time").unwrap();
     let request = Request::post("http://a/").body(Full::default()).unwrap();
     assert!(client.send_request(request).await.is_err());
 }
 
 #[tokio::test]
-async fn a_client_that_reads_slowly_is_heard_and_its_short_answers_do_not_wait_for_long_ones() {
+async fn small_responses_do_not_wait_for_large_ones_on_a_slow_connection() {
     let (near, far) = duplex(1000);
     let _server = server(far, pending());
     let mut builder = Builder::new(TokioExecutor::new());
     builder.initial_stream_window_size(64 << 20).initial_connection_window_size(64 << 20);
     let client = client(&builder, near).await;
     let body = Bytes::from(vec![1; 8 << 20]);
-    let long = [(), ()].map(|()| tokio::spawn(ask(client.clone(), "/", body.clone())));
+    let long = [(), ()].map(|()| tokio::spawn(post(client.clone(), "/", body.clone())));
     for _ in 0..20 {
-        ask(client.clone(), "/", Bytes::from("short")).await;
+        post(client.clone(), "/", Bytes::from("short")).await;
     }
     assert!(long.iter().all(|long| !long.is_finished()));
     for long in long {
@@ -148,7 +148,7 @@ async fn a_client_that_reads_slowly_is_heard_and_its_short_answers_do_not_wait_f
 struct Frames(DuplexStream);
 
 impl Frames {
-    async fn begin() -> (Frames, JoinHandle<io::Result<()>>) {
+    async fn start() -> (Frames, JoinHandle<io::Result<()>>) {
         let (near, far) = duplex(1 << 20);
         let server = server(far, pending());
         let mut client = Frames(near);
@@ -178,7 +178,7 @@ impl Frames {
                 }
             }
         };
-        timeout(PATIENCE, next).await.expect("timed out waiting for a frame")
+        timeout(TIMEOUT, next).await.expect("timed out waiting for a frame")
     }
 
     async fn code(&mut self, kind: u8) -> u8 {
@@ -189,29 +189,29 @@ impl Frames {
 /// The header blocks of `POST /` and `POST /never`.
 const POST: &[u8] = b"\x83\x86\x84";
 const NEVER: &[u8] = b"\x83\x86\x04\x06/never";
-const WHOLE: u8 = frame::END_STREAM | frame::END_HEADERS;
+const COMPLETE: u8 = frame::END_STREAM | frame::END_HEADERS;
 
 #[tokio::test]
-async fn whoever_breaks_the_protocol_hears_why() {
+async fn a_protocol_violation_gets_goaway_with_its_error_code() {
     type Case = ((u8, u8), u32, &'static [u8], Code);
     let cases: [Case; 14] = [
         ((frame::DATA, 0), 0, b"a", Code::Protocol),
         ((frame::DATA, 0), 9, b"a", Code::Protocol),
-        ((frame::HEADERS, WHOLE), 2, POST, Code::Protocol),
-        ((frame::HEADERS, WHOLE), 1, b"\xff", Code::Compression),
-        ((frame::HEADERS, WHOLE | frame::PADDED), 1, b"\x09\x83", Code::Protocol),
+        ((frame::HEADERS, COMPLETE), 2, POST, Code::Protocol),
+        ((frame::HEADERS, COMPLETE), 1, b"\xff", Code::Compression),
+        ((frame::HEADERS, COMPLETE | frame::PADDED), 1, b"\x09\x83", Code::Protocol),
         ((frame::CONTINUATION, 0), 1, POST, Code::Protocol),
-        ((frame::RESET, 0), 1, &[0; 4], Code::Protocol),
+        ((frame::RST_STREAM, 0), 1, &[0; 4], Code::Protocol),
         ((frame::SETTINGS, 0), 0, &[0; 5], Code::FrameSize),
         ((frame::SETTINGS, 0), 0, b"\0\x04\xff\xff\xff\xff", Code::FlowControl),
         ((frame::PING, 0), 0, &[0; 7], Code::FrameSize),
-        ((frame::WINDOW, 0), 0, &[0; 4], Code::Protocol),
-        ((frame::WINDOW, 0), 0, b"\x7f\xff\xff\xff", Code::FlowControl),
-        ((frame::PUSH, 0), 1, POST, Code::Protocol),
+        ((frame::WINDOW_UPDATE, 0), 0, &[0; 4], Code::Protocol),
+        ((frame::WINDOW_UPDATE, 0), 0, b"\x7f\xff\xff\xff", Code::FlowControl),
+        ((frame::PUSH_PROMISE, 0), 1, POST, Code::Protocol),
         ((frame::PING, 0), 0, &[0; 20_000], Code::FrameSize),
     ];
     for (kind, stream, payload, expected) in cases {
-        let (mut client, server) = Frames::begin().await;
+        let (mut client, server) = Frames::start().await;
         client.send(kind, stream, payload).await;
         assert_eq!(client.code(frame::GO_AWAY).await, expected as u8, "{kind:?} {payload:x?}");
         assert!(server.await.unwrap().is_err());
@@ -219,20 +219,20 @@ async fn whoever_breaks_the_protocol_hears_why() {
 }
 
 #[tokio::test]
-async fn a_stream_that_cannot_be_ends_alone() {
-    let (mut client, _server) = Frames::begin().await;
-    client.send((frame::HEADERS, WHOLE), 1, &POST[1..]).await;
-    assert_eq!(client.code(frame::RESET).await, Code::Protocol as u8);
+async fn a_stream_error_resets_only_that_stream() {
+    let (mut client, _server) = Frames::start().await;
+    client.send((frame::HEADERS, COMPLETE), 1, &POST[1..]).await;
+    assert_eq!(client.code(frame::RST_STREAM).await, Code::Protocol as u8);
     // DATA on a stream that both sides have closed.
-    client.send((frame::HEADERS, WHOLE), 3, POST).await;
+    client.send((frame::HEADERS, COMPLETE), 3, POST).await;
     client.next(frame::HEADERS).await;
     client.send((frame::DATA, 0), 3, b"a").await;
-    assert_eq!(client.code(frame::RESET).await, Code::StreamClosed as u8);
+    assert_eq!(client.code(frame::RST_STREAM).await, Code::StreamClosed as u8);
     // A body that does not match its `Content-Length`.
     let fields = [POST, b"\x0f\x0d\x013"].concat();
     client.send((frame::HEADERS, frame::END_HEADERS), 5, &fields).await;
     client.send((frame::DATA, frame::END_STREAM), 5, b"ab").await;
-    assert_eq!(client.code(frame::RESET).await, Code::Protocol as u8);
+    assert_eq!(client.code(frame::RST_STREAM).await, Code::Protocol as u8);
     // A padded header block that is split across two frames.
     client.send((frame::HEADERS, frame::END_STREAM | frame::PADDED), 7, b"\x02\x83\x86ab").await;
     client.send((frame::CONTINUATION, frame::END_HEADERS), 7, &POST[2..]).await;
@@ -240,21 +240,21 @@ async fn a_stream_that_cannot_be_ends_alone() {
 }
 
 #[tokio::test]
-async fn the_task_of_a_request_that_is_cancelled_ends() {
-    let (mut client, _server) = Frames::begin().await;
+async fn a_reset_stream_frees_its_task() {
+    let (mut client, _server) = Frames::start().await;
     // More requests than the limit on concurrent streams.
     for number in 0..30_000 {
-        client.send((frame::HEADERS, WHOLE), 2 * number + 1, NEVER).await;
-        client.send((frame::RESET, 0), 2 * number + 1, &[0; 4]).await;
+        client.send((frame::HEADERS, COMPLETE), 2 * number + 1, NEVER).await;
+        client.send((frame::RST_STREAM, 0), 2 * number + 1, &[0; 4]).await;
     }
-    client.send((frame::HEADERS, WHOLE), 60_001, POST).await;
+    client.send((frame::HEADERS, COMPLETE), 60_001, POST).await;
     let (header, _) = client.next(frame::HEADERS).await;
     assert_eq!(header.stream, 60_001);
 }
 
 /// HEADERS frames bypass flow control, so they fill the buffer if the client does not read.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_its_answers_late_is_heard_again() {
+async fn reading_resumes_when_a_stalled_client_drains_its_responses() {
     let (near, far) = duplex(1000);
     let _server = server(far, pending());
     let (mut from, mut to) = tokio::io::split(near);
@@ -262,44 +262,44 @@ async fn a_client_that_takes_its_answers_late_is_heard_again() {
     let mut bytes = Vec::new();
     frame::write(&mut bytes, (frame::SETTINGS, 0), 0, &[]);
     for number in 0..20_000 {
-        frame::write(&mut bytes, (frame::HEADERS, WHOLE), 2 * number + 1, POST);
+        frame::write(&mut bytes, (frame::HEADERS, COMPLETE), 2 * number + 1, POST);
     }
-    let asking = tokio::spawn(async move {
+    let sending = tokio::spawn(async move {
         to.write_all(&bytes).await.unwrap();
         to
     });
     sleep(Duration::from_millis(300)).await;
-    assert!(!asking.is_finished(), "the server did not stop reading");
+    assert!(!sending.is_finished(), "the server did not stop reading");
     let reading = tokio::spawn(async move {
-        let (mut whole, mut end) = (Vec::new(), [0; 8]);
+        let (mut payload, mut end) = (Vec::new(), [0; 8]);
         while end != *b"the last" {
             let mut header = [0; frame::HEADER_BYTES];
             from.read_exact(&mut header).await.unwrap();
-            whole.resize(Header::read(&header).unwrap().length, 0);
-            from.read_exact(&mut whole).await.unwrap();
-            end = whole.first_chunk().copied().unwrap_or_default();
+            payload.resize(Header::read(&header).unwrap().length, 0);
+            from.read_exact(&mut payload).await.unwrap();
+            end = payload.first_chunk().copied().unwrap_or_default();
         }
     });
-    let mut to = timeout(PATIENCE, asking).await.expect("reading resumes").unwrap();
+    let mut to = timeout(TIMEOUT, sending).await.expect("reading resumes").unwrap();
     // The server has nothing left to send by now, and must still read this PING.
     sleep(Duration::from_millis(300)).await;
     let mut ping = Vec::new();
     frame::write(&mut ping, (frame::PING, 0), 0, b"the last");
     to.write_all(&ping).await.unwrap();
-    timeout(PATIENCE, reading).await.expect("timed out waiting for the PING response").unwrap();
+    timeout(TIMEOUT, reading).await.expect("timed out waiting for the PING response").unwrap();
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     /// Arbitrary frames never make the server panic or hang.
     #[test]
-    fn any_frames_are_taken_or_refused(
+    fn arbitrary_frames_are_accepted_or_rejected(
         frames in prop::collection::vec((0..11_u8, any::<u8>(), 0..8_u32, any::<Vec<u8>>()), 0..20),
         part in 1..50_usize,
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let (mut client, server) = Frames::begin().await;
+            let (mut client, server) = Frames::start().await;
             let mut bytes = Vec::new();
             for (kind, flags, stream, payload) in &frames {
                 frame::write(&mut bytes, (*kind, *flags), *stream, payload);
@@ -308,9 +308,9 @@ proptest! {
                 let _ = client.0.write_all(part).await;
             }
             client.0.shutdown().await.unwrap();
-            let mut answer = Vec::new();
-            client.0.read_to_end(&mut answer).await.unwrap();
-            let ended = timeout(PATIENCE, server).await.expect("the server did not stop in time");
+            let mut response = Vec::new();
+            client.0.read_to_end(&mut response).await.unwrap();
+            let ended = timeout(TIMEOUT, server).await.expect("the server did not stop in time");
             assert!(ended.is_ok(), "the server panicked");
         });
     }

@@ -28,21 +28,21 @@ fn add_requests(families: &mut Families, service: &Service) {
     let calls = service.metrics.calls.get();
     for method in calls.iter().flat_map(|calls| &calls.methods) {
         for (code, count) in method.codes().filter(|&(_, count)| count > 0) {
-            requests.set(["etcd", &words(method.name), &words(code)], count);
+            requests.set(["etcd", &snake_case(method.name), &snake_case(code)], count);
         }
     }
 }
 
 fn add_connections(families: &mut Families, service: &Service, status: &Status) {
-    let doors = &status.doors;
+    let frontends = &status.doors;
     families
         .add("quicraft_connections")
-        .set(["client"], doors.client.connections)
-        .set(["peer"], doors.peer.connections);
+        .set(["client"], frontends.client.connections)
+        .set(["peer"], frontends.peer.connections);
     families
         .add("quicraft_connections_refused_total")
-        .set(["client"], doors.client.refused)
-        .set(["peer"], doors.peer.refused);
+        .set(["client"], frontends.client.refused)
+        .set(["peer"], frontends.peer.refused);
     let handshakes = families.add("quicraft_handshake_failures_total");
     let gates = &service.gates;
     let ports = [
@@ -57,23 +57,23 @@ fn add_connections(families: &mut Families, service: &Service, status: &Status) 
     }
     families
         .add("quicraft_streams_ended_total")
-        .set(["unread"], doors.not_taken)
-        .set(["incomplete"], doors.half_frames);
+        .set(["unread"], frontends.not_taken)
+        .set(["incomplete"], frontends.half_frames);
     families
         .add("quicraft_buffer_bytes")
-        .set(["replies"], doors.reply_bytes)
-        .set(["requests"], doors.half_frame_bytes);
+        .set(["replies"], frontends.reply_bytes)
+        .set(["requests"], frontends.half_frame_bytes);
 }
 
 /// Converts a name to snake case: `DeleteRange` to `delete_range`, and `OK` to `ok`.
-fn words(name: &str) -> String {
+fn snake_case(name: &str) -> String {
     let mut words = String::new();
-    let mut is_after_small = false;
+    let mut is_after_lower = false;
     for letter in name.chars() {
-        if letter.is_ascii_uppercase() && is_after_small {
+        if letter.is_ascii_uppercase() && is_after_lower {
             words.push('_');
         }
-        is_after_small = !letter.is_ascii_uppercase();
+        is_after_lower = !letter.is_ascii_uppercase();
         words.push(letter.to_ascii_lowercase());
     }
     words
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_etcd_become_words() {
+    fn etcd_names_are_converted_to_snake_case() {
         for (name, expected) in [
             ("Put", "put"),
             ("DeleteRange", "delete_range"),
@@ -93,7 +93,7 @@ mod tests {
             ("OK", "ok"),
             ("DeadlineExceeded", "deadline_exceeded"),
         ] {
-            assert_eq!(words(name), expected);
+            assert_eq!(snake_case(name), expected);
         }
     }
 }

@@ -32,9 +32,9 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     let (members, leader, _) = service.members();
     let is_learner =
         members.iter().any(|it| it.id == status.node_id && it.kind == MemberKind::Learner);
-    let leads = status.role == RoleName::Leader;
+    let is_leader = status.role == RoleName::Leader;
     families.set("etcd_server_has_leader", leader.is_some());
-    families.set("etcd_server_is_leader", leads);
+    families.set("etcd_server_is_leader", is_leader);
     families.set("etcd_server_is_learner", is_learner);
     families
         .set("etcd_server_leader_changes_seen_total", service.metrics.turns.events.leaders.get());

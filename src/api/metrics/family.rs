@@ -35,9 +35,9 @@ pub struct Family {
 #[derive(Clone, Copy, Debug)]
 pub enum Value {
     /// An integer.
-    Whole(u64),
+    Integer(u64),
     /// A floating-point number.
-    Real(f64),
+    Float(f64),
     /// A histogram: the bucket counts, the sum, and a function that returns the upper bound of each
     /// bucket except the last.
     Histogram([u64; BUCKETS + 1], f64, fn(usize) -> f64),
@@ -45,9 +45,9 @@ pub enum Value {
 
 /// The response to a scrape.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct Scrape {
     /// The HTTP content type.
-    pub kind: &'static str,
+    pub content_type: &'static str,
     pub text: String,
 }
 
@@ -87,7 +87,7 @@ impl Families {
 
     /// Renders the metrics in the format that the scraper's `Accept` header requests: OpenMetrics
     /// 1.0.0, or else the Prometheus text format 0.0.4.
-    pub fn page(self, accept: Option<&str>) -> Page {
+    pub fn render(self, accept: Option<&str>) -> Scrape {
         let is_open = accept.is_some_and(|accept| accept.contains("application/openmetrics-text"));
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
@@ -98,7 +98,7 @@ impl Families {
         };
         written.expect("writing to memory does not fail");
         let kind = if is_open { OPEN_METRICS } else { prometheus_text::CONTENT_TYPE };
-        Page { kind, text }
+        Scrape { content_type: kind, text }
     }
 }
 
@@ -144,20 +144,20 @@ impl Collector for Families {
 impl Value {
     /// Creates a histogram of durations.
     pub(super) fn times(counts: [u64; BUCKETS + 1], sum: Duration) -> Value {
-        Value::Histogram(counts, sum.as_secs_f64(), |place| bound(place).as_secs_f64())
+        Value::Histogram(counts, sum.as_secs_f64(), |index| bound(index).as_secs_f64())
     }
 
     fn encode(&self, kind: MetricType, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
         const NO_EXEMPLAR: Option<&Exemplar<NoLabelSet, f64>> = None;
         match (self, kind) {
-            (Value::Whole(number), MetricType::Counter) => {
+            (Value::Integer(number), MetricType::Counter) => {
                 encoder.encode_counter(number, NO_EXEMPLAR)
             }
-            (Value::Real(number), MetricType::Counter) => {
+            (Value::Float(number), MetricType::Counter) => {
                 encoder.encode_counter(number, NO_EXEMPLAR)
             }
-            (Value::Whole(number), _) => encoder.encode_gauge(number),
-            (Value::Real(number), _) => encoder.encode_gauge(number),
+            (Value::Integer(number), _) => encoder.encode_gauge(number),
+            (Value::Float(number), _) => encoder.encode_gauge(number),
             (Value::Histogram(counts, sum, bound), _) => {
                 let bounds = (0..BUCKETS).map(bound).chain([f64::INFINITY]);
                 let buckets: Vec<(f64, u64)> = bounds.zip(*counts).collect();
@@ -169,31 +169,31 @@ impl Value {
 
 impl From<u64> for Value {
     fn from(number: u64) -> Value {
-        Value::Whole(number)
+        Value::Integer(number)
     }
 }
 
 impl From<usize> for Value {
     fn from(number: usize) -> Value {
-        Value::Whole(number as u64)
+        Value::Integer(number as u64)
     }
 }
 
 impl From<bool> for Value {
     fn from(holds: bool) -> Value {
-        Value::Whole(holds.into())
+        Value::Integer(holds.into())
     }
 }
 
 impl From<f64> for Value {
     fn from(number: f64) -> Value {
-        Value::Real(number)
+        Value::Float(number)
     }
 }
 
 impl From<Duration> for Value {
     fn from(time: Duration) -> Value {
-        Value::Real(time.as_secs_f64())
+        Value::Float(time.as_secs_f64())
     }
 }
 
@@ -205,7 +205,7 @@ impl From<&Histogram> for Value {
 
 impl From<&Sizes> for Value {
     fn from(sizes: &Sizes) -> Value {
-        Value::Histogram(sizes.counts(), sizes.total() as f64, |place| (1_u64 << place) as f64)
+        Value::Histogram(sizes.counts(), sizes.total() as f64, |index| (1_u64 << index) as f64)
     }
 }
 

@@ -20,12 +20,12 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use family::{Families, Page};
+pub use family::{Families, Scrape};
 
 use crate::server::{Activity, Service};
 
 /// Collects all native metrics. Only a few exist during recovery, when there is no service yet.
-pub fn own(activity: &Activity, service: Option<&Service>) -> Families {
+pub fn native(activity: &Activity, service: Option<&Service>) -> Families {
     let mut families = Families::default();
     node::add_state(&mut families, activity, service);
     if let Some(service) = service {
@@ -35,7 +35,7 @@ pub fn own(activity: &Activity, service: Option<&Service>) -> Families {
         store::add(&mut families, service, &status);
         clients::add(&mut families, service, &status);
     }
-    node::add_lines(&mut families);
+    node::add_log_messages(&mut families);
     process::add(&mut families);
     families
 }

@@ -17,7 +17,7 @@ pub(super) fn add(families: &mut Families, service: &Service, status: &Status) {
 
 /// Adds the node's state, which is available even while the node has no service.
 pub(super) fn add_state(families: &mut Families, activity: &Activity, service: Option<&Service>) {
-    let present = match activity.phase() {
+    let current = match activity.phase() {
         Phase::Joining => "joining",
         Phase::Reading | Phase::Replaying => "recovering",
         Phase::Repairing => "repairing",
@@ -30,13 +30,13 @@ pub(super) fn add_state(families: &mut Families, activity: &Activity, service: O
     };
     let states = families.add("quicraft_node_state");
     for state in STATES {
-        states.set([state], state == present);
+        states.set([state], state == current);
     }
     families.set("quicraft_repairs_total", activity.repairs.get());
 }
 
 /// Adds the counters of the process's log messages.
-pub(super) fn add_lines(families: &mut Families) {
+pub(super) fn add_log_messages(families: &mut Families) {
     let lines = families.add("quicraft_log_messages_total");
     for (level, count) in ["error", "warn", "info", "debug"].into_iter().zip(&LOG_LINES) {
         lines.set([level], count.get());
@@ -54,9 +54,9 @@ fn add_version(families: &mut Families, status: &Status) {
 
 fn add_role(families: &mut Families, service: &Service, status: &Status) {
     let (members, leader, _) = service.members();
-    let leads = status.role == RoleName::Leader;
+    let is_leader = status.role == RoleName::Leader;
     families.set("quicraft_has_leader", leader.is_some());
-    families.set("quicraft_is_leader", leads);
+    families.set("quicraft_is_leader", is_leader);
     families.set("quicraft_term", status.term);
     let events = &service.metrics.turns.events;
     families.set("quicraft_leader_changes_total", events.leaders.get());
@@ -64,22 +64,22 @@ fn add_role(families: &mut Families, service: &Service, status: &Status) {
         .add("quicraft_elections_started_total")
         .set(["prevote"], events.prevotes.get())
         .set(["vote"], events.elections.get());
-    add_members(families, &members, leads.then(|| service.findings.newest().tolerance));
+    add_members(families, &members, is_leader.then(|| service.findings.newest().tolerance));
     let findings = families.add("quicraft_finding");
-    let present = service.findings.newest().findings;
+    let current = service.findings.newest().findings;
     for name in Name::all().map(Name::as_str) {
-        findings.set([name], present.iter().any(|finding| finding.name == name));
+        findings.set([name], current.iter().any(|finding| finding.name == name));
     }
 }
 
-fn add_members(families: &mut Families, members: &[MemberInfo], reserve: Option<usize>) {
+fn add_members(families: &mut Families, members: &[MemberInfo], tolerance: Option<usize>) {
     let count = |kind| members.iter().filter(|member| member.kind == kind).count();
     families
         .add("quicraft_members")
         .set(["voter"], count(MemberKind::Voter))
         .set(["learner"], count(MemberKind::Learner))
         .set(["leaving"], count(MemberKind::Leaving));
-    families.set_known("quicraft_failure_tolerance", reserve);
+    families.set_known("quicraft_failure_tolerance", tolerance);
 }
 
 fn add_log(families: &mut Families, service: &Service, status: &Status) {

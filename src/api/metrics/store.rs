@@ -36,12 +36,12 @@ fn add_disk(families: &mut Families, service: &Service, status: &Status) {
     let space = service.space();
     families.set_known("quicraft_disk_free_bytes", space.map(|space| space.free_bytes));
     families.set_known("quicraft_disk_size_bytes", space.map(|space| space.size_bytes));
-    let Stats { is_disk_full, waits_for_space: waits_for_room, .. } = service.numbers();
+    let Stats { is_disk_full, waits_for_space, .. } = service.numbers();
     families
         .add("quicraft_disk_room")
         .set(["ample"], !is_disk_full)
-        .set(["reserve"], is_disk_full && !waits_for_room)
-        .set(["none"], waits_for_room);
+        .set(["reserve"], is_disk_full && !waits_for_space)
+        .set(["none"], waits_for_space);
 }
 
 fn add_snapshots(families: &mut Families, service: &Service, status: &Status) {

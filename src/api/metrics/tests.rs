@@ -1,7 +1,7 @@
 //! Checks the metric families against `docs/metrics.md`, and tests both output formats.
 
 use super::family::DOCUMENT;
-use super::{Families, own};
+use super::{Families, native};
 use crate::pki::{Authority, Credentials, Issue};
 use crate::quic::Keyring;
 use crate::server::{Activity, Service};
@@ -16,7 +16,7 @@ fn service() -> Service {
 }
 
 fn families() -> Families {
-    own(&Activity::default(), Some(&service()))
+    native(&Activity::default(), Some(&service()))
 }
 
 /// Returns the metric names in the tables under a heading of `docs/metrics.md`.
@@ -64,9 +64,9 @@ fn names_follow_the_rules_of_prometheus() {
 }
 
 #[test]
-fn a_scraper_gets_the_format_that_it_asks_for() {
-    let plain = families().page(Some("text/plain;version=0.0.4;q=0.5,*/*;q=0.1"));
-    assert_eq!(plain.kind, "text/plain; version=0.0.4; charset=utf-8");
+fn a_scraper_gets_the_format_that_it_requests() {
+    let plain = families().render(Some("text/plain;version=0.0.4;q=0.5,*/*;q=0.1"));
+    assert_eq!(plain.content_type, "text/plain; version=0.0.4; charset=utf-8");
     for line in [
         "# TYPE quicraft_leader_changes_total counter",
         "quicraft_leader_changes_total 0",
@@ -77,8 +77,8 @@ fn a_scraper_gets_the_format_that_it_asks_for() {
         assert!(plain.text.lines().any(|found| found == line), "{line}\n{}", plain.text);
     }
     let accept = "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.2";
-    let open = families().page(Some(accept));
-    assert_eq!(open.kind, "application/openmetrics-text; version=1.0.0; charset=utf-8");
+    let open = families().render(Some(accept));
+    assert_eq!(open.content_type, "application/openmetrics-text; version=1.0.0; charset=utf-8");
     assert!(open.text.contains("# TYPE quicraft_leader_changes counter\n"));
     assert!(open.text.ends_with("# EOF\n"));
 }

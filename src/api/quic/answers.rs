@@ -12,61 +12,61 @@ use crate::raft::NodeId;
 /// Sends replies until the stream has finished.
 pub(super) async fn run(stream: &Stream) {
     let mut mail = Vec::new();
-    while !stream.is_over() {
-        let holds = stream.holds();
+    while !stream.is_finished() {
+        let has_deferred = stream.has_deferred();
         tokio::select! {
             biased;
             () = stream.mailbox.notifier().notified() => {}
-            _ = stream.room(STREAM_REPLY_BYTES / 2), if holds => stream.read_held(),
+            _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => stream.read_deferred(),
         }
-        if stream.writer.is_closed() && stream.holds() {
-            stream.read_held();
+        if stream.writer.is_closed() && stream.has_deferred() {
+            stream.read_deferred();
         }
         stream.mailbox.take(&mut mail);
         if !mail.is_empty() {
-            answer(stream, &mut mail);
+            respond(stream, &mut mail);
         }
     }
 }
 
 /// Sends the node's responses, and reads the values of gets that have been granted a read view.
-fn answer(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
-    let is_short = |(_, answer): &&(u64, Response)| {
-        matches!(answer, Response::Applied(_) | Response::Managed(_))
+fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
+    let is_short = |(_, response): &&(u64, Response)| {
+        matches!(response, Response::Applied(_) | Response::Managed(_))
     };
-    let told = mail.iter().filter(is_short).count();
+    let count = mail.iter().filter(is_short).count();
     let requests = &stream.service.metrics.requests;
-    if told > 0 {
-        requests.count(Op::Write, RequestResult::Ok, told);
+    if count > 0 {
+        requests.count(Op::Write, RequestResult::Ok, count);
         // Ignore the error: the client has disconnected.
         let _ = stream.push(|buffer| {
-            for (number, answer) in &*mail {
-                match *answer {
+            for (number, response) in &*mail {
+                match *response {
                     Response::Applied(outcome) => reply(buffer, *number, &Reply::Outcome(outcome)),
                     Response::Managed(NodeId(id)) => reply(buffer, *number, &Reply::Managed { id }),
                     _ => {}
                 }
             }
         });
-        stream.answered(told);
+        stream.complete(count);
     }
-    for (number, answer) in mail.drain(..) {
-        match answer {
+    for (number, response) in mail.drain(..) {
+        match response {
             Response::Applied(_) | Response::Managed(_) => {}
             // These responses go only to tasks that await them directly, never to a mailbox.
             Response::Snapshot(_) | Response::Fetched(_) => {}
             Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
-            Response::ReadView(ticket) => match stream.take_waiting(number) {
+            Response::ReadView(view) => match stream.take_waiting(number) {
                 Some(gets) => {
-                    requests.count(Op::Get, RequestResult::Ok, gets.left());
-                    stream.read(gets, &ticket);
+                    requests.count(Op::Get, RequestResult::Ok, gets.remaining());
+                    stream.read(gets, &view);
                 }
-                None => stream.answered(1),
+                None => stream.complete(1),
             },
             Response::Refused(refusal) => match stream.take_waiting(number) {
                 Some(gets) => {
-                    requests.count(Op::Get, end(&refusal), gets.left());
-                    stream.refuse(gets, &refusal);
+                    requests.count(Op::Get, end(&refusal), gets.remaining());
+                    stream.reject(gets, &refusal);
                 }
                 None => stream.finish(number, Op::Write, Some(Reply::Refused(refusal))),
             },

@@ -21,7 +21,7 @@ pub(super) async fn accept(streams: Arc<Streams>, endpoint: Endpoint, keyring: K
         let Some(admitted) = streams.service.gates.client.admit(incoming) else { continue };
         let (streams, keyring) = (Arc::clone(&streams), keyring.clone());
         task::spawn(async move {
-            if let Some((connection, identity, _place)) = admitted.accept().await {
+            if let Some((connection, identity, _permit)) = admitted.accept().await {
                 let served = serve(&streams, connection.clone(), identity);
                 quic::while_valid(&connection, &keyring, served).await;
             }
@@ -36,9 +36,10 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     let caller = Arc::new(caller);
     let _connected = ConnectionGuard::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());
-    let half_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
+    let partial_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
     // Wake readers that wait for memory, or they would miss the close and keep their buffers.
-    let _end = scopeguard::guard(Arc::clone(&half_frames), |half_frames| half_frames.end());
+    let _end =
+        scopeguard::guard(Arc::clone(&partial_frames), |partial_frames| partial_frames.end());
     let frame_bytes_max = service.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = Window::new(Arc::clone(&caller.account));
     widen(&mut window, &connection);
@@ -57,12 +58,12 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
         widen(&mut window, &connection);
         // Fails only for a closed stream, which the first write reports.
         let _ = send.set_priority(i32::from(is_shared));
-        let stream = begin(streams, send, is_shared, &caller, &limits);
-        let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&half_frames));
+        let stream = start(streams, send, is_shared, &caller, &limits);
+        let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
         let connection = connection.clone();
         task::spawn(async move {
             if let Err(error) = requests::serve(&stream, reader).await {
-                end(&connection, &stream, &error);
+                on_error(&connection, &stream, &error);
             }
         });
         is_shared = false;
@@ -70,9 +71,9 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
 }
 
 /// Handles a stream error, and closes the connection unless the client merely reset the stream.
-fn end(connection: &Connection, stream: &Stream, error: &quic::Error) {
+fn on_error(connection: &Connection, stream: &Stream, error: &quic::Error) {
     let (client, refusals) = (&stream.caller.identity, &stream.service.gates.client.refusals);
-    let cut_off = format!("disconnecting {client}: {error}");
+    let message = format!("disconnecting {client}: {error}");
     match error {
         // The client has reset this stream; its other streams are unaffected.
         quic::Error::StreamEnded { .. } => return,
@@ -82,15 +83,15 @@ fn end(connection: &Connection, stream: &Stream, error: &quic::Error) {
             return connection.close(Closing::VersionMismatch.into(), &VERSIONS.to_bytes());
         }
         quic::Error::Malformed(_) | quic::Error::Truncated => {
-            refusals.warn(&cut_off.clone(), cut_off);
+            refusals.warn(&message.clone(), message);
         }
-        _ => tracing::debug!("{cut_off}"),
+        _ => tracing::debug!("{message}"),
     }
     connection.close(Closing::Malformed.into(), b"malformed frame");
 }
 
 /// Registers a stream and spawns its writer and reply tasks.
-fn begin(
+fn start(
     streams: &Arc<Streams>,
     send: SendStream,
     is_shared: bool,
@@ -102,10 +103,10 @@ fn begin(
     // Ignore the driver's error: the stream is closed, which the reader detects as well.
     task::spawn(driver.drive(send));
     let stream = streams.open(writer, is_shared, Arc::clone(caller), Arc::clone(limits));
-    let (streams, answering) = (Arc::clone(streams), Arc::clone(&stream));
+    let (streams, responding) = (Arc::clone(streams), Arc::clone(&stream));
     task::spawn(async move {
-        answers::run(&answering).await;
-        streams.forget(&answering);
+        answers::run(&responding).await;
+        streams.forget(&responding);
     });
     stream
 }

@@ -15,14 +15,14 @@ pub(super) struct Gets {
     /// The concatenated keys. They are copied, so that the batch does not keep a network buffer
     /// alive.
     keys: Vec<u8>,
-    asked: Vec<Asked>,
+    requests: Vec<PendingGet>,
     /// The number of gets that have been replied to.
-    answered: usize,
+    replied: usize,
     /// The batch's memory charge against the principal, released on drop.
     weight: Option<MeterGuard>,
 }
 
-struct Asked {
+struct PendingGet {
     request_id: u64,
     key_end: usize,
     revision: Option<u64>,
@@ -32,73 +32,73 @@ impl Gets {
     pub(super) fn add(&mut self, request_id: u64, get: &Get<'_>) {
         self.keys.extend_from_slice(get.key);
         let (key_end, revision) = (self.keys.len(), get.revision);
-        self.asked.push(Asked { request_id, key_end, revision });
+        self.requests.push(PendingGet { request_id, key_end, revision });
     }
 
     /// Charges the batch's memory to the account until the batch is dropped.
-    pub(super) fn count_for(&mut self, account: &Account) {
-        let bytes = self.keys.len() + self.asked.len() * size_of::<Asked>();
+    pub(super) fn charge(&mut self, account: &Account) {
+        let bytes = self.keys.len() + self.requests.len() * size_of::<PendingGet>();
         self.weight = Some(account.deferred.track(bytes));
     }
 
     /// The ID of the batch: the request ID of its first get.
-    pub(super) fn name(&self) -> Option<u64> {
-        self.asked.first().map(|first| first.request_id)
+    pub(super) fn id(&self) -> Option<u64> {
+        self.requests.first().map(|first| first.request_id)
     }
 
     /// The number of gets that have not been replied to.
-    pub(super) fn left(&self) -> usize {
-        self.asked.len() - self.answered
+    pub(super) fn remaining(&self) -> usize {
+        self.requests.len() - self.replied
     }
 
-    pub(super) fn refuse(&mut self, refusal: &Refusal, buffer: &mut Vec<u8>) {
-        for asked in &self.asked[self.answered..] {
-            reply(buffer, asked.request_id, &Reply::Refused(refusal.clone()));
+    pub(super) fn reject(&mut self, refusal: &Refusal, buffer: &mut Vec<u8>) {
+        for request in &self.requests[self.replied..] {
+            reply(buffer, request.request_id, &Reply::Refused(refusal.clone()));
         }
-        self.answered = self.asked.len();
+        self.replied = self.requests.len();
     }
 
     /// Reads values in order until the replies take `capacity` bytes; the last one may exceed it.
     /// On a shared stream, a large value is replaced by [`Reply::Large`].
     pub(super) fn read(
         &mut self,
-        ticket: &ReadView,
+        view: &ReadView,
         is_shared: bool,
-        room: usize,
+        capacity: usize,
         buffer: &mut Vec<u8>,
     ) {
-        let full = buffer.len() + room;
-        let mut begin = self.key_begin(self.answered);
+        let full = buffer.len() + capacity;
+        let mut start = self.key_start(self.replied);
         while buffer.len() < full
-            && let Some(asked) = self.asked.get(self.answered)
+            && let Some(request) = self.requests.get(self.replied)
         {
-            let found = ticket
-                .at(asked.revision)
-                .map(|at| ticket.reader.get(&self.keys[begin..asked.key_end], at));
-            let answer = match found {
+            let found = view
+                .at(request.revision)
+                .map(|at| view.reader.get(&self.keys[start..request.key_end], at));
+            let response = match found {
                 Ok(Some(found)) if is_shared && found.value.len() > LARGE_BYTES => Reply::Large,
                 Ok(Some(found)) => Reply::Value { meta: rows::meta(&found), value: found.value },
                 Ok(None) => Reply::NotFound,
                 Err(refusal) => Reply::Refused(refusal),
             };
-            reply(buffer, asked.request_id, &answer);
-            begin = asked.key_end;
-            self.answered += 1;
+            reply(buffer, request.request_id, &response);
+            start = request.key_end;
+            self.replied += 1;
         }
     }
 
     /// Prefetches the memory for the reads.
-    pub(super) fn warm_up(&self, ticket: &ReadView) {
-        if self.left() > 1 {
-            ticket.reader.warm_up((self.answered..self.asked.len()).map(|place| {
-                let begin = self.key_begin(place);
-                &self.keys[begin..self.asked[place].key_end]
+    pub(super) fn warm_up(&self, view: &ReadView) {
+        if self.remaining() > 1 {
+            view.reader.warm_up((self.replied..self.requests.len()).map(|index| {
+                let start = self.key_start(index);
+                &self.keys[start..self.requests[index].key_end]
             }));
         }
     }
 
-    fn key_begin(&self, place: usize) -> usize {
-        place.checked_sub(1).map_or(0, |before| self.asked[before].key_end)
+    fn key_start(&self, index: usize) -> usize {
+        index.checked_sub(1).map_or(0, |before| self.requests[before].key_end)
     }
 }
 

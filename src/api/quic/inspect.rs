@@ -21,16 +21,16 @@ use crate::task;
 ///
 /// # Errors
 /// The rejection to send to the client.
-pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
+pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
     let (caller, service) = (Arc::clone(&stream.caller), Arc::clone(&stream.service));
-    caller.authorize(&[accesses::of_inspect(&question)])?;
+    caller.authorize(&[accesses::of_inspect(&request)])?;
     let done = Reply::Managed { id: service.node_id() };
-    match question {
+    match request {
         Inspect::Health => reply_later(number, stream, async move {
             Ok(Reply::Health(findings(&service.facts().await)))
         }),
         Inspect::Pass => {
-            stream.answer_alone(number, &Reply::Pass(service.issue_ui_token(&caller)?))
+            stream.reply_directly(number, &Reply::Pass(service.issue_ui_token(&caller)?))
         }
         Inspect::Invite { name, role } => reply_later(number, stream, async move {
             service.invite(name, role.as_deref()).await.map(Reply::Pass)
@@ -38,9 +38,14 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
         Inspect::LogLevel { target, level, for_ms } => {
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
             let level = level.to_string().parse().expect("tracing uses the same level names");
-            let changed = own()?.set_level(caller.identity.name(), target.as_deref(), level, time);
+            let changed = own_diagnostics()?.set_level(
+                caller.identity.name(),
+                target.as_deref(),
+                level,
+                time,
+            );
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
-            stream.answer_alone(number, &done);
+            stream.reply_directly(number, &done);
         }
         Inspect::DialBack { name, peer_address, client_address, nonce: shown } => {
             let (who, addresses) = (&caller.identity.who, [&peer_address, &client_address]);
@@ -54,7 +59,7 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
             });
         }
         Inspect::Metrics => {
-            let page = move || metrics::own(&service.activity, Some(&service)).page(None);
+            let page = move || metrics::native(&service.activity, Some(&service)).render(None);
             let file = |text: String| File { name: "metrics.txt", content: text.into_bytes() };
             send_later(number, stream, blocking(move || Ok(vec![file(page().text)])));
         }
@@ -63,8 +68,8 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
             send_later(number, stream, blocking(move || Ok(vec![json("facts.json", &report())])));
         }
         Inspect::Report => {
-            let own = own()?;
-            send_later(number, stream, blocking(move || own.report().ok_or(Refusal::BUSY)));
+            let diagnostics = own_diagnostics()?;
+            send_later(number, stream, blocking(move || diagnostics.report().ok_or(Refusal::BUSY)));
         }
         Inspect::Certificates(CertificateRequest::Renew { public_key }) => {
             send_later(number, stream, async move {
@@ -76,8 +81,8 @@ pub(super) fn answer(number: u64, question: Inspect, stream: &Arc<Stream>) -> Re
         }
         Inspect::Certificates(CertificateRequest::Authority(step)) => {
             let change = move || service.change_authority(&step);
-            let made = move || Ok(vec![json("authorities.json", &change()?)]);
-            send_later(number, stream, blocking(made));
+            let work = move || Ok(vec![json("authorities.json", &change()?)]);
+            send_later(number, stream, blocking(work));
         }
         Inspect::Certificates(CertificateRequest::Revoke { owner }) => {
             reply_later(number, stream, async move {
@@ -96,7 +101,7 @@ fn reply_later(
 ) {
     let stream = Arc::clone(stream);
     task::spawn(async move {
-        stream.answer_alone(number, &reply.await.unwrap_or_else(Reply::Refused));
+        stream.reply_directly(number, &reply.await.unwrap_or_else(Reply::Refused));
     });
 }
 
@@ -113,7 +118,7 @@ fn send_later(
             Ok(files) => Reply::Report(files.iter().map(file).collect()),
             Err(refusal) => Reply::Refused(refusal.clone()),
         };
-        stream.answer_alone(number, &reply);
+        stream.reply_directly(number, &reply);
     });
 }
 
@@ -143,7 +148,7 @@ fn findings(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Returns this process's diagnostics, which retain its recent log messages.
-fn own() -> Result<&'static Diagnostics, Refusal> {
+fn own_diagnostics() -> Result<&'static Diagnostics, Refusal> {
     let reason = "this process does not retain its logs".to_owned();
     diagnostics::global().ok_or(Refusal::Invalid { reason })
 }

@@ -29,11 +29,11 @@ pub(super) async fn serve(
     stream: &Arc<Stream>,
     mut reader: FrameReader,
 ) -> Result<(), quic::Error> {
-    stream.show(reader.progress());
-    let mut asking = Asking::new(Arc::clone(stream));
+    stream.set_progress(reader.progress());
+    let mut dispatcher = Dispatcher::new(Arc::clone(stream));
     let mut frames = Vec::new();
     let result = loop {
-        if let Err(code) = stream.until_clear().await {
+        if let Err(code) = stream.until_readable().await {
             reader.stop(code);
             break Ok(());
         }
@@ -44,8 +44,8 @@ pub(super) async fn serve(
         };
         let (slow, client) = (&stream.service.slow_clients, &stream.caller.identity);
         slow.waited(client, Awaited::Request, reader.take_waited());
-        asking.ask(&mut frames);
-        let read = match asking.other_versions {
+        dispatcher.dispatch(&mut frames);
+        let read = match dispatcher.other_versions {
             Some(theirs) => Err(quic::Error::OtherVersions(theirs)),
             None => read,
         };
@@ -63,36 +63,36 @@ pub(super) async fn serve(
 }
 
 /// Dispatches the requests of one stream.
-pub(super) struct Asking {
+pub(super) struct Dispatcher {
     stream: Arc<Stream>,
     requests: Requests,
     /// The client's protocol versions, if its hello shares none with this node.
     other_versions: Option<Versions>,
 }
 
-impl Asking {
-    pub(super) fn new(stream: Arc<Stream>) -> Asking {
-        Asking { stream, requests: Requests::default(), other_versions: None }
+impl Dispatcher {
+    pub(super) fn new(stream: Arc<Stream>) -> Dispatcher {
+        Dispatcher { stream, requests: Requests::default(), other_versions: None }
     }
 
     /// Handles the requests in these frames.
-    pub(super) fn ask(&mut self, frames: &mut Vec<Frame>) {
+    pub(super) fn dispatch(&mut self, frames: &mut Vec<Frame>) {
         let stream = Arc::clone(&self.stream);
         let (service, account) = (&stream.service, &stream.caller.account);
-        let room = stream.request_room();
-        stream.asked(frames.len());
+        let capacity = stream.request_capacity();
+        stream.add_pending(frames.len());
         let [mut linearizable, mut local] = [(); 2].map(|()| Gets::default());
-        for (place, frame) in frames.drain(..).enumerate() {
+        for (index, frame) in frames.drain(..).enumerate() {
             let (request_id, op) = (frame.request_id, op(frame.kind));
-            let asked = match frame.kind {
-                _ if place >= room => {
+            let result = match frame.kind {
+                _ if index >= capacity => {
                     service.accounts.count_busy();
                     Err(Refusal::BUSY)
                 }
                 FrameKind::Get => get(&frame, &stream, &mut linearizable, &mut local),
                 _ => self.request(frame),
             };
-            match asked {
+            match result {
                 Ok(()) if op == Op::Status => {
                     service.metrics.requests.count(op, RequestResult::Ok, 1)
                 }
@@ -101,26 +101,22 @@ impl Asking {
                 Err(refusal) => stream.finish(request_id, op, Some(Reply::Refused(refusal))),
             }
         }
-        if let Some(name) = linearizable.name() {
-            linearizable.count_for(account);
+        if let Some(batch_id) = linearizable.id() {
+            linearizable.charge(account);
             stream.wait(linearizable);
-            let asker = stream.mailbox.responder(name);
+            let responder = stream.mailbox.responder(batch_id);
             // Each key was authorized when its get was added to the batch.
-            self.requests.add(
-                &stream.caller,
-                &[],
-                Request { responder: asker, body: RequestBody::Read },
-            );
+            self.requests.add(&stream.caller, &[], Request { responder, body: RequestBody::Read });
         }
         service.submit(&mut self.requests);
-        if local.left() > 0 {
-            local.count_for(account);
+        if local.remaining() > 0 {
+            local.charge(account);
             let read = service.read_now();
             let ended = read.as_ref().map_or_else(end, |_| RequestResult::Ok);
-            service.metrics.requests.count(Op::Get, ended, local.left());
+            service.metrics.requests.count(Op::Get, ended, local.remaining());
             match read {
-                Ok(ticket) => stream.read(local, &ticket),
-                Err(refusal) => stream.refuse(local, &refusal),
+                Ok(view) => stream.read(local, &view),
+                Err(refusal) => stream.reject(local, &refusal),
             }
         }
     }
@@ -133,48 +129,48 @@ impl Asking {
         match frame.kind {
             FrameKind::Write | FrameKind::WriteAnywhere => {
                 let is_anywhere = frame.kind == FrameKind::WriteAnywhere;
-                let asker = stream.mailbox.responder(number);
-                self.requests.add_write(caller, asker, frame.body, is_anywhere);
+                let responder = stream.mailbox.responder(number);
+                self.requests.add_write(caller, responder, frame.body, is_anywhere);
             }
             FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => {
                 task::spawn(txn::run(frame, Arc::clone(stream)));
             }
             FrameKind::Lease => {
                 let request = decode(&frame, "lease request")?;
-                let asker = stream.mailbox.responder(number);
-                self.requests.add_lease(caller, asker, request, false);
+                let responder = stream.mailbox.responder(number);
+                self.requests.add_lease(caller, responder, request, false);
             }
             FrameKind::Hello => {
                 let theirs = Versions::at_start_of(&frame.body);
                 let theirs = theirs.map_err(|error| invalid(&error.to_string()))?;
                 let Some(version) = VERSIONS.common(theirs) else {
-                    stream.answered(1);
+                    stream.complete(1);
                     self.other_versions = Some(theirs);
                     return Ok(());
                 };
                 decode::<Hello>(&frame, "hello")?;
-                caller.authorize(&[Access::all(Verb::Look)])?;
-                stream.answer_alone(number, &Reply::Hello(hello(service, version)));
+                caller.authorize(&[Access::all(Verb::Status)])?;
+                stream.reply_directly(number, &Reply::Hello(hello(service, version)));
             }
             FrameKind::Status => {
-                caller.authorize(&[Access::all(Verb::Look)])?;
-                stream.answer_alone(number, &Reply::Status(Box::new(service.status())));
+                caller.authorize(&[Access::all(Verb::Status)])?;
+                stream.reply_directly(number, &Reply::Status(Box::new(service.status())));
             }
             FrameKind::Inspect => {
-                let question = decode(&frame, "inspect request")?;
-                inspect::answer(number, question, stream)?;
+                let request = decode(&frame, "inspect request")?;
+                inspect::respond(number, request, stream)?;
             }
             FrameKind::Scan | FrameKind::Watch | FrameKind::GetSnapshot => {
-                answer_long(frame, stream)?;
+                start_streaming(frame, stream)?;
             }
             FrameKind::Manage => {
                 let manage: Manage = decode(&frame, "cluster management request")?;
                 check_manage(&manage, &caller.identity.who).map_err(|reason| invalid(&reason))?;
                 let is_join = matches!(manage, Manage::Add { .. });
                 let access = Access::all(if is_join { Verb::Join } else { Verb::Manage });
-                let asker = stream.mailbox.responder(number);
+                let responder = stream.mailbox.responder(number);
                 let body = RequestBody::Manage { manage, client: None };
-                self.requests.add(caller, &[access], Request { responder: asker, body });
+                self.requests.add(caller, &[access], Request { responder, body });
             }
             _ => return Err(invalid("not a request")),
         }
@@ -207,8 +203,8 @@ fn get(
 }
 
 /// Starts a scan, a watch or a snapshot transfer, each of which needs a dedicated stream.
-fn answer_long(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
-    if !stream.take_for_scan() {
+fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
+    if !stream.reserve() {
         return Err(invalid("scans, watches and snapshots require a dedicated stream"));
     }
     let (number, stream) = (frame.request_id, Arc::clone(stream));
@@ -239,8 +235,8 @@ fn check_fence(service: &Service, identity: &Identity) -> Result<(), Refusal> {
     if !service.membership.is_fenced(&identity.who) {
         return Ok(());
     }
-    let name = identity.name().to_owned();
-    Err(invalid(&ChangeRefused::Fenced { name }.to_string()))
+    let batch_id = identity.name().to_owned();
+    Err(invalid(&ChangeRefused::Fenced { name: batch_id }.to_string()))
 }
 
 fn invalid(reason: &str) -> Refusal {
@@ -256,6 +252,8 @@ fn decode<'a, T: serde::Deserialize<'a>>(
 
 /// Validates a join request: a node certificate permits joining only under its own name.
 fn check_manage(manage: &Manage, who: &Who) -> Result<(), String> {
-    let Manage::Add { name, peer_address, client_address, .. } = manage else { return Ok(()) };
-    check_joining(name, [peer_address, client_address], who)
+    let Manage::Add { name: batch_id, peer_address, client_address, .. } = manage else {
+        return Ok(());
+    };
+    check_joining(batch_id, [peer_address, client_address], who)
 }

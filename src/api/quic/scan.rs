@@ -20,18 +20,18 @@ use crate::server::Service;
 use crate::store::{Range, Reader};
 
 /// The position of a scan between two pages.
-struct Place {
+struct Cursor {
     /// The last key that was returned.
     after: Option<Vec<u8>>,
     rows: u64,
-    is_over: bool,
+    is_finished: bool,
     more: bool,
 }
 
 /// Decodes and runs a scan, and then closes its stream.
 pub(super) async fn run(request_id: u64, scan: Vec<u8>, stream: Arc<Stream>) {
     let last = match proto::decode(&scan, "scan") {
-        Ok(scan) => answer(request_id, &scan, &stream).await,
+        Ok(scan) => respond(request_id, &scan, &stream).await,
         Err(error) => Some(Reply::Refused(Refusal::Invalid { reason: error.to_string() })),
     };
     stream.finish(request_id, Op::Scan, last);
@@ -39,37 +39,37 @@ pub(super) async fn run(request_id: u64, scan: Vec<u8>, stream: Arc<Stream>) {
 }
 
 /// Sends the pages and returns the final reply, or `None` if the client has disconnected.
-async fn answer(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Reply<'static>> {
+async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Reply<'static>> {
     let service = &stream.service;
     let accesses = [Access::range(Verb::Read, keys(scan))];
-    let ticket = service.read(&stream.caller, &accesses, scan.consistency).await;
-    let (at, reader) = match ticket.and_then(|it| Ok((it.at(scan.revision)?, it.reader))) {
+    let view = service.read(&stream.caller, &accesses, scan.consistency).await;
+    let (at, reader) = match view.and_then(|it| Ok((it.at(scan.revision)?, it.reader))) {
         Ok(ready) => ready,
         Err(refusal) => return Some(Reply::Refused(refusal)),
     };
-    let mut place = Place { after: None, rows: 0, is_over: false, more: false };
-    let (mut reader, mut has_begun) = (Some(reader), false);
-    while !place.is_over {
+    let mut cursor = Cursor { after: None, rows: 0, is_finished: false, more: false };
+    let (mut reader, mut has_started) = (Some(reader), false);
+    while !cursor.is_finished {
         // Yield between pages, so that a scan does not delay heartbeats.
         tokio::task::yield_now().await;
-        if timeout(READER_PATIENCE, stream.room(QUEUED_BYTES_MAX)).await.is_err() {
+        if timeout(READER_TIMEOUT, stream.wait_for_capacity(QUEUED_BYTES_MAX)).await.is_err() {
             // Drop the reader: a stalled scan must not pin memory that the store may have replaced
             // in the meantime.
             reader = None;
         }
-        stream.room(QUEUED_BYTES_MAX).await.ok()?;
+        stream.wait_for_capacity(QUEUED_BYTES_MAX).await.ok()?;
         let ready = match reader.take() {
             Some(reader) => reader,
-            None => match read_on(service, at) {
+            None => match reopen_reader(service, at) {
                 Ok(reader) => reader,
                 Err(refusal) => return Some(Reply::Refused(refusal)),
             },
         };
         let pushed = stream.push(|buffer| {
-            if !std::mem::replace(&mut has_begun, true) {
+            if !std::mem::replace(&mut has_started, true) {
                 reply(buffer, request_id, &Reply::ScanStart { revision: at.0 });
             }
-            let rows = page(scan, (&ready, at), &mut place);
+            let rows = page(scan, (&ready, at), &mut cursor);
             if !rows.is_empty() {
                 reply(buffer, request_id, &Reply::Rows(rows));
             }
@@ -77,14 +77,14 @@ async fn answer(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Rep
         pushed.ok()?;
         reader = Some(ready);
     }
-    Some(Reply::ScanEnd { rows: place.rows, revision: at.0, more: place.more })
+    Some(Reply::ScanEnd { rows: cursor.rows, revision: at.0, more: cursor.more })
 }
 
 /// Returns a new reader for revision `at`, unless that revision has been compacted.
-fn read_on(service: &Service, at: Revision) -> Result<Reader, Refusal> {
-    let ticket = service.read_now()?;
-    ticket.at(Some(at.0))?;
-    Ok(ticket.reader)
+fn reopen_reader(service: &Service, at: Revision) -> Result<Reader, Refusal> {
+    let view = service.read_now()?;
+    view.at(Some(at.0))?;
+    Ok(view.reader)
 }
 
 fn keys<'a>(scan: &Scan<'a>) -> KeyRange<'a> {
@@ -95,9 +95,9 @@ fn keys<'a>(scan: &Scan<'a>) -> KeyRange<'a> {
 fn page<'r>(
     scan: &Scan<'_>,
     (reader, at): (&'r Reader, Revision),
-    place: &mut Place,
+    cursor: &mut Cursor,
 ) -> Vec<Row<'r>> {
-    let after = place.after.take();
+    let after = cursor.after.take();
     let mut range = Range { reverse: scan.reverse, ..Range::of(&keys(scan)) };
     match after.as_deref() {
         Some(after) if scan.reverse => range.to = Bound::Excluded(after),
@@ -106,36 +106,36 @@ fn page<'r>(
     }
     let (mut page, mut bytes, mut scanned) = (Vec::new(), 0, 0);
     let (mut found, mut steps) = (reader.scan(range, at), PAGE_STEPS_MAX);
-    place.is_over = true;
+    cursor.is_finished = true;
     loop {
         let row = match found.next_within(&mut steps) {
             Ok(Some(row)) => row,
             Ok(None) => break,
             Err(seen) => {
-                (place.after, place.is_over) = (Some(seen.to_vec()), false);
+                (cursor.after, cursor.is_finished) = (Some(seen.to_vec()), false);
                 break;
             }
         };
         if !scan.filter.fits(row.revision.0, row.create_revision.0) {
             // Filtered rows count against the page's step limit, like deleted keys.
-            place.after = Some(row.key.to_vec());
+            cursor.after = Some(row.key.to_vec());
             if steps == 0 {
-                place.is_over = false;
+                cursor.is_finished = false;
                 break;
             }
             continue;
         }
-        if place.rows >= scan.limit {
-            place.more = true;
+        if cursor.rows >= scan.limit {
+            cursor.more = true;
             break;
         }
         if scanned >= SCAN_PAGE_ROWS_MAX || bytes >= SCAN_PAGE_BYTES {
-            place.is_over = false;
+            cursor.is_finished = false;
             break;
         }
-        place.rows += 1;
+        cursor.rows += 1;
         scanned += 1;
-        place.after = Some(row.key.to_vec());
+        cursor.after = Some(row.key.to_vec());
         let value = if scan.mode == ScanMode::Rows { row.value } else { &[] };
         if scan.mode != ScanMode::Count {
             bytes += row.key.len() + value.len() + 16;
@@ -151,7 +151,7 @@ const PAGE_STEPS_MAX: usize = 4 * SCAN_PAGE_ROWS_MAX;
 /// The limit on pages queued for a slow client, in bytes. At the limit, the scan pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// How long a scan that is blocked on its client keeps its store reader.
-const READER_PATIENCE: Duration = Duration::from_secs(1);
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
@@ -163,7 +163,7 @@ mod tests {
     use crate::store::{Options, Store};
 
     #[test]
-    fn a_long_row_of_deleted_keys_is_passed_in_steps() {
+    fn a_long_run_of_deleted_keys_is_skipped_in_steps() {
         let options = Options::new(64 << 20, 1);
         let mut store = Store::new(options).expect("memory for the store is available");
         let session = match store.apply(Index(1), Principal(1), &Command::OpenSession) {
@@ -196,13 +196,13 @@ mod tests {
                 filter: Filter::ANY,
             };
             let reader = store.reader();
-            let mut place = Place { after: None, rows: 0, is_over: false, more: false };
+            let mut cursor = Cursor { after: None, rows: 0, is_finished: false, more: false };
             let mut pages = 0;
-            while !place.is_over {
-                page(&scan, (&reader, store.revision()), &mut place);
+            while !cursor.is_finished {
+                page(&scan, (&reader, store.revision()), &mut cursor);
                 pages += 1;
             }
-            assert_eq!((place.rows, place.more), (1, false));
+            assert_eq!((cursor.rows, cursor.more), (1, false));
             assert!((5..10).contains(&pages), "{pages} pages");
         }
     }

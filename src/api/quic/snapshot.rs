@@ -25,34 +25,34 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
     let snapshots = &stream.service.snapshots;
     // Returns whether the client is still connected.
     let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
-    let mut signs_of_life = interval(SIGN_OF_LIFE);
-    let mut made = pin!(stream.service.snapshot(&stream.caller));
+    let mut keep_alives = interval(KEEP_ALIVE_INTERVAL);
+    let mut taken = pin!(stream.service.snapshot(&stream.caller));
     let index = loop {
         tokio::select! {
-            made = &mut made => break made?,
-            _ = signs_of_life.tick() => if !push(&Reply::SnapshotPending) { return Ok(()) },
+            taken = &mut taken => break taken?,
+            _ = keep_alives.tick() => if !push(&Reply::SnapshotPending) { return Ok(()) },
         }
     };
-    let tell_damage = |error: &SourceError| {
+    let report_corruption = |error: &SourceError| {
         if error.is_corruption() {
             stream.service.inbox.update(|input| input.snapshot_is_corrupt = true);
         }
     };
     let mut file = SnapshotReader::open(snapshots, index).await.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
-        tell_damage(&error);
+        report_corruption(&error);
         // The client retries and gets a different snapshot.
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
     let mut throttle = snapshots.throttle();
     let mut is_open = push(&Reply::SnapshotStart { index: file.index().0, bytes: file.bytes() });
-    while is_open && stream.room(QUEUED_BYTES_MAX).await.is_ok() {
+    while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let chunk = match file.chunk().await {
             Ok(chunk) if chunk.is_empty() => break,
             Ok(chunk) => chunk,
             Err(error) => {
                 tracing::warn!("a snapshot transfer to a client failed: {error}");
-                tell_damage(&error);
+                report_corruption(&error);
                 break;
             }
         };
@@ -65,5 +65,5 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
 /// The limit on bytes queued for a slow client. At the limit, reading the file pauses.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 /// The interval between keep-alives to a client that is waiting for the snapshot.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_MS: u32 = 100;

@@ -57,16 +57,16 @@ struct State {
     /// Whether the client will send no more requests on this stream.
     ending: bool,
     /// Whether the stream is reserved for a scan, a watch or a snapshot.
-    scans: bool,
+    is_reserved: bool,
     /// Batches of gets that are waiting for a read view, oldest first.
     waiting: VecDeque<Gets>,
     /// Batches of gets that are waiting for buffer space for their replies, oldest first.
-    held: VecDeque<Gets>,
+    deferred: VecDeque<Gets>,
     /// The error code with which the stream was reset because it stalled.
     ended: Option<u32>,
     progress: Arc<Progress>,
     /// The partial request frame observed last, and the time at which it was first observed.
-    half_frame: Option<(Option<u64>, Instant)>,
+    partial_frame: Option<(Option<u64>, Instant)>,
     taken: Option<(u64, Instant)>,
 }
 
@@ -101,11 +101,11 @@ impl Streams {
     /// Unregisters a stream that has finished.
     pub(super) fn forget(&self, stream: &Stream) {
         self.open.lock().remove(&stream.id);
-        self.tell_slow(stream);
+        self.report_slow(stream);
     }
 
     /// Reports the stream's longest wait for its client to the slow-client log.
-    fn tell_slow(&self, stream: &Stream) {
+    fn report_slow(&self, stream: &Stream) {
         let waited = stream.writer.take_longest_wait();
         let client = &stream.caller.identity;
         self.service.slow_clients.waited(client, Awaited::Response, waited);
@@ -113,20 +113,20 @@ impl Streams {
 
     /// Resets streams whose client has left replies unread, or a request incomplete, for too long.
     /// Called once per second.
-    pub(super) fn end_stuck(&self, now: Instant) {
+    pub(super) fn reset_stalled(&self, now: Instant) {
         let counts = &self.service.accounts.counts;
         for stream in self.open.lock().values() {
-            self.tell_slow(stream);
-            let Some(code) = stream.stuck(now) else { continue };
-            let is_not_taken = code == STREAM_REPLIES_UNREAD;
-            let count = if is_not_taken { &counts.unread_streams } else { &counts.frame_timeouts };
+            self.report_slow(stream);
+            let Some(code) = stream.stall_code(now) else { continue };
+            let is_unread = code == STREAM_REPLIES_UNREAD;
+            let count = if is_unread { &counts.unread_streams } else { &counts.frame_timeouts };
             count.fetch_add(1, Ordering::Relaxed);
             // Report the wait here: it never completes, so nothing else measures it.
-            let awaited = if is_not_taken { Awaited::Response } else { Awaited::Request };
+            let awaited = if is_unread { Awaited::Response } else { Awaited::Request };
             let client = &stream.caller.identity;
-            self.service.slow_clients.waited(client, awaited, STUCK_PATIENCE);
+            self.service.slow_clients.waited(client, awaited, STALL_TIMEOUT);
             stream.writer.abort(code);
-            stream.look();
+            stream.wake();
         }
     }
 }
@@ -146,22 +146,22 @@ pub(super) async fn watch(streams: Weak<Streams>) {
     loop {
         ticker.tick().await;
         let Some(streams) = streams.upgrade() else { return };
-        streams.end_stuck(Instant::now());
+        streams.reset_stalled(Instant::now());
     }
 }
 
 /// Methods for the request task.
 impl Stream {
     /// The number of additional pending requests that the stream and its principal may have.
-    pub(super) fn request_room(&self) -> usize {
+    pub(super) fn request_capacity(&self) -> usize {
         let own = STREAM_REQUESTS_MAX.saturating_sub(self.state.lock().pending);
         own.min(self.caller.account.request_capacity())
     }
 
     /// Counts new requests as pending.
-    pub(super) fn asked(&self, questions: usize) {
-        self.state.lock().pending += questions;
-        self.caller.account.charge_requests(questions);
+    pub(super) fn add_pending(&self, requests: usize) {
+        self.state.lock().pending += requests;
+        self.caller.account.charge_requests(requests);
     }
 
     /// Queues a batch of gets until the node grants it a read view.
@@ -170,40 +170,40 @@ impl Stream {
     }
 
     /// Registers the frame reader's progress, which is used to detect stalled requests.
-    pub(super) fn show(&self, progress: Arc<Progress>) {
+    pub(super) fn set_progress(&self, progress: Arc<Progress>) {
         self.state.lock().progress = progress;
     }
 
     /// Reserves the stream for one streaming reply. False if it is shared or already reserved.
-    pub(super) fn take_for_scan(&self) -> bool {
-        !self.is_shared && !std::mem::replace(&mut self.state.lock().scans, true)
+    pub(super) fn reserve(&self) -> bool {
+        !self.is_shared && !std::mem::replace(&mut self.state.lock().is_reserved, true)
     }
 
     /// Marks the end of the client's requests. The stream closes after the last reply.
     pub(super) fn end(&self) {
         self.state.lock().ending = true;
-        self.answered(0);
+        self.complete(0);
     }
 
     /// Waits until more requests may be read: there is space for replies, or the client is gone.
     ///
     /// # Errors
     /// The error code with which the stream was reset because it stalled.
-    pub(super) async fn until_clear(&self) -> Result<(), u32> {
+    pub(super) async fn until_readable(&self) -> Result<(), u32> {
         loop {
-            let (holds, ended) = {
+            let (has_deferred, ended) = {
                 let state = self.state.lock();
-                (!state.held.is_empty(), state.ended)
+                (!state.deferred.is_empty(), state.ended)
             };
             if let Some(code) = ended {
                 return Err(code);
             }
-            if !holds && self.has_room(STREAM_REPLY_BYTES) || self.writer.is_closed() {
+            if !has_deferred && self.has_capacity(STREAM_REPLY_BYTES) || self.writer.is_closed() {
                 return Ok(());
             }
             tokio::select! {
                 () = self.attention.notified() => {}
-                _ = self.room(STREAM_REPLY_BYTES / 2), if !holds => {}
+                _ = self.wait_for_capacity(STREAM_REPLY_BYTES / 2), if !has_deferred => {}
             }
         }
     }
@@ -215,8 +215,8 @@ impl Stream {
     ///
     /// # Errors
     /// [`PushError::Closed`] if the client has disconnected.
-    pub(super) async fn room(&self, bytes: usize) -> Result<(), PushError> {
-        while !self.has_room(bytes) {
+    pub(super) async fn wait_for_capacity(&self, bytes: usize) -> Result<(), PushError> {
+        while !self.has_capacity(bytes) {
             if self.writer.is_closed() {
                 return Err(PushError::Closed);
             }
@@ -231,80 +231,80 @@ impl Stream {
     }
 
     /// Whether fewer than `bytes` are queued and the principal is below its reply limit.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
+    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         self.writer.available_bytes(bytes) > 0 && !self.caller.account.replies.is_full()
     }
 
     /// Removes and returns the batch with this ID from those that are waiting for a read view.
-    pub(super) fn take_waiting(&self, name: u64) -> Option<Gets> {
+    pub(super) fn take_waiting(&self, batch_id: u64) -> Option<Gets> {
         let waiting = &mut self.state.lock().waiting;
         // Read views arrive in request order, unless a client reuses a request ID.
-        let place = waiting.iter().position(|gets| gets.name() == Some(name))?;
-        waiting.remove(place)
+        let index = waiting.iter().position(|gets| gets.id() == Some(batch_id))?;
+        waiting.remove(index)
     }
 
     /// Replies to as many gets as there is buffer space for, and defers the rest.
-    pub(super) fn read(&self, mut gets: Gets, ticket: &ReadView) {
-        gets.warm_up(ticket);
-        while gets.left() > 0 {
-            let room = self.writer.available_bytes(STREAM_REPLY_BYTES);
-            let room = room.min(self.caller.account.replies.available_bytes());
-            if room == 0 && !self.writer.is_closed() {
-                let held = &self.service.accounts.counts.deferred_reads;
-                held.fetch_add(gets.left() as u64, Ordering::Relaxed);
-                return self.state.lock().held.push_back(gets);
+    pub(super) fn read(&self, mut gets: Gets, view: &ReadView) {
+        gets.warm_up(view);
+        while gets.remaining() > 0 {
+            let capacity = self.writer.available_bytes(STREAM_REPLY_BYTES);
+            let capacity = capacity.min(self.caller.account.replies.available_bytes());
+            if capacity == 0 && !self.writer.is_closed() {
+                let deferred = &self.service.accounts.counts.deferred_reads;
+                deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
+                return self.state.lock().deferred.push_back(gets);
             }
-            let before = gets.left();
-            let read = |buffer: &mut Vec<u8>| gets.read(ticket, self.is_shared, room, buffer);
+            let before = gets.remaining();
+            let read = |buffer: &mut Vec<u8>| gets.read(view, self.is_shared, capacity, buffer);
             if self.push(read).is_err() {
-                return self.answered(before);
+                return self.complete(before);
             }
-            self.answered(before - gets.left());
+            self.complete(before - gets.remaining());
         }
     }
 
     /// Whether any gets are waiting for buffer space.
-    pub(super) fn holds(&self) -> bool {
-        !self.state.lock().held.is_empty()
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.state.lock().deferred.is_empty()
     }
 
     /// Reads the deferred gets from the current state. That state is at least as new as the view
     /// that they were granted, so linearizability is preserved.
-    pub(super) fn read_held(&self) {
-        let held = std::mem::take(&mut self.state.lock().held);
-        for gets in held {
+    pub(super) fn read_deferred(&self) {
+        let deferred = std::mem::take(&mut self.state.lock().deferred);
+        for gets in deferred {
             let count = &self.service.accounts.counts.deferred_reads;
-            count.fetch_sub(gets.left() as u64, Ordering::Relaxed);
+            count.fetch_sub(gets.remaining() as u64, Ordering::Relaxed);
             match self.service.read_now() {
-                Ok(ticket) => self.read(gets, &ticket),
-                Err(refusal) => self.refuse(gets, &refusal),
+                Ok(view) => self.read(gets, &view),
+                Err(refusal) => self.reject(gets, &refusal),
             }
         }
-        if !self.holds() {
+        if !self.has_deferred() {
             self.attention.notify_one();
         }
     }
 
-    pub(super) fn refuse(&self, mut gets: Gets, refusal: &Refusal) {
-        let count = gets.left();
+    pub(super) fn reject(&self, mut gets: Gets, refusal: &Refusal) {
+        let count = gets.remaining();
         // Ignore the error: the client has disconnected.
-        let _ = self.push(|buffer| gets.refuse(refusal, buffer));
-        self.answered(count);
+        let _ = self.push(|buffer| gets.reject(refusal, buffer));
+        self.complete(count);
     }
 
     /// Queues a reply to one request.
     ///
     /// # Errors
     /// If the client has disconnected or has too many unread replies.
-    pub(super) fn reply(&self, request_id: u64, answer: &Reply<'_>) -> Result<(), PushError> {
-        self.push(|buffer| reply(buffer, request_id, answer))
+    pub(super) fn reply(&self, request_id: u64, message: &Reply<'_>) -> Result<(), PushError> {
+        self.push(|buffer| reply(buffer, request_id, message))
     }
 
     /// Replies to a request that does not go through the node's event loop, and completes it.
-    pub(super) fn answer_alone(&self, request_id: u64, answer: &Reply<'_>) {
+    pub(super) fn reply_directly(&self, request_id: u64, message: &Reply<'_>) {
         // Ignore the error: the client has disconnected.
-        let _ = self.reply(request_id, answer);
-        self.answered(1);
+        let _ = self.reply(request_id, message);
+        self.complete(1);
     }
 
     /// Completes a request with its final reply and records the result in the metrics. `last` is
@@ -320,7 +320,7 @@ impl Stream {
             // Ignore the error: the client has disconnected.
             let _ = self.reply(request_id, &last);
         }
-        self.answered(1);
+        self.complete(1);
     }
 
     /// Queues the frames that `encode` appends. If the client has too many unread replies, the
@@ -333,53 +333,53 @@ impl Stream {
     }
 
     /// Counts pending requests as completed, and closes an ending stream after the last one.
-    pub(super) fn answered(&self, questions: usize) {
+    pub(super) fn complete(&self, requests: usize) {
         let mut state = self.state.lock();
-        state.pending -= questions;
-        let is_over = state.ending && state.pending == 0;
+        state.pending -= requests;
+        let is_finished = state.ending && state.pending == 0;
         drop(state);
-        self.caller.account.release_requests(questions);
-        if is_over {
+        self.caller.account.release_requests(requests);
+        if is_finished {
             self.writer.close();
             self.mailbox.notifier().notify_one();
         }
     }
 
     /// Whether the stream has nothing more to send.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         let state = self.state.lock();
         state.ending && state.pending == 0
     }
 
-    fn look(&self) {
+    fn wake(&self) {
         self.attention.notify_one();
         self.mailbox.notifier().notify_one();
     }
 
     /// Returns the error code with which to reset the stream, if it has been stalled for too long.
-    fn stuck(&self, now: Instant) -> Option<u32> {
+    fn stall_code(&self, now: Instant) -> Option<u32> {
         let mut state = self.state.lock();
         if state.ended.is_some() {
             return None;
         }
-        let waits = self.writer.queued_bytes() > 0 || !state.held.is_empty();
+        let waits = self.writer.queued_bytes() > 0 || !state.deferred.is_empty();
         let taken = self.writer.accepted_bytes();
         if !waits || state.taken.is_none_or(|(before, _)| before != taken) {
             state.taken = Some((taken, now));
         }
-        let half_frame = state.progress.partial_frame();
+        let partial_frame = state.progress.partial_frame();
         // A partial request does not time out while backpressure keeps the stream from being read.
-        let is_read = self.has_room(STREAM_REPLY_BYTES) && half_frame.is_some();
-        if !is_read || state.half_frame.is_none_or(|(before, _)| before != half_frame) {
-            state.half_frame = Some((half_frame, now));
+        let is_read = self.has_capacity(STREAM_REPLY_BYTES) && partial_frame.is_some();
+        if !is_read || state.partial_frame.is_none_or(|(before, _)| before != partial_frame) {
+            state.partial_frame = Some((partial_frame, now));
         }
         let is_long = |seen: Option<Instant>| {
-            seen.is_some_and(|since| now.duration_since(since) >= STUCK_PATIENCE)
+            seen.is_some_and(|since| now.duration_since(since) >= STALL_TIMEOUT)
         };
         state.ended = if is_long(state.taken.map(|(_, since)| since)) {
             Some(STREAM_REPLIES_UNREAD)
         } else {
-            is_long(state.half_frame.map(|(_, since)| since)).then_some(STREAM_PARTIAL_FRAME)
+            is_long(state.partial_frame.map(|(_, since)| since)).then_some(STREAM_PARTIAL_FRAME)
         };
         state.ended
     }
@@ -392,4 +392,4 @@ pub(super) const STREAM_REPLY_BYTES: usize = 1 << 20;
 pub(super) const STREAM_REQUESTS_MAX: usize = 16_384;
 /// How long a client may leave pending replies unread, and how long it may leave a request frame
 /// incomplete.
-pub(super) const STUCK_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);

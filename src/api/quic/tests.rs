@@ -7,8 +7,8 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::answers;
-use super::requests::Asking;
-use super::streams::{STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, STUCK_PATIENCE, Stream, Streams};
+use super::requests::Dispatcher;
+use super::streams::{STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream, Streams};
 use crate::node::{Input, ReadView, Response};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 use crate::proto::client::{Consistency, Get, Scan, ScanMode};
@@ -22,7 +22,7 @@ use crate::server::{Caller, Service};
 use crate::store::{Options, Store};
 
 /// A frontend without an event loop. Requests stay in the inbox until the test responds.
-struct Door {
+struct Frontend {
     service: Arc<Service>,
     streams: Arc<Streams>,
     store: Store,
@@ -30,73 +30,73 @@ struct Door {
 }
 
 /// A stream that has no frame reader and whose writer driver is never polled.
-struct Open {
+struct TestStream {
     stream: Arc<Stream>,
-    asking: Asking,
+    dispatcher: Dispatcher,
     _driver: WriterDriver,
 }
 
-impl Door {
+impl Frontend {
     /// Returns the frontend and the directory that holds its certificates.
-    fn new() -> (Door, TempDir) {
+    fn new() -> (Frontend, TempDir) {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::create(dir.path(), "demo").unwrap();
         authority.issue_node("n1", &[], Issue::default()).unwrap();
         let keyring = Keyring::new(Credentials::load(dir.path(), "n1").unwrap());
         let store = store_with_rows();
         let service = Arc::new(Service::without_node(keyring));
-        service.publish(ticket(&store));
+        service.publish(read_view(&store));
         let streams = Arc::new(Streams::new(Arc::clone(&service)));
         let caller = Arc::new(service.caller(Identity::client("demo-1", "a", Role::Admin)));
-        (Door { service, streams, store, caller }, dir)
+        (Frontend { service, streams, store, caller }, dir)
     }
 
-    fn open(&self, is_shared: bool) -> Open {
+    fn open(&self, is_shared: bool) -> TestStream {
         let caller = Arc::clone(&self.caller);
         let replies = Arc::clone(&caller.account.replies);
         let (writer, driver) = FrameWriter::metered(8 << 20, replies);
         let stream = self.streams.open(writer, is_shared, caller, Arc::default());
-        let asking = Asking::new(Arc::clone(&stream));
-        let (streams, answering) = (Arc::clone(&self.streams), Arc::clone(&stream));
+        let dispatcher = Dispatcher::new(Arc::clone(&stream));
+        let (streams, responding) = (Arc::clone(&self.streams), Arc::clone(&stream));
         tokio::spawn(async move {
-            answers::run(&answering).await;
-            streams.forget(&answering);
+            answers::run(&responding).await;
+            streams.forget(&responding);
         });
-        Open { stream, asking, _driver: driver }
+        TestStream { stream, dispatcher, _driver: driver }
     }
 
     /// Grants a read view to every request in the inbox, and returns their number.
-    fn answer(&self) -> usize {
+    fn respond(&self) -> usize {
         let mut input = Input::default();
         self.service.take_input(&mut input);
         let count = input.requests.len();
         for request in input.requests {
-            request.responder.respond(Response::ReadView(ticket(&self.store)));
+            request.responder.respond(Response::ReadView(read_view(&self.store)));
         }
         count
     }
 
-    fn held(&self) -> (u64, usize) {
+    fn deferred(&self) -> (u64, usize) {
         (self.service.status().doors.held_reads, self.caller.account.deferred.bytes())
     }
 }
 
 /// Simulates a client disconnect.
-impl Drop for Open {
+impl Drop for TestStream {
     fn drop(&mut self) {
         self.stream.writer.close();
         self.stream.end();
     }
 }
 
-impl Open {
-    fn ask(&mut self, frames: impl IntoIterator<Item = Frame>) {
-        self.asking.ask(&mut frames.into_iter().collect());
+impl TestStream {
+    fn send(&mut self, frames: impl IntoIterator<Item = Frame>) {
+        self.dispatcher.dispatch(&mut frames.into_iter().collect());
     }
 
     /// Polls whether the stream may be read; `None` if the request task would have to wait.
-    async fn look(&self) -> Option<Result<(), u32>> {
-        timeout(Duration::ZERO, self.stream.until_clear()).await.ok()
+    async fn poll_readable(&self) -> Option<Result<(), u32>> {
+        timeout(Duration::ZERO, self.stream.until_readable()).await.ok()
     }
 
     fn fill(&self) {
@@ -104,7 +104,7 @@ impl Open {
     }
 }
 
-fn ticket(store: &Store) -> ReadView {
+fn read_view(store: &Store) -> ReadView {
     let (at, users) = (store.revision(), Arc::clone(store.users()));
     ReadView { reader: store.reader(), at, users }
 }
@@ -149,126 +149,137 @@ async fn settle() {
 }
 
 #[tokio::test]
-async fn gets_that_arrive_together_need_one_ticket_and_local_ones_none() {
-    let (door, _dir) = Door::new();
-    let mut open = door.open(true);
-    open.ask((1..=5).map(|id| get(id, b"k", Consistency::Linearizable)));
+async fn batched_gets_share_one_read_request_and_local_gets_need_none() {
+    let (frontend, _dir) = Frontend::new();
+    let mut open = frontend.open(true);
+    open.send((1..=5).map(|id| get(id, b"k", Consistency::Linearizable)));
     assert_eq!(open.stream.writer.queued_bytes(), 0, "read without a view");
-    assert_eq!(door.answer(), 1);
+    assert_eq!(frontend.respond(), 1);
     settle().await;
     let five = open.stream.writer.queued_bytes();
-    assert!(five > 0 && door.held() == (0, 0));
-    open.ask((1..=5).map(|id| get(id, b"k", Consistency::Local)));
-    assert_eq!((door.answer(), open.stream.writer.queued_bytes()), (0, 2 * five));
+    assert!(five > 0 && frontend.deferred() == (0, 0));
+    open.send((1..=5).map(|id| get(id, b"k", Consistency::Local)));
+    assert_eq!((frontend.respond(), open.stream.writer.queued_bytes()), (0, 2 * five));
 }
 
 #[tokio::test]
-async fn a_get_without_room_is_a_question_until_there_is_room_and_reads_what_is_newest_then() {
-    let (mut door, _dir) = Door::new();
-    let mut open = door.open(true);
-    open.ask([get(1, b"k", Consistency::Linearizable)]);
+async fn a_get_without_buffer_space_is_deferred_and_then_reads_the_latest_value() {
+    let (mut frontend, _dir) = Frontend::new();
+    let mut open = frontend.open(true);
+    open.send([get(1, b"k", Consistency::Linearizable)]);
     // Other streams of the same principal have exhausted its reply limit.
-    let replies = Arc::clone(&door.caller.account.replies);
+    let replies = Arc::clone(&frontend.caller.account.replies);
     replies.add(16 << 20);
-    assert_eq!(open.look().await, None);
-    assert_eq!(door.answer(), 1);
+    assert_eq!(open.poll_readable().await, None);
+    assert_eq!(frontend.respond(), 1);
     settle().await;
-    assert!(door.held().0 == 1 && door.held().1 > 0);
+    assert!(frontend.deferred().0 == 1 && frontend.deferred().1 > 0);
     assert_eq!(open.stream.writer.queued_bytes(), 0, "read without buffer space");
-    put(&mut door.store, 10, b"k", &[2; 1000]);
-    door.service.publish(ticket(&door.store));
+    put(&mut frontend.store, 10, b"k", &[2; 1000]);
+    frontend.service.publish(read_view(&frontend.store));
     replies.remove(16 << 20);
     settle().await;
-    assert_eq!((door.held(), door.answer()), ((0, 0), 0), "the node was queried again");
+    assert_eq!(
+        (frontend.deferred(), frontend.respond()),
+        ((0, 0), 0),
+        "the node was queried again"
+    );
     assert!(open.stream.writer.queued_bytes() > 1000);
-    assert_eq!(open.look().await, Some(Ok(())));
+    assert_eq!(open.poll_readable().await, Some(Ok(())));
 }
 
 #[tokio::test]
-async fn gets_that_wait_are_limited_and_go_with_their_stream() {
-    let (door, _dir) = Door::new();
-    let mut open = door.open(true);
-    let account = Arc::clone(&door.caller.account);
+async fn deferred_gets_are_limited_and_dropped_with_their_stream() {
+    let (frontend, _dir) = Frontend::new();
+    let mut open = frontend.open(true);
+    let account = Arc::clone(&frontend.caller.account);
     account.deferred.add(8 << 20);
-    open.ask([get(1, b"k", Consistency::Linearizable)]);
-    assert_eq!((door.answer(), door.service.status().doors.busy), (0, 1));
+    open.send([get(1, b"k", Consistency::Linearizable)]);
+    assert_eq!((frontend.respond(), frontend.service.status().doors.busy), (0, 1));
     account.deferred.remove(8 << 20);
     account.replies.add(16 << 20);
-    open.ask([get(2, b"k", Consistency::Linearizable)]);
-    assert_eq!(door.answer(), 1);
+    open.send([get(2, b"k", Consistency::Linearizable)]);
+    assert_eq!(frontend.respond(), 1);
     settle().await;
-    assert_eq!(door.held().0, 1);
+    assert_eq!(frontend.deferred().0, 1);
     // The client disconnects while the principal's other replies are still unread.
     drop(open);
     settle().await;
-    assert_eq!(door.held(), (0, 0));
+    assert_eq!(frontend.deferred(), (0, 0));
     account.replies.remove(16 << 20);
 }
 
 #[tokio::test]
-async fn questions_count_until_they_are_answered_also_when_the_node_drops_them() {
-    let (door, _dir) = Door::new();
-    let mut open = door.open(true);
-    let all = door.caller.account.request_capacity();
-    open.ask((0..STREAM_REQUESTS_MAX as u64).map(open_session));
-    open.ask([open_session(1 << 20)]);
-    assert_eq!(door.service.status().doors.busy, 1, "one too many");
+async fn requests_stay_pending_until_the_node_completes_or_drops_them() {
+    let (frontend, _dir) = Frontend::new();
+    let mut open = frontend.open(true);
+    let all = frontend.caller.account.request_capacity();
+    open.send((0..STREAM_REQUESTS_MAX as u64).map(open_session));
+    open.send([open_session(1 << 20)]);
+    assert_eq!(frontend.service.status().doors.busy, 1, "one too many");
     open.stream.writer.close();
     open.stream.end();
     settle().await;
-    assert!(door.caller.account.request_capacity() < all, "the requests are still in the inbox");
-    door.service.take_input(&mut Input::default());
+    assert!(
+        frontend.caller.account.request_capacity() < all,
+        "the requests are still in the inbox"
+    );
+    frontend.service.take_input(&mut Input::default());
     settle().await;
-    assert_eq!(door.caller.account.request_capacity(), all);
-    assert_eq!((Arc::strong_count(&open.stream.mailbox), door.streams.count()), (1, 0));
+    assert_eq!(frontend.caller.account.request_capacity(), all);
+    assert_eq!((Arc::strong_count(&open.stream.mailbox), frontend.streams.count()), (1, 0));
 }
 
 #[tokio::test]
-async fn a_principal_that_holds_its_share_waits_on_all_its_streams() {
-    let (door, _dir) = Door::new();
-    let streams: Vec<_> = (0..16).map(|_| door.open(true)).collect();
+async fn a_principal_at_its_limit_is_blocked_on_all_its_streams() {
+    let (frontend, _dir) = Frontend::new();
+    let streams: Vec<_> = (0..16).map(|_| frontend.open(true)).collect();
     for open in &streams {
-        assert_eq!(open.look().await, Some(Ok(())));
+        assert_eq!(open.poll_readable().await, Some(Ok(())));
         open.fill();
     }
-    assert_eq!(door.open(true).look().await, None);
-    let other = Arc::new(door.service.caller(Identity::client("demo-1", "b", Role::Admin)));
-    let door = Door { caller: other, ..door };
-    assert_eq!(door.open(true).look().await, Some(Ok(())), "another principal is blocked");
+    assert_eq!(frontend.open(true).poll_readable().await, None);
+    let other = Arc::new(frontend.service.caller(Identity::client("demo-1", "b", Role::Admin)));
+    let frontend = Frontend { caller: other, ..frontend };
+    assert_eq!(
+        frontend.open(true).poll_readable().await,
+        Some(Ok(())),
+        "another principal is blocked"
+    );
 }
 
 #[tokio::test]
-async fn a_stream_of_which_nothing_is_taken_ends_with_its_code() {
-    let (door, _dir) = Door::new();
-    let (stuck, idle) = (door.open(true), door.open(true));
+async fn an_unread_stream_is_reset_with_its_error_code() {
+    let (frontend, _dir) = Frontend::new();
+    let (stuck, idle) = (frontend.open(true), frontend.open(true));
     stuck.fill();
     let now = Instant::now();
-    door.streams.end_stuck(now);
-    door.streams.end_stuck(now + STUCK_PATIENCE - Duration::from_secs(1));
-    assert_eq!(stuck.look().await, None);
-    door.streams.end_stuck(now + STUCK_PATIENCE);
-    assert_eq!(stuck.look().await, Some(Err(STREAM_REPLIES_UNREAD)));
-    assert_eq!(idle.look().await, Some(Ok(())));
+    frontend.streams.reset_stalled(now);
+    frontend.streams.reset_stalled(now + STALL_TIMEOUT - Duration::from_secs(1));
+    assert_eq!(stuck.poll_readable().await, None);
+    frontend.streams.reset_stalled(now + STALL_TIMEOUT);
+    assert_eq!(stuck.poll_readable().await, Some(Err(STREAM_REPLIES_UNREAD)));
+    assert_eq!(idle.poll_readable().await, Some(Ok(())));
     assert!(stuck.stream.push(|_| ()).is_err());
-    assert_eq!(door.service.status().doors.not_taken, 1);
+    assert_eq!(frontend.service.status().doors.not_taken, 1);
 }
 
 #[tokio::test]
-async fn a_request_that_is_not_whole_in_time_ends_its_stream() {
-    let (door, _dir) = Door::new();
-    let open = door.open(true);
+async fn an_incomplete_request_times_out_and_resets_its_stream() {
+    let (frontend, _dir) = Frontend::new();
+    let open = frontend.open(true);
     let progress = Arc::<Progress>::default();
-    open.stream.show(Arc::clone(&progress));
+    open.stream.set_progress(Arc::clone(&progress));
     let now = Instant::now();
     progress.set(3, true);
-    door.streams.end_stuck(now);
+    frontend.streams.reset_stalled(now);
     // The partial frame is a different one now, so the timeout restarts.
     progress.set(4, true);
-    door.streams.end_stuck(now + STUCK_PATIENCE);
-    assert_eq!(open.look().await, Some(Ok(())));
-    door.streams.end_stuck(now + 2 * STUCK_PATIENCE);
-    assert_eq!(open.look().await, Some(Err(STREAM_PARTIAL_FRAME)));
-    assert_eq!(door.service.status().doors.half_frames, 1);
+    frontend.streams.reset_stalled(now + STALL_TIMEOUT);
+    assert_eq!(open.poll_readable().await, Some(Ok(())));
+    frontend.streams.reset_stalled(now + 2 * STALL_TIMEOUT);
+    assert_eq!(open.poll_readable().await, Some(Err(STREAM_PARTIAL_FRAME)));
+    assert_eq!(frontend.service.status().doors.half_frames, 1);
 }
 
 fn scan() -> Frame {
@@ -288,46 +299,46 @@ fn scan() -> Frame {
 }
 
 #[tokio::test]
-async fn a_scan_is_answered_to_its_end_and_leaves_nothing_behind() {
-    let (door, _dir) = Door::new();
+async fn a_scan_runs_to_completion_and_releases_its_stream() {
+    let (frontend, _dir) = Frontend::new();
     // The client finishes its side of the stream before or after the scan gets its view.
     for is_early in [true, false] {
-        let mut open = door.open(false);
-        open.ask([scan()]);
+        let mut open = frontend.open(false);
+        open.send([scan()]);
         settle().await;
         if is_early {
             open.stream.end();
         }
-        assert_eq!(door.answer(), 1);
+        assert_eq!(frontend.respond(), 1);
         open.stream.end();
-        assert!(!open.stream.is_over(), "the stream ended before the scan");
+        assert!(!open.stream.is_finished(), "the stream ended before the scan");
         settle().await;
         assert!(open.stream.writer.queued_bytes() >= 256 << 10);
         drop(open);
         settle().await;
-        assert_eq!(door.streams.count(), 0);
+        assert_eq!(frontend.streams.count(), 0);
     }
-    let mut shared = door.open(true);
-    shared.ask([scan()]);
-    assert!(shared.stream.writer.queued_bytes() > 0 && door.answer() == 0, "shared stream");
+    let mut shared = frontend.open(true);
+    shared.send([scan()]);
+    assert!(shared.stream.writer.queued_bytes() > 0 && frontend.respond() == 0, "shared stream");
 }
 
 #[tokio::test]
-async fn a_scan_that_nobody_takes_lets_its_reader_go() {
-    let (mut door, _dir) = Door::new();
-    let mut open = door.open(false);
-    open.ask([scan()]);
+async fn a_stalled_scan_releases_its_reader() {
+    let (mut frontend, _dir) = Frontend::new();
+    let mut open = frontend.open(false);
+    open.send([scan()]);
     settle().await;
-    assert_eq!(door.answer(), 1);
+    assert_eq!(frontend.respond(), 1);
     settle().await;
     assert!(open.stream.writer.queued_bytes() >= 256 << 10);
     // Replace the store's memory while the scan still holds a reader.
-    door.store.replace(store_with_rows());
-    door.service.publish(ticket(&door.store));
-    assert!(door.store.take_unused().is_empty(), "the scan pins the old memory");
-    let begun = Instant::now();
-    while door.store.take_unused().is_empty() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "the scan did not release its reader");
+    frontend.store.replace(store_with_rows());
+    frontend.service.publish(read_view(&frontend.store));
+    assert!(frontend.store.take_unused().is_empty(), "the scan pins the old memory");
+    let started = Instant::now();
+    while frontend.store.take_unused().is_empty() {
+        assert!(started.elapsed() < Duration::from_secs(10), "the scan did not release its reader");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::rows;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
-use crate::api::blocking::beside;
+use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
 use crate::metrics;
 use crate::node::{ReadView, Response};
@@ -25,25 +25,25 @@ use crate::server::{Caller, Service};
 use crate::store::{self, TxnOutcome};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
-pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
-    let (request_id, held) = (asked.request_id, &stream.caller.account.deferred);
-    let answered = if held.is_full() {
+pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
+    let (request_id, pending) = (frame.request_id, &stream.caller.account.deferred);
+    let result = if pending.is_full() {
         stream.service.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
     } else {
         // Charge the request to the principal until it has been replied to.
-        let _weight = held.track(asked.body.len());
-        answer(asked, &stream).await
+        let _weight = pending.track(frame.body.len());
+        respond(frame, &stream).await
     };
-    stream.finish(request_id, metrics::Op::Transaction, answered.err());
+    stream.finish(request_id, metrics::Op::Transaction, result.err());
 }
 
 /// Decodes the transaction in a request frame.
-fn txn_of(asked: &Frame) -> Result<Txn<'_>, Malformed> {
-    if asked.kind == FrameKind::Query {
-        return proto::decode(&asked.body, "query").map(|Query { txn, .. }| txn);
+fn txn_of(frame: &Frame) -> Result<Txn<'_>, Malformed> {
+    if frame.kind == FrameKind::Query {
+        return proto::decode(&frame.body, "query").map(|Query { txn, .. }| txn);
     }
-    match proto::decode(&asked.body, "command")? {
+    match proto::decode(&frame.body, "command")? {
         Command::Write { op: Op::Transact(txn), .. }
         | Command::WriteOnce { op: Op::Transact(txn), .. } => Ok(txn),
         _ => Err(Malformed("transaction")),
@@ -51,46 +51,46 @@ fn txn_of(asked: &Frame) -> Result<Txn<'_>, Malformed> {
 }
 
 /// Runs the transaction and sends its results. A reply without results is returned as the error.
-async fn answer(asked: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>> {
-    let (request_id, service) = (asked.request_id, &stream.service);
-    let applied = match asked.kind {
-        FrameKind::Query => read(&asked.body, stream).await.map_err(Reply::Refused)?,
-        _ => write(&asked, stream).await?,
+async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>> {
+    let (request_id, service) = (frame.request_id, &stream.service);
+    let applied = match frame.kind {
+        FrameKind::Query => read(&frame.body, stream).await.map_err(Reply::Refused)?,
+        _ => write(&frame, stream).await?,
     };
-    let txn = txn_of(&asked).map_err(|error| Reply::Refused(invalid(&error)))?;
-    if !is_long(&txn, &applied.ticket) {
-        applied.tell(request_id, &txn, stream);
+    let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(&error)))?;
+    if !is_long(&txn, &applied.view) {
+        applied.send(request_id, &txn, stream);
         return Ok(());
     }
     drop(txn);
-    let Applied { ticket, done, succeeded } = applied;
+    let Applied { view, done, succeeded } = applied;
     // Drop the view: a stalled client must not pin memory that the store may replace.
-    drop(ticket);
-    if stream.room(STREAM_REPLY_BYTES).await.is_err() {
+    drop(view);
+    if stream.wait_for_capacity(STREAM_REPLY_BYTES).await.is_err() {
         return Ok(());
     }
-    let turn = LONG.acquire().await.expect("the semaphore is never closed");
-    let ticket = service.read_from(&stream.caller, done.revision).await;
-    let ticket = ticket.map_err(|refusal| match succeeded {
+    let permit = LONG_READS.acquire().await.expect("the semaphore is never closed");
+    let view = service.read_from(&stream.caller, done.revision).await;
+    let view = view.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
         Some(_) => Reply::Refused(APPLIED),
     })?;
     // A read-only query is evaluated against the newer view.
-    let revision = if succeeded.is_none() { ticket.at } else { done.revision };
-    let applied = Applied { ticket, done: TxnOutcome { revision, ..done }, succeeded };
+    let revision = if succeeded.is_none() { view.at } else { done.revision };
+    let applied = Applied { view, done: TxnOutcome { revision, ..done }, succeeded };
     let stream = Arc::clone(stream);
-    let told = beside(turn, move || {
-        if let Ok(txn) = txn_of(&asked) {
-            applied.tell(request_id, &txn, &stream);
+    let sent = spawn_blocking_with(permit, move || {
+        if let Ok(txn) = txn_of(&frame) {
+            applied.send(request_id, &txn, &stream);
         }
     });
     // Joining the thread fails only while the node is shutting down.
-    let _ = told.await;
+    let _ = sent.await;
     Ok(())
 }
 
 /// Whether reading the transaction's results could take long enough to delay heartbeats.
-fn is_long(txn: &Txn<'_>, ticket: &ReadView) -> bool {
+fn is_long(txn: &Txn<'_>, view: &ReadView) -> bool {
     // Sorting by value can be slow, because values may share long prefixes.
     let is_by_value = |step: &Step<'_>| matches!(step, Step::Select(it) if it.sort == Sort::Value);
     if txn.steps.iter().any(is_by_value) {
@@ -99,12 +99,12 @@ fn is_long(txn: &Txn<'_>, ticket: &ReadView) -> bool {
     let ranges = accesses::of_txn(txn).into_iter().map(|access| access.range);
     // Each row is checked against all earlier writes of the transaction.
     let keys_max = STEPS_MAX / (1 + txn.steps.len() / 16);
-    ticket.reader.has_many(ranges, keys_max)
+    view.reader.has_many(ranges, keys_max)
 }
 
 /// An applied transaction, whose results can be read.
 struct Applied {
-    ticket: ReadView,
+    view: ReadView,
     done: TxnOutcome,
     /// Whether the comparisons succeeded; `None` for a read-only query, which is evaluated later.
     succeeded: Option<bool>,
@@ -112,12 +112,12 @@ struct Applied {
 
 impl Applied {
     /// Reads the results, and sends them.
-    fn tell(&self, request_id: u64, txn: &Txn<'_>, stream: &Stream) {
-        let Applied { ticket, done, succeeded } = self;
-        let succeeded = succeeded.map_or_else(|| check_revisions(txn, ticket), Ok);
+    fn send(&self, request_id: u64, txn: &Txn<'_>, stream: &Stream) {
+        let Applied { view, done, succeeded } = self;
+        let succeeded = succeeded.map_or_else(|| check_revisions(txn, view), Ok);
         let reply = match succeeded {
             Ok(succeeded) => {
-                let results = ticket.reader.results_within(txn, *done, ROWS_BYTES_MAX);
+                let results = view.reader.results_within(txn, *done, ROWS_BYTES_MAX);
                 reply(*done, succeeded, results, stream.is_shared)
             }
             Err(refusal) => Reply::Refused(refusal),
@@ -129,21 +129,21 @@ impl Applied {
 
 /// Validates the revisions that the executed steps request. Returns whether the comparisons of the
 /// first step succeeded.
-fn check_revisions(txn: &Txn<'_>, ticket: &ReadView) -> Result<bool, Refusal> {
-    let taken = ticket.reader.choose(txn, ticket.at);
-    for &at in &taken.steps {
+fn check_revisions(txn: &Txn<'_>, view: &ReadView) -> Result<bool, Refusal> {
+    let chosen = view.reader.choose(txn, view.at);
+    for &at in &chosen.steps {
         if let Step::Select(Select { revision, .. }) = &txn.steps[at] {
-            ticket.at(*revision)?;
+            view.at(*revision)?;
         }
     }
-    Ok(taken.succeeded)
+    Ok(chosen.succeeded)
 }
 
 /// Applies a transaction. The error is the reply to send instead of results.
-async fn write(asked: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>> {
+async fn write(frame: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>> {
     let (caller, service) = (&stream.caller, &stream.service);
-    let anywhere = asked.kind == FrameKind::TransactAnywhere;
-    let outcome = match service.write(caller, asked.body.clone(), anywhere).await {
+    let anywhere = frame.kind == FrameKind::TransactAnywhere;
+    let outcome = match service.write(caller, frame.body.clone(), anywhere).await {
         Response::Applied(outcome) => outcome,
         Response::Refused(refusal) => return Err(Reply::Refused(refusal)),
         _ => return Err(Reply::Refused(Refusal::Unknown)),
@@ -152,16 +152,16 @@ async fn write(asked: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>
         return Err(Reply::Outcome(outcome));
     };
     let done = TxnOutcome { revision: Revision(revision), has_changed };
-    let ticket = service.read_from(caller, done.revision).await;
-    let ticket = ticket.map_err(|_| Reply::Refused(APPLIED))?;
-    Ok(Applied { ticket, done, succeeded: Some(succeeded) })
+    let view = service.read_from(caller, done.revision).await;
+    let view = view.map_err(|_| Reply::Refused(APPLIED))?;
+    Ok(Applied { view, done, succeeded: Some(succeeded) })
 }
 
 async fn read(query: &[u8], stream: &Stream) -> Result<Applied, Refusal> {
     let consistency = check_query(query, &stream.caller, &stream.service)?;
-    let ticket = stream.service.read(&stream.caller, &[], consistency).await?;
-    let done = TxnOutcome { revision: ticket.at, has_changed: false };
-    Ok(Applied { ticket, done, succeeded: None })
+    let view = stream.service.read(&stream.caller, &[], consistency).await?;
+    let done = TxnOutcome { revision: view.at, has_changed: false };
+    Ok(Applied { view, done, succeeded: None })
 }
 
 /// Validates and authorizes a query, except for its revisions. The decoded steps are not kept while
@@ -220,6 +220,6 @@ const ROWS_BYTES_MAX: usize = 4 * RESULTS_BYTES_MAX;
 /// The most keys to read inline without delaying heartbeats. More are read on a blocking thread.
 const STEPS_MAX: usize = 4096;
 /// Limits concurrent reads of large results, each of which may occupy a CPU.
-static LONG: Semaphore = Semaphore::const_new(2);
+static LONG_READS: Semaphore = Semaphore::const_new(2);
 /// The approximate encoded size of a row's revisions and length prefixes.
 const ROW_OVERHEAD_BYTES: usize = 24;

@@ -23,9 +23,9 @@ use crate::store;
 use crate::watch::ChangeBatch;
 
 /// Reports changes until the client or the node cancels the watch.
-pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
-    let number = asked.request_id;
-    let watched = watch(asked, &stream).await;
+pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
+    let number = frame.request_id;
+    let watched = watch(frame, &stream).await;
     if matches!(watched, Err(Refusal::Compacted { .. })) {
         stream.service.metrics.watches_compacted.add_shared(1);
     }
@@ -34,41 +34,42 @@ pub(super) async fn run(asked: Frame, stream: Arc<Stream>) {
 }
 
 /// Runs the watch. Returns `Ok` if the client disconnects.
-async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
-    let (number, service) = (asked.request_id, &stream.service);
+async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
+    let (number, service) = (frame.request_id, &stream.service);
     let (mut subscription, previous) = {
-        let watch: Watch<'_> = proto::decode(&asked.body, "watch")
+        let watch: Watch<'_> = proto::decode(&frame.body, "watch")
             .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
-        (Subscription::begin(service, &stream.caller, &watch).await?, watch.previous)
+        (Subscription::start(service, &stream.caller, &watch).await?, watch.previous)
     };
-    drop(asked);
+    drop(frame);
     let _permit = stream.limits.take();
     let begins = Reply::WatchStart { from: subscription.watching.from.0 };
     let mut is_open = stream.reply(number, &begins).is_ok();
-    let (mut told, mut last) = (Revision(0), Instant::now());
+    let (mut reported, mut last) = (Revision(0), Instant::now());
     while is_open {
-        if stream.room(QUEUED_BYTES_MAX).await.is_err() {
+        if stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_err() {
             break;
         }
-        let turn = service.watch_permit().await;
-        subscription.read(service, |news| {
-            let is_time = !news.more && last.elapsed() >= PROGRESS_EVERY;
-            let has_news = !news.changes.is_empty() || news.ends_fragments;
-            if is_time || has_news {
+        let permit = service.watch_permit().await;
+        subscription.read(service, |batch| {
+            let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
+            let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
+            if is_time || has_changes {
                 last = Instant::now();
             }
-            if has_news || is_time && news.until > told {
-                told = news.until;
-                is_open = stream.push(|buffer| tell(buffer, number, news, previous)).is_ok();
+            if has_changes || is_time && batch.until > reported {
+                reported = batch.until;
+                is_open =
+                    stream.push(|buffer| encode_changes(buffer, number, batch, previous)).is_ok();
             }
         })?;
-        turn.end().await;
+        permit.end().await;
         if subscription.has_more {
             continue;
         }
         tokio::select! {
             // Read again after a change, or when a progress notification is due.
-            _ = timeout_at(last + PROGRESS_EVERY, subscription.changed()) => {}
+            _ = timeout_at(last + PROGRESS_INTERVAL, subscription.changed()) => {}
             // Completes only when the stream is closed.
             () = stream.writer.wait_for_capacity(0) => break,
         }
@@ -77,10 +78,10 @@ async fn watch(asked: Frame, stream: &Stream) -> Result<(), Refusal> {
 }
 
 /// Appends a reply with these changes.
-fn tell(buffer: &mut Vec<u8>, number: u64, news: &ChangeBatch<'_>, previous: bool) {
-    let changes = news.changes.iter().map(|found| change(found, previous)).collect();
-    let (until, goes_on) = (news.until.0, news.is_fragment);
-    reply(buffer, number, &Reply::Changes { until, fragment: goes_on, changes });
+fn encode_changes(buffer: &mut Vec<u8>, number: u64, batch: &ChangeBatch<'_>, previous: bool) {
+    let changes = batch.changes.iter().map(|found| change(found, previous)).collect();
+    let (until, is_partial) = (batch.until.0, batch.is_fragment);
+    reply(buffer, number, &Reply::Changes { until, fragment: is_partial, changes });
 }
 
 fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
@@ -98,4 +99,4 @@ fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
 /// The next reply is built only when fewer bytes than this are queued, that is, none.
 const QUEUED_BYTES_MAX: usize = 1;
 /// The interval at which an idle watch reports its revision, so that the client can resume there.
-const PROGRESS_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);

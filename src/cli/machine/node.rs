@@ -226,7 +226,8 @@ fn run_lives(
             warn!(target: LOG_TARGET, "cannot send status notifications to systemd: {error}");
             None
         });
-        let doors = api::Doors::bind(&config.settings, Arc::clone(&overview)).map_err(no_port)?;
+        let doors =
+            api::Frontends::bind(&config.settings, Arc::clone(&overview)).map_err(no_port)?;
         tokio::select! {
             made = make_data(&config.settings, args, &overview) => made?,
             () = &mut shutdown => return Ok(()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::auth::{self, Access, Rights, authorise};
+use crate::auth::{self, Access, Permissions, authorize};
 use crate::pki::{Certificate, Identity, Role, Who};
 use crate::proto::client::Refusal;
 use crate::proto::command::Principal;
@@ -51,11 +51,11 @@ impl Caller {
     /// [`Refusal::Denied`] if a permission is missing.
     pub fn authorize(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
-        authorise(&self.principal, accesses).map_err(denied)
+        authorize(&self.principal, accesses).map_err(denied)
     }
 
     /// Returns this caller restricted to the permissions that both it and the etcd user have.
-    pub fn on_behalf(&self, user: Arc<Rights>) -> Caller {
+    pub fn on_behalf(&self, user: Arc<Permissions>) -> Caller {
         Caller {
             identity: self.identity.clone(),
             certificate: None,
@@ -67,7 +67,7 @@ impl Caller {
     }
 
     /// The permissions of the etcd user on whose behalf the caller acts.
-    pub fn user(&self) -> Option<&Rights> {
+    pub fn user(&self) -> Option<&Permissions> {
         self.principal.user.as_deref()
     }
 }

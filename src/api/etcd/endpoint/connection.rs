@@ -20,15 +20,15 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::body::Body;
 
-use super::grpc::Asked;
+use super::grpc::CallRequest;
 use super::requests;
 use crate::api::etcd::call::Call;
 use crate::api::etcd::shared::Shared;
-use crate::api::etcd::wire::line::Line;
-use crate::api::etcd::wire::open_requests::Held;
-use crate::api::http::Leaving;
+use crate::api::etcd::wire::line::CountedStream;
+use crate::api::etcd::wire::open_requests::ConnectionBudget;
+use crate::api::http::BusyBody;
 use crate::api::http2;
-use crate::api::tls::refuse_plain;
+use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
 use crate::quic;
 use crate::server::{Caller, ConnectionGuard, Phase, Service, TcpPermit};
@@ -37,25 +37,25 @@ use crate::server::{Caller, ConnectionGuard, Phase, Service, TcpPermit};
 pub(crate) async fn serve(
     mut stream: TcpStream,
     shared: Arc<Shared>,
-    place: Arc<TcpPermit>,
+    permit: Arc<TcpPermit>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let service = &shared.service;
     let Some(acceptors) = &shared.acceptors else {
-        return talk(stream, &place, anybody(service), &shared).await;
+        return serve_http(stream, &permit, anonymous(service), &shared).await;
     };
-    if refuse_plain(&mut stream).await? {
+    if reject_plaintext(&mut stream).await? {
         return Ok(());
     }
     let accepted = acceptors.accept(stream, shared.keyring.current()).await;
     let stream = accepted.inspect_err(|error| service.gates.etcd.failed_tcp(error))?;
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
-        return talk(stream, &place, anybody(service), &shared).await;
+        return serve_http(stream, &permit, anonymous(service), &shared).await;
     };
     let identity = crate::tls::certificate(&chain).and_then(|found| Ok(found.identity()?.clone()));
     let caller = service.caller(identity.map_err(io::Error::other)?);
-    if !place.assign_to(&caller.account) {
+    if !permit.assign_to(&caller.account) {
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);
         service.gates.client.refusals.warn(&text.clone(), text);
@@ -63,9 +63,9 @@ pub(crate) async fn serve(
     }
     let who = caller.identity.who.clone();
     tokio::select! {
-        talked = talk(stream, &place, caller, &shared) => talked,
-        outlived = quic::chain_invalidated(&chain, &shared.keyring) => {
-            tracing::info!("closing an etcd client connection: {outlived}");
+        result = serve_http(stream, &permit, caller, &shared) => result,
+        reason = quic::chain_invalidated(&chain, &shared.keyring) => {
+            tracing::info!("closing an etcd client connection: {reason}");
             Ok(())
         }
         () = service.membership.fenced(&who) => {
@@ -76,43 +76,43 @@ pub(crate) async fn serve(
 }
 
 /// The caller for clients without a certificate: an admin, since the operator disabled mutual TLS.
-fn anybody(service: &Service) -> Caller {
-    service.caller(Identity::client(&service.status().cluster, ANYBODY, Role::Admin))
+fn anonymous(service: &Service) -> Caller {
+    service.caller(Identity::client(&service.status().cluster, ANONYMOUS, Role::Admin))
 }
 
-async fn talk(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    place: &TcpPermit,
+    permit: &TcpPermit,
     caller: Caller,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let _connected = ConnectionGuard::new(&caller.account);
-    let held = Held::new(&shared.service, &caller);
-    let mut line = Line::new(stream, Arc::clone(&shared.calls));
+    let budget = ConnectionBudget::new(&shared.service, &caller);
+    let mut counted = CountedStream::new(stream, Arc::clone(&shared.calls));
     let caller = Arc::new(caller);
-    let answer = |request: Request<Body>| {
-        let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&held));
-        let busy = place.start_request();
+    let handler = |request: Request<Body>| {
+        let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&budget));
+        let busy = permit.start_request();
         // Boxed, because the future of a request is moved several times.
-        let answering = Box::pin(requests::answer(Box::new(Asked { call, request })));
-        async move { answering.await.map(|body| Leaving { body, _busy: busy }) }
+        let responding = Box::pin(requests::respond(Box::new(CallRequest { call, request })));
+        async move { responding.await.map(|body| BusyBody { body, _busy: busy }) }
     };
     // On shutdown, open calls complete here and the client sends new ones to other nodes.
-    let stops = stops(&shared.service);
+    let shutdown = stopping(&shared.service);
     let served = async {
-        if timeout(GREETING_PATIENCE, line.has_preface(http2::PREFACE)).await?? {
-            let answer = |request: Request<http2::Incoming>| answer(request.map(Body::new));
-            return http2::serve(line, answer, stops).await;
+        if timeout(PREFACE_TIMEOUT, counted.has_preface(http2::PREFACE)).await?? {
+            let handler = |request: Request<http2::Incoming>| handler(request.map(Body::new));
+            return http2::serve(counted, handler, shutdown).await;
         }
         let service = service_fn(|request: Request<Incoming>| {
-            let answering = answer(request.map(Body::new));
-            async { Ok::<_, Infallible>(answering.await) }
+            let responding = handler(request.map(Body::new));
+            async { Ok::<_, Infallible>(responding.await) }
         });
-        let mut serving = pin!(http().serve_connection(TokioIo::new(line), service));
+        let mut serving = pin!(http().serve_connection(TokioIo::new(counted), service));
         let ended = tokio::select! {
             biased;
             ended = serving.as_mut() => ended,
-            () = stops => {
+            () = shutdown => {
                 serving.as_mut().graceful_shutdown();
                 serving.await
             }
@@ -122,7 +122,7 @@ async fn talk(
     tokio::select! {
         biased;
         ended = served => ended,
-        () = held.stalled() => {
+        () = budget.stalled() => {
             shared.service.accounts.count_unread_stream();
             Err(io::ErrorKind::TimedOut.into())
         }
@@ -130,7 +130,7 @@ async fn talk(
 }
 
 /// Completes when the node starts shutting down.
-async fn stops(service: &Service) {
+async fn stopping(service: &Service) {
     let mut phases = service.activity.phases();
     // The sender lives as long as the service.
     let _ = phases.wait_for(|phase| *phase == Phase::Stopping).await;
@@ -139,16 +139,16 @@ async fn stops(service: &Service) {
 fn http() -> Builder {
     let mut http = Builder::new();
     http.timer(TokioTimer::new())
-        .header_read_timeout(HEADER_PATIENCE)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(HEADER_BYTES_MAX);
     http
 }
 
 /// The client name of connections without a certificate.
-const ANYBODY: &str = "anybody";
+const ANONYMOUS: &str = "anybody";
 /// How long a client may take to send enough bytes to distinguish HTTP/1 from HTTP/2.
-const GREETING_PATIENCE: Duration = Duration::from_secs(10);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an HTTP/1 client may take to send the headers of its next request.
-const HEADER_PATIENCE: Duration = Duration::from_secs(60);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: usize = 64 << 10;

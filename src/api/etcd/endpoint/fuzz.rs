@@ -15,7 +15,7 @@ use crate::api::etcd::verbs::txn;
 /// # Panics
 /// If the resulting messages cannot be decoded.
 pub fn read_json(path: &str, body: &[u8]) -> bool {
-    let Some(method) = routes::of_json(path).map(|place| &routes::ALL[place]) else { return false };
+    let Some(method) = routes::of_json(path).map(|index| &routes::ALL[index]) else { return false };
     let input = json::describe(method).input();
     let Ok(mut frames) = json::frames(body, &input) else { return false };
     while frames.has_remaining() {
@@ -62,17 +62,17 @@ mod tests {
     }
 
     /// Overwrites some bytes of a request and truncates it at `end`.
-    fn damage(whole: &[u8], changes: &[(prop::sample::Index, u8)], end: usize) -> Vec<u8> {
-        let mut bytes = whole.to_vec();
-        for (place, byte) in changes {
-            bytes[place.index(whole.len())] = *byte;
+    fn corrupt(valid: &[u8], changes: &[(prop::sample::Index, u8)], end: usize) -> Vec<u8> {
+        let mut bytes = valid.to_vec();
+        for (index, byte) in changes {
+            bytes[index.index(valid.len())] = *byte;
         }
         bytes.truncate(end);
         bytes
     }
 
     #[test]
-    fn a_whole_request_is_read() {
+    fn a_valid_request_is_parsed() {
         assert!(read_json("/v3/kv/txn", TXN.as_bytes()));
         assert!(read_txn(&frames()[5..]));
         let deep = "{\"success\":[{\"request_txn\":".repeat(5000) + "{}" + &"}]}".repeat(5000);
@@ -81,12 +81,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damaged_requests_are_read_or_refused(
+        fn corrupt_requests_are_parsed_or_rejected(
             changes in vec((any::<prop::sample::Index>(), any::<u8>()), 0..6),
             end in 0..1000_usize,
         ) {
-            read_json("/v3/kv/txn", &damage(TXN.as_bytes(), &changes, end));
-            read_txn(&damage(&frames().split_off(5), &changes, end));
+            read_json("/v3/kv/txn", &corrupt(TXN.as_bytes(), &changes, end));
+            read_txn(&corrupt(&frames().split_off(5), &changes, end));
         }
     }
 }

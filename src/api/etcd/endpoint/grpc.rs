@@ -14,14 +14,14 @@ use tonic::{Code, Status};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::wire::framing::{Messages, Requests};
-use crate::api::etcd::wire::open_requests::{Half, IsStream};
-use crate::api::etcd::wire::responses::Answers;
+use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
+use crate::api::etcd::wire::responses::Responses;
 use crate::api::etcd::wire::{answers, framing, responses};
 use crate::metrics::Calls;
 use crate::task::Boxed;
 
 /// An HTTP request with its call context. Passed in a box, so that moving it is cheap.
-pub(crate) struct Asked {
+pub(crate) struct CallRequest {
     pub(crate) call: Call,
     pub(crate) request: Request<Body>,
 }
@@ -35,17 +35,17 @@ pub(crate) struct Method {
     pub(crate) form: &'static str,
     /// The method's path in the JSON gateway, without `/v3/`; empty if it has none.
     pub(crate) json: &'static str,
-    verb: Verb,
+    handler: Handler,
 }
 
 /// The handler of a method. Type-erased, so that the surrounding code is compiled only once.
-enum Verb {
+enum Handler {
     /// Takes one request message and returns one framed response message.
-    Unary(Box<dyn Fn(Call, Bytes) -> Answering + Send + Sync>),
-    Stream(Box<dyn Fn(Call, Request<Body>, Ending) -> Response<Body> + Send + Sync>),
+    Unary(Box<dyn Fn(Call, Bytes) -> ResponseFuture + Send + Sync>),
+    Stream(Box<dyn Fn(Call, Request<Body>, CallRecorder) -> Response<Body> + Send + Sync>),
 }
 
-type Answering = Boxed<'static, Result<Bytes>>;
+type ResponseFuture = Boxed<'static, Result<Bytes>>;
 
 impl Method {
     /// Whether the method responds with a stream of messages.
@@ -54,19 +54,23 @@ impl Method {
     }
 
     /// Marks a streaming method as bidirectional.
-    pub(crate) fn both_ways(self) -> Method {
+    pub(crate) fn bidirectional(self) -> Method {
         Method { form: "bidi_stream", ..self }
     }
 
     /// Handles a request for this method.
-    pub(crate) async fn answer(&self, asked: Box<Asked>, ending: Ending) -> Response<Body> {
-        let verb = match &self.verb {
-            Verb::Stream(verb) => return verb(asked.call, asked.request, ending),
-            Verb::Unary(verb) => verb,
+    pub(crate) async fn respond(
+        &self,
+        inbound: Box<CallRequest>,
+        recorder: CallRecorder,
+    ) -> Response<Body> {
+        let handler = match &self.handler {
+            Handler::Stream(handler) => return handler(inbound.call, inbound.request, recorder),
+            Handler::Unary(handler) => handler,
         };
-        let answer = within_limits(asked, verb).await;
-        ending.with(answer.as_ref().map_or_else(Status::code, |_| Code::Ok));
-        answer.map_or_else(Status::into_http, answers::whole)
+        let response = within_limits(inbound, handler).await;
+        recorder.finish(response.as_ref().map_or_else(Status::code, |_| Code::Ok));
+        response.map_or_else(Status::into_http, answers::unary)
     }
 }
 
@@ -75,7 +79,7 @@ pub(crate) fn unary<Q, A, F>(
     service: &'static str,
     name: &'static str,
     json: &'static str,
-    verb: impl Fn(Call, Q) -> F + Send + Sync + 'static,
+    handler: impl Fn(Call, Q) -> F + Send + Sync + 'static,
 ) -> Method
 where
     Q: Message + Default + 'static,
@@ -83,8 +87,8 @@ where
     F: Future<Output = Result<A>> + Send + 'static,
 {
     encoded(service, name, json, move |call, request| {
-        let answer = verb(call, request);
-        async move { answers::frame(&answer.await?) }
+        let response = handler(call, request);
+        async move { answers::frame(&response.await?) }
     })
 }
 
@@ -93,19 +97,19 @@ pub(crate) fn encoded<Q, F>(
     service: &'static str,
     name: &'static str,
     json: &'static str,
-    verb: impl Fn(Call, Q) -> F + Send + Sync + 'static,
+    handler: impl Fn(Call, Q) -> F + Send + Sync + 'static,
 ) -> Method
 where
     Q: Message + Default + 'static,
     F: Future<Output = Result<Bytes>> + Send + 'static,
 {
-    let verb = move |call, message| -> Answering {
+    let handler = move |call, message| -> ResponseFuture {
         match framing::decode(message) {
-            Ok(request) => Box::pin(verb(call, request)),
+            Ok(request) => Box::pin(handler(call, request)),
             Err(status) => Box::pin(async { Err(status) }),
         }
     };
-    Method { service, name, form: UNARY, json, verb: Verb::Unary(Box::new(verb)) }
+    Method { service, name, form: UNARY, json, handler: Handler::Unary(Box::new(handler)) }
 }
 
 /// Defines a server-streaming method.
@@ -113,79 +117,86 @@ pub(crate) fn stream<Q, A, F>(
     service: &'static str,
     name: &'static str,
     json: &'static str,
-    verb: impl Fn(Call, Requests<Q>, Answers<A>) -> F + Send + Sync + 'static,
+    handler: impl Fn(Call, Requests<Q>, Responses<A>) -> F + Send + Sync + 'static,
 ) -> Method
 where
     Q: Message + Default,
     A: Message + 'static,
     F: Future<Output = Result<()>> + Send + 'static,
 {
-    let verb = move |call, request, ending| streaming(call, request, ending, &verb);
-    Method { service, name, form: "server_stream", json, verb: Verb::Stream(Box::new(verb)) }
+    let handler = move |call, request, recorder| streaming(call, request, recorder, &handler);
+    Method {
+        service,
+        name,
+        form: "server_stream",
+        json,
+        handler: Handler::Stream(Box::new(handler)),
+    }
 }
 
 /// Records a call's status and duration on drop, so that cancelled calls are counted too.
-pub(crate) struct Ending {
+pub(crate) struct CallRecorder {
     calls: Arc<Calls>,
     method: usize,
-    begun: Instant,
+    started: Instant,
     code: Code,
 }
 
-impl Ending {
+impl CallRecorder {
     /// Records the start of a call to the method at this index of the method table.
-    pub(crate) fn of(call: &Call, method: usize) -> Ending {
+    pub(crate) fn of(call: &Call, method: usize) -> CallRecorder {
         let calls = Arc::clone(&call.shared.calls);
         calls.methods[method].started.add_shared(1);
-        Ending { calls, method, begun: call.begun, code: Code::Cancelled }
+        CallRecorder { calls, method, started: call.started, code: Code::Cancelled }
     }
 
-    pub(crate) fn with(mut self, code: Code) {
+    pub(crate) fn finish(mut self, code: Code) {
         self.code = code;
     }
 }
 
-impl Drop for Ending {
+impl Drop for CallRecorder {
     fn drop(&mut self) {
-        let took_ns = u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        let took_ns = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.calls.methods[self.method].ended(self.code as i32, took_ns);
     }
 }
 
 async fn within_limits(
-    asked: Box<Asked>,
-    verb: impl Fn(Call, Bytes) -> Answering,
+    inbound: Box<CallRequest>,
+    handler: impl Fn(Call, Bytes) -> ResponseFuture,
 ) -> Result<Bytes> {
-    let Asked { call, request } = &*asked;
-    let until = patience(request.headers())?.map(|patience| Instant::now() + patience);
+    let CallRequest { call, request } = &*inbound;
+    let deadline = grpc_timeout(request.headers())?.map(|timeout| Instant::now() + timeout);
     check(call, request.headers())?;
     // Limits how many request bodies are being received at the same time.
-    if call.held.halves.is_full() {
-        let room = Box::pin(timeout_at(call.until, call.held.halves.wait_for_capacity())).await;
-        room.map_err(|_| errors::TOO_MANY_REQUESTS)?;
+    if call.budget.partial.is_full() {
+        let ready =
+            Box::pin(timeout_at(call.deadline, call.budget.partial.wait_for_capacity())).await;
+        ready.map_err(|_| errors::TOO_MANY_REQUESTS)?;
     }
     // Pinned, so that the two match arms below share one copy of the future.
-    let answer = pin!(async move {
-        let Asked { mut call, request } = *asked;
-        let request = request.map(|body| Half::new(body, &call.held));
+    let response = pin!(async move {
+        let CallRequest { mut call, request } = *inbound;
+        let request = request.map(|body| PartialBody::new(body, &call.budget));
         let mut messages = Messages::of(request, call.shared.request_bytes_max());
         let message = messages.only().await?;
         // A small compressed message can expand to a very large one.
         let inflated = Some(messages.inflated).filter(|&bytes| bytes > 0);
-        let _weight = inflated.map(|bytes| call.held.weigh(bytes)).transpose()?;
+        let _weight = inflated.map(|bytes| call.budget.charge(bytes)).transpose()?;
         drop(messages);
-        if until.is_some_and(|until| Instant::now() >= until) {
-            return Err(late());
+        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Err(deadline_exceeded());
         }
         // The request timeout starts now, however slow the upload was.
-        call.renew();
+        call.reset_deadline();
         // The permissions were computed before the upload and may have changed.
-        call.check_again()?;
-        verb(call, message).await
+        call.recheck_auth()?;
+        handler(call, message).await
     });
-    match until {
-        None => answer.await,
-        Some(until) => timeout_at(until, answer).await.map_err(|_| late())?,
+    match deadline {
+        None => response.await,
+        Some(deadline) => timeout_at(deadline, response).await.map_err(|_| deadline_exceeded())?,
     }
 }
 
@@ -193,58 +204,60 @@ async fn within_limits(
 fn streaming<Q, A, F, V>(
     mut call: Call,
     request: Request<Body>,
-    ending: Ending,
-    verb: V,
+    recorder: CallRecorder,
+    handler: V,
 ) -> Response<Body>
 where
     Q: Message + Default,
     A: Message + 'static,
     F: Future<Output = Result<()>> + Send + 'static,
-    V: FnOnce(Call, Requests<Q>, Answers<A>) -> F,
+    V: FnOnce(Call, Requests<Q>, Responses<A>) -> F,
 {
     let headers = request.headers();
-    let until = match check(&call, headers).and_then(|()| patience(headers)) {
-        Ok(patience) => patience.map(|patience| Instant::now() + patience),
+    let deadline = match check(&call, headers).and_then(|()| grpc_timeout(headers)) {
+        Ok(timeout) => timeout.map(|timeout| Instant::now() + timeout),
         Err(status) => {
-            ending.with(status.code());
+            recorder.finish(status.code());
             return status.into_http();
         }
     };
-    (call.is_stream, call.wants_leader) = (true, wants_leader(headers));
-    let (answers, sent) = responses::way(Arc::clone(&call.held.events));
-    let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.held);
-    let work = verb(call, requests, answers);
-    let mut answer = answers::stream(sent, async move {
-        let ended = match until {
+    (call.is_stream, call.requires_leader) = (true, requires_leader(headers));
+    let (responses, sent) = responses::channel(Arc::clone(&call.budget.events));
+    let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget);
+    let work = handler(call, requests, responses);
+    let mut response = answers::stream(sent, async move {
+        let ended = match deadline {
             None => work.await,
-            Some(until) => timeout_at(until, work).await.unwrap_or_else(|_| Err(late())),
+            Some(deadline) => {
+                timeout_at(deadline, work).await.unwrap_or_else(|_| Err(deadline_exceeded()))
+            }
         };
-        ending.with(ended.as_ref().map_or_else(Status::code, |()| Code::Ok));
+        recorder.finish(ended.as_ref().map_or_else(Status::code, |()| Code::Ok));
         ended
     });
-    answer.extensions_mut().insert(IsStream { of_lines: false });
-    answer
+    response.extensions_mut().insert(IsStream { of_lines: false });
+    response
 }
 
 /// Rejects a request that uses an unsupported compression, or that requires a leader while there is
 /// none.
 fn check(call: &Call, headers: &HeaderMap) -> Result<()> {
-    if wants_leader(headers) && call.service().position().leader.is_none() {
+    if requires_leader(headers) && call.service().position().leader.is_none() {
         return Err(errors::NO_LEADER.into());
     }
     framing::check_encoding(headers)
 }
 
-fn wants_leader(headers: &HeaderMap) -> bool {
+fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
-fn late() -> Status {
+fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
 /// Parses the `grpc-timeout` header, such as `100m` for 100 milliseconds.
-fn patience(headers: &HeaderMap) -> Result<Option<Duration>> {
+fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let parsed = value.to_str().ok().and_then(|text| {
         let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -262,7 +275,7 @@ fn patience(headers: &HeaderMap) -> Result<Option<Duration>> {
         })
     });
     let bad = || Status::internal("malformed grpc-timeout");
-    parsed.map(|patience| Some(patience.min(crate::proto::limits::WAIT_MAX))).ok_or_else(bad)
+    parsed.map(|timeout| Some(timeout.min(crate::proto::limits::WAIT_MAX))).ok_or_else(bad)
 }
 
 const UNARY: &str = "unary";
@@ -274,11 +287,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_limit_is_a_number_with_its_unit() {
+    fn grpc_timeout_is_a_number_with_a_unit() {
         let of = |text: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("grpc-timeout", text.parse().unwrap());
-            patience(&headers).map_err(|status| status.code())
+            grpc_timeout(&headers).map_err(|status| status.code())
         };
         assert_eq!(of("4994455u"), Ok(Some(Duration::from_micros(4_994_455))));
         assert_eq!(of("1n"), Ok(Some(Duration::from_nanos(1))));
@@ -286,6 +299,6 @@ mod tests {
         for text in ["", "5", "S", "-5S", "+5S", "123456789S", "5s", "5 S"] {
             assert_eq!(of(text), Err(Code::Internal), "{text:?}");
         }
-        assert_eq!(patience(&HeaderMap::new()).unwrap(), None);
+        assert_eq!(grpc_timeout(&HeaderMap::new()).unwrap(), None);
     }
 }

@@ -14,29 +14,29 @@ use tonic::body::Body;
 
 use crate::api::etcd::call::Call;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
-use crate::api::http::{self as plain, Visitor, whole};
+use crate::api::http::{self as plain, Requester, full};
 use crate::api::metrics;
 
 /// Handles a request that is neither gRPC nor for the JSON gateway.
-pub(crate) async fn answer(call: Call, request: Request<Body>) -> Response<Body> {
+pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body> {
     // These paths take no body.
     let request = request.map(drop);
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
         "/metrics" if is_read && plain::may_scrape(&call.shared.site, &request) => {
-            let page = metrics::of_etcd(call.service()).page(None);
-            whole(StatusCode::OK, page.kind, page.text).map(Body::new)
+            let page = metrics::of_etcd(call.service()).render(None);
+            full(StatusCode::OK, page.content_type, page.text).map(Body::new)
         }
         "/version" if is_read => {
             let versions = format!(
                 "{{\"etcdserver\":\"{VERSION}\",\"etcdcluster\":\"{CLUSTER_VERSION}\",\
                  \"storage\":\"{CLUSTER_VERSION}\"}}"
             );
-            whole(StatusCode::OK, "application/json", versions).map(Body::new)
+            full(StatusCode::OK, "application/json", versions).map(Body::new)
         }
         _ => {
-            let answer = plain::answer(&call.shared.site, &Visitor::OfEtcd, &request).await;
-            answer.map(Body::new)
+            let response = plain::respond(&call.shared.site, &Requester::EtcdPort, &request).await;
+            response.map(Body::new)
         }
     }
 }

@@ -29,13 +29,13 @@ use serde_json::{Value, json};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::grpc::{Asked, Method};
+use super::grpc::{CallRequest, Method};
 use super::routes;
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::long_reads;
 use crate::api::etcd::wire::framing::HEADER_BYTES;
-use crate::api::etcd::wire::open_requests::{Half, IsStream};
+use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../messages/descriptors.bin");
@@ -43,27 +43,29 @@ static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
 });
 
 /// Handles a request whose path starts with `/v3`.
-pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<Body> {
-    let Some(place) = routes::of_json(request.uri().path()) else {
-        return refuse(&Status::not_found("Not Found"));
+pub(crate) async fn respond(mut call: Call, request: Request<Body>) -> Response<Body> {
+    let Some(index) = routes::of_json(request.uri().path()) else {
+        return error_response(&Status::not_found("Not Found"));
     };
     if request.method() != HttpMethod::POST {
-        return refuse(&Status::unimplemented("Method Not Allowed"));
+        return error_response(&Status::unimplemented("Method Not Allowed"));
     }
     if request.headers().contains_key(ORIGIN) {
-        return refuse(&Status::permission_denied("requests from web pages are not allowed"));
+        return error_response(&Status::permission_denied(
+            "requests from web pages are not allowed",
+        ));
     }
-    let method = &routes::ALL[place];
+    let method = &routes::ALL[index];
     let descriptor = describe(method);
     let request = match encode(&call, request, &descriptor).await {
         Ok(request) => request,
-        Err(status) => return refuse(&status),
+        Err(status) => return error_response(&status),
     };
     // The request timeout starts now, however slow the upload was.
-    call.renew();
-    let response = routes::answer(Box::new(Asked { call, request }), place).await;
+    call.reset_deadline();
+    let response = routes::respond(Box::new(CallRequest { call, request }), index).await;
     if let Some(status) = Status::from_header_map(response.headers()) {
-        return refuse(&status);
+        return error_response(&status);
     }
     let is_stream = method.is_stream();
     let mut lines = Lines {
@@ -78,7 +80,7 @@ pub(crate) async fn answer(mut call: Call, request: Request<Body>) -> Response<B
     let mut response = Response::new(Body::empty());
     if let Some(status) = lines.failed.take() {
         if !is_stream {
-            return refuse(&status);
+            return error_response(&status);
         }
         *response.status_mut() = http_status(status.code());
     }
@@ -106,10 +108,10 @@ async fn encode(
     request: Request<Body>,
     descriptor: &MethodDescriptor,
 ) -> Result<Request<Body>> {
-    let (head, body) = request.into_parts();
+    let (parts, body) = request.into_parts();
     // Base64 encodes three bytes as four characters.
     let bytes_max = call.shared.request_bytes_max() / 3 * 4;
-    let body = Limited::new(Half::new(body, &call.held), bytes_max).collect().await;
+    let body = Limited::new(PartialBody::new(body, &call.budget), bytes_max).collect().await;
     // An error that is not a `Status` can only come from the size limit.
     let body = body.map_err(|error| {
         error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status)
@@ -117,7 +119,7 @@ async fn encode(
     let body = body.to_bytes();
     let framed = frames(&body, &descriptor.input()).map_err(Status::invalid_argument)?;
     let mut request = Request::new(Body::new(Full::new(framed)));
-    copy_headers(&head.headers, request.headers_mut());
+    copy_headers(&parts.headers, request.headers_mut());
     Ok(request)
 }
 
@@ -202,15 +204,15 @@ impl Lines {
     /// Returns an error line if the trailers carry an error status.
     fn on_trailers(&mut self, trailers: &HeaderMap) -> Option<Bytes> {
         let failed = Status::from_header_map(trailers).filter(|it| it.code() != Code::Ok)?;
-        let line = line_of_error(&failed).into();
+        let line = error_line(&failed).into();
         self.failed = Some(failed);
         Some(line)
     }
 
     fn write(&self, text: &mut Vec<u8>, message: &[u8]) -> Result<()> {
-        let lost = |error: String| Status::internal(format!("JSON encoding failed: {error}"));
+        let to_status = |error: String| Status::internal(format!("JSON encoding failed: {error}"));
         let message = DynamicMessage::decode(self.message.clone(), message)
-            .map_err(|error| lost(error.to_string()))?;
+            .map_err(|error| to_status(error.to_string()))?;
         if self.is_stream {
             text.extend_from_slice(b"{\"result\":");
         }
@@ -218,7 +220,7 @@ impl Lines {
         let mut writer = serde_json::Serializer::new(&mut *text);
         message
             .serialize_with_options(&mut writer, &options)
-            .map_err(|error| lost(error.to_string()))?;
+            .map_err(|error| to_status(error.to_string()))?;
         if self.is_stream {
             text.extend_from_slice(b"}\n");
         }
@@ -249,7 +251,7 @@ impl HttpBody for Lines {
 }
 
 /// Builds an error response. Depending on their version, clients read `error` or `message`.
-pub(crate) fn refuse(status: &Status) -> Response<Body> {
+pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let (text, code) = (status.message(), status.code() as i32);
     let body = json!({ "error": text, "code": code, "message": text }).to_string();
     let mut response = Response::new(Body::new(body));
@@ -265,7 +267,7 @@ pub(crate) fn refuse(status: &Status) -> Response<Body> {
 }
 
 /// Builds the error line of a stream, with the fields that old and new clients expect.
-fn line_of_error(status: &Status) -> Vec<u8> {
+fn error_line(status: &Status) -> Vec<u8> {
     let (code, http) = (status.code() as i32, http_status(status.code()));
     let error = json!({
         "code": code,

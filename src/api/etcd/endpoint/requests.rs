@@ -5,34 +5,35 @@ use http::{Method, Request, Response};
 use tonic::Status;
 use tonic::body::Body;
 
-use super::grpc::Asked;
+use super::grpc::CallRequest;
 use super::{http as plain, json, routes};
-use crate::api::etcd::wire::open_requests::{Answer, Load};
+use crate::api::etcd::wire::open_requests::{OpenRequest, ResponseBody};
 
-pub(crate) async fn answer(asked: Box<Asked>) -> Response<Answer> {
-    let Asked { call, request } = &*asked;
+pub(crate) async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
+    let CallRequest { call, request } = &*inbound;
     let has_many_headers = request.headers().len() > HEADERS_MAX;
-    let begun = match has_many_headers {
+    let started = match has_many_headers {
         true => Err(Status::resource_exhausted("the request has too many headers")),
-        false => Load::begin(&call.held),
+        false => OpenRequest::start(&call.budget),
     };
-    let load = match begun {
+    let load = match started {
         Ok(load) => load,
         Err(status) => {
             // Only gRPC clients look for an error in a response with HTTP status 200.
-            let refused = if is_grpc(request) { status.into_http() } else { json::refuse(&status) };
-            return refused.map(|body| Answer::new(body, None));
+            let refused =
+                if is_grpc(request) { status.into_http() } else { json::error_response(&status) };
+            return refused.map(|body| ResponseBody::new(body, None));
         }
     };
     let response = if is_grpc(request) {
-        routes::grpc(asked).await
+        routes::grpc(inbound).await
     } else if request.uri().path().starts_with("/v3") {
         // Boxed, because every request's future is as large as the largest branch.
-        Box::pin(json::answer(asked.call, asked.request)).await
+        Box::pin(json::respond(inbound.call, inbound.request)).await
     } else {
-        Box::pin(plain::answer(asked.call, asked.request)).await
+        Box::pin(plain::respond(inbound.call, inbound.request)).await
     };
-    Answer::of(response, load)
+    ResponseBody::of(response, load)
 }
 
 /// Whether to treat a request as gRPC. Browser requests never are, for the same reason as in

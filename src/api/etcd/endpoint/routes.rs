@@ -7,7 +7,7 @@ use http::Response;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::grpc::{Asked, Ending, Method, encoded, stream, unary};
+use super::grpc::{CallRecorder, CallRequest, Method, encoded, stream, unary};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::login;
@@ -41,10 +41,10 @@ pub(crate) fn of_json(path: &str) -> Option<usize> {
 }
 
 /// Handles a gRPC request.
-pub(crate) async fn grpc(asked: Box<Asked>) -> Response<Body> {
-    let path = asked.request.uri().path();
+pub(crate) async fn grpc(inbound: Box<CallRequest>) -> Response<Body> {
+    let path = inbound.request.uri().path();
     match find(path) {
-        Some(place) => answer(asked, place).await,
+        Some(index) => respond(inbound, index).await,
         None => {
             let text = format!("unknown method {path}");
             Status::unimplemented(text).into_http()
@@ -53,39 +53,39 @@ pub(crate) async fn grpc(asked: Box<Asked>) -> Response<Body> {
 }
 
 /// Handles a request for the method at this index of [`ALL`].
-pub(crate) async fn answer(mut asked: Box<Asked>, place: usize) -> Response<Body> {
-    let (Asked { call, request }, method) = (&mut *asked, &ALL[place]);
+pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Response<Body> {
+    let (CallRequest { call, request }, method) = (&mut *inbound, &ALL[index]);
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
-    login::identify(call, request.headers()).await;
-    let mut judged = may_ask(call, method);
-    if judged.is_ok() && !call.service().has_caught_up() && tells_revision(method) {
-        judged = Box::pin(call.has_begun()).await;
+    login::authenticate(call, request.headers()).await;
+    let mut admitted = check_user(call, method);
+    if admitted.is_ok() && !call.service().has_caught_up() && reports_revision(method) {
+        admitted = Box::pin(call.initial_catch_up()).await;
     }
     // Record the start only now: a client that disconnects above must not leave a call open.
-    let ending = Ending::of(call, place);
-    if let Err(status) = judged {
-        ending.with(status.code());
+    let recorder = CallRecorder::of(call, index);
+    if let Err(status) = admitted {
+        recorder.finish(status.code());
         return status.into_http();
     }
-    method.answer(asked, ending).await
+    method.respond(inbound, recorder).await
 }
 
 /// Whether the response carries a revision, which must not regress across a restart.
-fn tells_revision(method: &Method) -> bool {
+fn reports_revision(method: &Method) -> bool {
     ![HEALTH, CLUSTER].contains(&method.service)
 }
 
 /// Checks that the call is authenticated, if the method requires a user.
-fn may_ask(call: &Call, method: &Method) -> Result<()> {
+fn check_user(call: &Call, method: &Method) -> Result<()> {
     match &call.user {
-        _ if is_for_everybody(method) => Ok(()),
+        _ if is_public(method) => Ok(()),
         Err(status) if [LOCK, ELECTION].contains(&method.service) => {
             Err(errors::as_unknown(status))
         }
         Err(status) => Err(status.clone()),
         // The name in a client certificate need not belong to an existing user.
-        Ok(Some(user)) if is_for_root(method) => match call.service().users() {
+        Ok(Some(user)) if requires_root(method) => match call.service().users() {
             Some(users) if !users.users.contains_key(&user.name) => {
                 Err(errors::USER_UNKNOWN.into())
             }
@@ -96,7 +96,7 @@ fn may_ask(call: &Call, method: &Method) -> Result<()> {
 }
 
 /// Whether a method needs no authenticated user. `Watch` reports denials on its stream instead.
-fn is_for_everybody(method: &Method) -> bool {
+fn is_public(method: &Method) -> bool {
     match method.service {
         AUTH => ["Authenticate", "AuthStatus"].contains(&method.name),
         WATCH | HEALTH => true,
@@ -105,7 +105,7 @@ fn is_for_everybody(method: &Method) -> bool {
 }
 
 /// Whether a method requires the `root` role, except when users query their own account.
-fn is_for_root(method: &Method) -> bool {
+fn requires_root(method: &Method) -> bool {
     match method.service {
         AUTH => true,
         CLUSTER => method.name != "MemberList",
@@ -115,12 +115,12 @@ fn is_for_root(method: &Method) -> bool {
 }
 
 /// Maps a handler's errors to `Unknown`, as in etcd, where they come from the client library.
-fn unknowing<Q, A, F: Future<Output = Result<A>> + Send + 'static>(
-    verb: impl Fn(Call, Q) -> F + Copy,
+fn as_unknown<Q, A, F: Future<Output = Result<A>> + Send + 'static>(
+    handler: impl Fn(Call, Q) -> F + Copy,
 ) -> impl Fn(Call, Q) -> Pin<Box<dyn Future<Output = Result<A>> + Send>> + Copy {
     move |call, request| {
-        let answer = verb(call, request);
-        Box::pin(async move { answer.await.map_err(|status| errors::as_unknown(&status)) })
+        let response = handler(call, request);
+        Box::pin(async move { response.await.map_err(|status| errors::as_unknown(&status)) })
     }
 }
 
@@ -144,10 +144,10 @@ pub(crate) static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
         unary(KV, "DeleteRange", "kv/deleterange", delete_range::delete_range),
         unary(KV, "Compact", "kv/compaction", compact::compact),
         stream(KV, "RangeStream", "", range_stream::range_stream),
-        stream(WATCH, "Watch", "watch", watch::watch).both_ways(),
+        stream(WATCH, "Watch", "watch", watch::watch).bidirectional(),
         unary(LEASE, "LeaseGrant", "lease/grant", lease::grant),
         unary(LEASE, "LeaseRevoke", "lease/revoke", lease::revoke),
-        stream(LEASE, "LeaseKeepAlive", "lease/keepalive", keep_alive::keep_alive).both_ways(),
+        stream(LEASE, "LeaseKeepAlive", "lease/keepalive", keep_alive::keep_alive).bidirectional(),
         unary(LEASE, "LeaseTimeToLive", "lease/timetolive", lease::time_to_live),
         unary(LEASE, "LeaseLeases", "lease/leases", lease::leases),
         unary(CLUSTER, "MemberAdd", "cluster/member/add", members::add),
@@ -185,12 +185,12 @@ pub(crate) static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
         unary(AUTH, "RoleDelete", "auth/role/delete", roles::delete),
         unary(AUTH, "RoleGrantPermission", "auth/role/grant", roles::grant_permission),
         unary(AUTH, "RoleRevokePermission", "auth/role/revoke", roles::revoke_permission),
-        unary(LOCK, "Lock", "lock/lock", unknowing(lock::lock)),
-        unary(LOCK, "Unlock", "lock/unlock", unknowing(lock::unlock)),
-        unary(ELECTION, "Campaign", "election/campaign", unknowing(election::campaign)),
-        unary(ELECTION, "Proclaim", "election/proclaim", unknowing(election::proclaim)),
-        unary(ELECTION, "Leader", "election/leader", unknowing(election::leader)),
-        unary(ELECTION, "Resign", "election/resign", unknowing(election::resign)),
+        unary(LOCK, "Lock", "lock/lock", as_unknown(lock::lock)),
+        unary(LOCK, "Unlock", "lock/unlock", as_unknown(lock::unlock)),
+        unary(ELECTION, "Campaign", "election/campaign", as_unknown(election::campaign)),
+        unary(ELECTION, "Proclaim", "election/proclaim", as_unknown(election::proclaim)),
+        unary(ELECTION, "Leader", "election/leader", as_unknown(election::leader)),
+        unary(ELECTION, "Resign", "election/resign", as_unknown(election::resign)),
         stream(ELECTION, "Observe", "election/observe", election::observe),
         unary(HEALTH, "Check", "", health::check),
         stream(HEALTH, "Watch", "", health::watch),

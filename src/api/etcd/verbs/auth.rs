@@ -47,13 +47,13 @@ pub(crate) async fn authenticate(
         }
         user => user.and_then(|user| user.password.clone()),
     };
-    if !call.shared.passwords.is_right(password, hash.clone()).await? {
+    if !call.shared.passwords.verify(password, hash.clone()).await? {
         return Err(errors::WRONG_PASSWORD.into());
     }
-    let token = tokens::draw()?;
+    let token = tokens::generate()?;
     let digest = token_digest(&token);
     let users =
-        call.as_door().change_users(UsersOp::AddToken { user: name.clone(), digest }).await?;
+        call.as_frontend().change_users(UsersOp::AddToken { user: name.clone(), digest }).await?;
     // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::WRONG_PASSWORD.into());

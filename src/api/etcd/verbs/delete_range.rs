@@ -20,10 +20,10 @@ pub(crate) async fn delete_range(
             prev_kvs: Vec::new(),
         });
     }
-    let (txn, ticket, done) = call.transact(Txn { steps: vec![step] }).await?;
+    let (txn, view, done) = call.transact(Txn { steps: vec![step] }).await?;
     let header = Some(call.shared.header(done.revision));
-    let answer = || {
-        let results = ticket.reader.results(&txn, done).ok_or(errors::UNKNOWN_OUTCOME)?;
+    let respond = || {
+        let results = view.reader.results(&txn, done).ok_or(errors::UNKNOWN_OUTCOME)?;
         let (deleted, rows) = match results.into_iter().next() {
             Some(StepResult::Deleted(count, rows)) => (count as i64, rows),
             _ => (0, Vec::new()),
@@ -31,7 +31,7 @@ pub(crate) async fn delete_range(
         let prev_kvs = rows.iter().map(keys::row).collect();
         Ok(pb::DeleteRangeResponse { header, deleted, prev_kvs })
     };
-    long_reads::read(&ticket.reader, long_reads::ranges(&txn), answer)
+    long_reads::read(&view.reader, long_reads::ranges(&txn), respond)
 }
 
 /// Converts a delete request to the equivalent transaction step.

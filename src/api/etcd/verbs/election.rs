@@ -2,9 +2,9 @@
 
 use tonic::{Code, Status};
 
-use super::queue::{Place, lease_or_new, places, write_if};
-use super::wait::{follow, next};
-use super::{Answers, Call, Requests, Result, keys};
+use super::queue::{QueueEntry, entries, lease_or_new, write_if};
+use super::wait::{next, subscribe};
+use super::{Call, Requests, Responses, Result, keys};
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::api::etcd::messages::v3electionpb as pb;
 use crate::auth::{Access, Verb};
@@ -22,14 +22,14 @@ pub(crate) async fn campaign(
 ) -> Result<pb::CampaignResponse> {
     let pb::CampaignRequest { name, lease, value } = request;
     loop {
-        let mut place = Place::take(&call, &name, lease, &value).await?;
-        let (key, rev, lease_of_key) = (place.key.clone(), place.created.0 as i64, place.lease);
+        let mut entry = QueueEntry::enqueue(&call, &name, lease, &value).await?;
+        let (key, rev, lease_of_key) = (entry.key.clone(), entry.created.0 as i64, entry.lease);
         let leader = pb::LeaderKey { name: name.clone(), key, rev, lease: lease_of_key };
-        if place.value != value {
+        if entry.value != value {
             // The lease was already a candidate, with a different value.
             write_value(&call, &leader, &value).await?;
         }
-        match place.turn().await? {
+        match entry.wait_until_first().await? {
             Some(at) => {
                 let header = Some(call.shared.header(at));
                 return Ok(pb::CampaignResponse { header, leader: Some(leader) });
@@ -71,35 +71,35 @@ pub(crate) async fn leader(call: Call, request: pb::LeaderRequest) -> Result<pb:
 pub(crate) async fn observe(
     call: Call,
     mut requests: Requests<pb::LeaderRequest>,
-    answers: Answers<pb::LeaderResponse>,
+    responses: Responses<pb::LeaderResponse>,
 ) -> Result<()> {
     let queue = Queue::of(&requests.only().await?.name);
     loop {
-        answers.room().await;
-        let (leader, at) = find(&call.again(), &queue).await?;
+        responses.wait_for_capacity().await;
+        let (leader, at) = find(&call.with_new_deadline(), &queue).await?;
         let Some(leader) = leader else {
             let keys = queue.keys();
-            next(&call, &mut follow(&call, keys, at.next(), ChangeKinds::Puts).await?).await?;
+            next(&call, &mut subscribe(&call, keys, at.next(), ChangeKinds::Puts).await?).await?;
             continue;
         };
         let keys = KeyRange::key(&leader.key);
-        let mut changes = follow(&call, keys, at.next(), ChangeKinds::All).await?;
-        let (mut values, mut leads) = (vec![leader.clone()], true);
+        let mut changes = subscribe(&call, keys, at.next(), ChangeKinds::All).await?;
+        let (mut values, mut is_leader) = (vec![leader.clone()], true);
         loop {
             for kv in values.drain(..) {
                 let header = Some(call.shared.header(Revision(kv.mod_revision as u64).max(at)));
-                answers.send(pb::LeaderResponse { header, kv: Some(kv) }).await;
+                responses.send(pb::LeaderResponse { header, kv: Some(kv) }).await;
             }
-            if !leads {
+            if !is_leader {
                 break;
             }
-            answers.room().await;
+            responses.wait_for_capacity().await;
             let events = next(&call, &mut changes).await?;
             values.extend(events.into_iter().filter_map(|event| event.kv));
             // Only a deleted key has version 0. Later events belong to a different leader.
             if let Some(end) = values.iter().position(|kv| kv.version == 0) {
                 values.truncate(end);
-                leads = false;
+                is_leader = false;
             }
         }
     }
@@ -107,10 +107,10 @@ pub(crate) async fn observe(
 
 /// Returns the first entry of an election queue, and the revision at which it was read.
 async fn find(call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, Revision)> {
-    let ticket = call.ticket(&[Access::range(Verb::Read, queue.keys())], false).await?;
-    let places = places(queue, &ticket.reader, ticket.at);
-    let first = places.min_by_key(|place| place.create_revision);
-    Ok((first.as_ref().map(keys::row), ticket.at))
+    let view = call.read_view(&[Access::range(Verb::Read, queue.keys())], false).await?;
+    let all = entries(queue, &view.reader, view.at);
+    let first = all.min_by_key(|entry| entry.create_revision);
+    Ok((first.as_ref().map(keys::row), view.at))
 }
 
 /// Writes the value of a leader or candidate, provided that its key still exists.

@@ -4,7 +4,7 @@ use std::future::pending;
 
 use tonic::Status;
 
-use super::{Answers, Call, Requests, Result};
+use super::{Call, Requests, Responses, Result};
 use crate::api::etcd::messages::health::health_check_response::ServingStatus;
 use crate::api::etcd::messages::health::{HealthCheckRequest, HealthCheckResponse};
 
@@ -20,13 +20,13 @@ pub(crate) async fn check(_call: Call, request: HealthCheckRequest) -> Result<He
 pub(crate) async fn watch(
     _call: Call,
     mut requests: Requests<HealthCheckRequest>,
-    answers: Answers<HealthCheckResponse>,
+    responses: Responses<HealthCheckResponse>,
 ) -> Result<()> {
     let request = requests.only().await?;
     let status = match request.service.is_empty() {
         true => ServingStatus::Serving,
         false => ServingStatus::ServiceUnknown,
     };
-    answers.send(HealthCheckResponse { status: status.into() }).await;
+    responses.send(HealthCheckResponse { status: status.into() }).await;
     pending().await
 }

@@ -3,9 +3,9 @@
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use tonic::Status;
 
-use super::lease_keys::{self, ask};
+use super::lease_keys::{self, query};
 use super::{Call, Result, errors, pb};
-use crate::auth::Rights;
+use crate::auth::Permissions;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::LEASE_TTL_S_MAX;
@@ -21,7 +21,7 @@ pub(crate) async fn grant(
     }
     let before = call.header().await?;
     loop {
-        let id = if request.id == 0 { draw()? } else { request.id };
+        let id = if request.id == 0 { random_id()? } else { request.id };
         match call.apply(&Op::GrantLease { id: LeaseId(id as u64), ttl_s }).await? {
             Outcome::LeaseGranted { ttl_s } => {
                 let (header, ttl) = (Some(lease_keys::newest(&call, before)), ttl_s as i64);
@@ -51,7 +51,7 @@ pub(crate) async fn time_to_live(
 ) -> Result<pb::LeaseTimeToLiveResponse> {
     let id = LeaseId(request.id as u64);
     let before = call.header().await?;
-    let reply = ask(&call, LeaseRequest::Show { id }).await?;
+    let reply = query(&call, LeaseRequest::Show { id }).await?;
     let header = Some(lease_keys::newest(&call, before));
     let LeaseReply::Lease(lease) = reply else {
         let unknown =
@@ -76,12 +76,12 @@ pub(crate) async fn leases(
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse> {
     let before = call.header().await?;
-    let mut all = if call.caller.user().is_none_or(Rights::is_root) {
+    let mut all = if call.caller.user().is_none_or(Permissions::is_root) {
         all(&call).await?
     } else {
         // The queries below run as the frontend, so they would not recheck the user.
-        call.confirm().await?;
-        let found = all(&call.as_door()).await?;
+        call.confirm_auth().await?;
+        let found = all(&call.as_frontend()).await?;
         for lease in found.iter().filter(|lease| lease.keys > 0) {
             lease_keys::list(&call, lease.id).await?;
         }
@@ -95,7 +95,9 @@ pub(crate) async fn leases(
 /// Returns all leases, ordered by ID.
 pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
     let (mut all, mut after) = (Vec::<LeaseInfo>::new(), LeaseId::NONE);
-    while let LeaseReply::Leases { leases, more } = ask(call, LeaseRequest::List { after }).await? {
+    while let LeaseReply::Leases { leases, more } =
+        query(call, LeaseRequest::List { after }).await?
+    {
         after = leases.last().map_or(after, |last| last.id);
         all.extend(leases);
         if !more {
@@ -106,9 +108,9 @@ pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
 }
 
 /// Generates a random lease ID that is positive as an `i64`.
-fn draw() -> Result<i64> {
+fn random_id() -> Result<i64> {
     let mut bytes = [0; 8];
-    let drawn = SystemRandom::new().fill(&mut bytes);
-    drawn.map_err(|_| Status::internal("cannot generate random bytes"))?;
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| Status::internal("cannot generate random bytes"))?;
     Ok((i64::from_le_bytes(bytes) & i64::MAX).max(1))
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::{Call, Result, errors, pb};
-use crate::auth::{Access, Rights, Verb};
+use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
 use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::txn::{NewLease, Step, Txn};
@@ -22,10 +22,11 @@ pub(crate) fn newest(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHea
 }
 
 /// Sends a lease query to the leader.
-pub(crate) async fn ask(call: &Call, request: LeaseRequest) -> Result<LeaseReply> {
-    call.confirm().await?;
-    let asked = retry_until(call.until, || call.service().lease(&call.caller, request.clone()));
-    match asked.await.map_err(errors::of_read)? {
+pub(crate) async fn query(call: &Call, request: LeaseRequest) -> Result<LeaseReply> {
+    call.confirm_auth().await?;
+    let response =
+        retry_until(call.deadline, || call.service().lease(&call.caller, request.clone()));
+    match response.await.map_err(errors::of_read)? {
         Response::Lease(reply) => Ok(reply),
         other => Err(Status::internal(format!("unexpected response: {other:?}"))),
     }
@@ -44,7 +45,7 @@ pub(crate) async fn list(call: &Call, id: LeaseId) -> Result<Vec<Bytes>> {
 /// # Errors
 /// If the caller lacks write permission for any key attached to the lease.
 pub(crate) async fn check(call: &Call, id: LeaseId) -> Result<()> {
-    if call.caller.user().is_none_or(Rights::is_root) {
+    if call.caller.user().is_none_or(Permissions::is_root) {
         // Root and callers without an etcd user may write either all keys or none.
         return Ok(());
     }
@@ -63,10 +64,10 @@ pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
 
 /// Returns all keys attached to a lease, if the caller has the given permission for each.
 async fn all(call: &Call, id: LeaseId, verb: Verb) -> Result<Vec<Bytes>> {
-    let (door, mut keys) = (call.as_door(), Vec::<Bytes>::new());
+    let (frontend, mut keys) = (call.as_frontend(), Vec::<Bytes>::new());
     loop {
         let after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
-        let page = ask(&door, LeaseRequest::Keys { id, after }).await?;
+        let page = query(&frontend, LeaseRequest::Keys { id, after }).await?;
         let LeaseReply::Keys { keys: found, more } = page else { break };
         keys.extend(found.into_iter().map(|key| Bytes::from(key.into_vec())));
         if !more {

@@ -2,7 +2,7 @@
 
 use tonic::{Code, Status};
 
-use super::queue::Place;
+use super::queue::QueueEntry;
 use super::{Call, Result, keys};
 use crate::api::etcd::messages::v3lockpb as pb;
 use crate::proto::command::Op;
@@ -10,11 +10,11 @@ use crate::proto::command::Op;
 /// Waits until the client holds the lock.
 pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::LockResponse> {
     loop {
-        let mut place = Place::take(&call, &request.name, request.lease, b"").await?;
-        match place.turn().await? {
+        let mut entry = QueueEntry::enqueue(&call, &request.name, request.lease, b"").await?;
+        match entry.wait_until_first().await? {
             Some(at) => {
                 let header = Some(call.shared.header(at));
-                return Ok(pb::LockResponse { header, key: place.key.clone() });
+                return Ok(pb::LockResponse { header, key: entry.key.clone() });
             }
             // The key is gone, but the client has no lease that could have expired: queue again.
             None if request.lease == 0 => {}

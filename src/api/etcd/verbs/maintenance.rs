@@ -16,7 +16,7 @@ use crate::server::retry_until;
 
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
-    call.may(Verb::Look)?;
+    call.authorize(Verb::Status)?;
     let status = call.service().status();
     let mut errors: Vec<String> = alarms(&call).iter().map(text).collect();
     if status.leader.is_none() {
@@ -46,17 +46,17 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 /// clears automatically.
 pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let member_id = request.member_id;
-    let answer = |alarms| pb::AlarmResponse { header: Some(call.shared.header_now()), alarms };
+    let respond = |alarms| pb::AlarmResponse { header: Some(call.shared.header_now()), alarms };
     let is_on = match request.action() {
         AlarmAction::Get => {
-            call.may(Verb::Look)?;
+            call.authorize(Verb::Status)?;
             call.catch_up_all().await?;
             let mut found = alarms(&call);
             found.retain(|alarm| {
                 (request.alarm() == pb::AlarmType::None || alarm.alarm == request.alarm)
                     && (member_id == 0 || alarm.member_id == member_id)
             });
-            return Ok(answer(found));
+            return Ok(respond(found));
         }
         AlarmAction::Activate => true,
         AlarmAction::Deactivate => false,
@@ -64,13 +64,13 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
     let kind = match request.alarm() {
         pb::AlarmType::Nospace => AlarmKind::NoSpace,
         pb::AlarmType::Corrupt => AlarmKind::Corrupt,
-        pb::AlarmType::None => return Ok(answer(Vec::new())),
+        pb::AlarmType::None => return Ok(respond(Vec::new())),
     };
     let alarm = Alarm { member: member_id, kind };
     let was_on = call.users().await?.alarms.contains(&alarm);
     call.change_users(UsersOp::SetAlarm { alarm, is_on }).await?;
     let touched = (is_on || was_on).then_some(describe(&alarm));
-    Ok(answer(touched.into_iter().collect()))
+    Ok(respond(touched.into_iter().collect()))
 }
 
 /// Returns the alarms raised by clients, plus `NOSPACE` if this node is full.
@@ -105,7 +105,7 @@ pub(crate) async fn defragment(
     call: Call,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse> {
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     Ok(pb::DefragmentResponse { header: None })
 }
 
@@ -114,7 +114,7 @@ pub(crate) async fn move_leader(
     call: Call,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse> {
-    call.confirm().await?;
+    call.confirm_auth().await?;
     let service = call.service();
     if service.position().leader != Some(service.node_id()) {
         return Err(errors::NOT_LEADER.into());
@@ -123,16 +123,16 @@ pub(crate) async fn move_leader(
     let to = members.iter().find(|to| call.shared.member_id(to.id) == request.target_id);
     let to = to.ok_or(errors::BAD_TRANSFEREE)?.id;
     let manage = || service.manage(&call.caller, Manage::Transfer { to });
-    retry_until(call.until, manage).await.map_err(|refusal| match refusal {
+    retry_until(call.deadline, manage).await.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } => errors::BAD_TRANSFEREE.into(),
         refusal => errors::of_read(refusal),
     })?;
     while service.position().leader != Some(to) {
-        if Instant::now() >= call.until {
+        if Instant::now() >= call.deadline {
             let text = "etcdserver: request timed out, leader transfer took too long";
             return Err(Status::new(Code::Unknown, text));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(pb::MoveLeaderResponse { header: None })
 }
@@ -142,7 +142,7 @@ pub(crate) async fn downgrade(
     call: Call,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse> {
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     match request.action() {
         DowngradeAction::Cancel => {
             let header = Some(call.shared.header_now());
@@ -167,7 +167,7 @@ fn is_version(text: &str) -> bool {
 }
 
 /// How often to check whether a leadership transfer has completed.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {

@@ -13,16 +13,16 @@ pub(crate) async fn list(
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse> {
     if request.linearizable {
-        call.ticket(&[Access::all(Verb::Look)], false).await?;
+        call.read_view(&[Access::all(Verb::Status)], false).await?;
     }
-    call.may(Verb::Look)?;
+    call.authorize(Verb::Status)?;
     let (header, members) = members_now(&call);
     Ok(pb::MemberListResponse { header, members })
 }
 
 /// Always fails: a node adds itself to the cluster, using its own certificate.
 pub(crate) async fn add(call: Call, _: pb::MemberAddRequest) -> Result<pb::MemberAddResponse> {
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     let text = "etcdserver: to add a member, start the new node with `quicraft node --join`";
     Err(Status::unimplemented(text))
 }
@@ -32,7 +32,7 @@ pub(crate) async fn update(
     call: Call,
     _: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse> {
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     let text = "etcdserver: to change a member's addresses, edit that node's configuration";
     Err(Status::unimplemented(text))
 }
@@ -70,7 +70,7 @@ pub(crate) async fn promote(
 }
 
 fn find(call: &Call, id: u64) -> Result<MemberInfo> {
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     let (members, ..) = call.service().members();
     let mut members = members.into_iter();
     members
@@ -80,9 +80,9 @@ fn find(call: &Call, id: u64) -> Result<MemberInfo> {
 
 /// Changes the membership, and returns once this node has applied the change.
 async fn manage(call: &Call, manage: Manage) -> Result<()> {
-    call.confirm().await?;
+    call.confirm_auth().await?;
     let service = call.service();
-    let managed = retry_until(call.until, || service.manage(&call.caller, manage.clone())).await;
+    let managed = retry_until(call.deadline, || service.manage(&call.caller, manage.clone())).await;
     managed.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {
             errors::LEARNER_NOT_READY.into()

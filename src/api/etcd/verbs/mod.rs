@@ -35,5 +35,5 @@ use super::call::Call;
 use super::errors::{self, Result};
 use super::messages::etcdserverpb as pb;
 use super::wire::framing::Requests;
-use super::wire::responses::Answers;
+use super::wire::responses::Responses;
 use super::{keys, long_reads};

@@ -19,12 +19,12 @@ pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutRe
     }
     let txn = Txn { steps: vec![step] };
     lease_keys::check_txn(&call, &txn).await?;
-    let (txn, ticket, done) = match call.try_transact(txn).await? {
+    let (txn, view, done) = match call.try_transact(txn).await? {
         Ok(done) => done,
-        Err(Outcome::KeyMissing) => return Err(first_mistake(&call, &request).await),
+        Err(Outcome::KeyMissing) => return Err(missing_key_error(&call, &request).await),
         Err(outcome) => return Err(errors::of_outcome(outcome)),
     };
-    let results = ticket.reader.results(&txn, done).ok_or(errors::UNKNOWN_OUTCOME)?;
+    let results = view.reader.results(&txn, done).ok_or(errors::UNKNOWN_OUTCOME)?;
     let prev_kv = match results.first() {
         Some(StepResult::Put(previous)) => previous.as_ref().map(keys::row),
         _ => None,
@@ -34,12 +34,12 @@ pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutRe
 
 /// Chooses the error for a put whose key does not exist. If the lease does not exist either, etcd
 /// reports the lease (but only outside transactions).
-async fn first_mistake(call: &Call, request: &pb::PutRequest) -> Status {
+async fn missing_key_error(call: &Call, request: &pb::PutRequest) -> Status {
     let id = LeaseId(request.lease as u64);
     if id == LeaseId::NONE {
         return errors::KEY_UNKNOWN.into();
     }
-    match lease_keys::ask(call, LeaseRequest::Show { id }).await {
+    match lease_keys::query(call, LeaseRequest::Show { id }).await {
         Ok(LeaseReply::Lease(_)) | Err(_) => errors::KEY_UNKNOWN.into(),
         Ok(_) => errors::LEASE_UNKNOWN.into(),
     }

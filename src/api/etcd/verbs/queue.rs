@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::wait::{follow, next};
+use super::wait::{next, subscribe};
 use super::{Call, Result, errors, keep_alive, keys, lease, lease_keys, pb};
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
@@ -20,7 +20,7 @@ use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Tx
 use crate::store::{Range, Reader, Row};
 
 /// A client's entry in the queue of a lock or an election.
-pub(crate) struct Place {
+pub(crate) struct QueueEntry {
     call: Call,
     queue: Queue,
     pub(crate) key: Bytes,
@@ -37,10 +37,15 @@ pub(crate) struct Place {
     is_waiting: bool,
 }
 
-impl Place {
+impl QueueEntry {
     /// Appends an entry to the queue, or finds the one that the lease already has. If `lease` is 0,
     /// creates a lease, which the client must keep alive once it is first in the queue.
-    pub(crate) async fn take(call: &Call, name: &[u8], lease: i64, value: &[u8]) -> Result<Place> {
+    pub(crate) async fn enqueue(
+        call: &Call,
+        name: &[u8],
+        lease: i64,
+        value: &[u8],
+    ) -> Result<QueueEntry> {
         let has_new_lease = lease == 0;
         let lease = lease_or_new(call, lease).await?;
         let (queue, id) = (Queue::of(name), LeaseId(lease as u64));
@@ -52,16 +57,26 @@ impl Place {
         let row = reader.row(&key, at).ok_or(errors::LEASE_UNKNOWN)?;
         let (created, value) = (row.create_revision, Bytes::copy_from_slice(row.value));
         let (call, key) = (call.clone(), key.clone().into());
-        Ok(Place { call, queue, key, lease, has_new_lease, created, value, at, is_waiting: true })
+        Ok(QueueEntry {
+            call,
+            queue,
+            key,
+            lease,
+            has_new_lease,
+            created,
+            value,
+            at,
+            is_waiting: true,
+        })
     }
 
     /// Waits until the entry is first in the queue, and returns a revision at which it is first.
     /// Returns `None` if its key has been deleted.
-    pub(crate) async fn turn(&mut self) -> Result<Option<Revision>> {
+    pub(crate) async fn wait_until_first(&mut self) -> Result<Option<Revision>> {
         let (call, lease) = (self.call.clone(), self.has_new_lease.then_some(self.lease));
         tokio::select! {
-            turn = self.wait() => turn,
-            never = keep(&call, lease) => match never {},
+            first = self.wait() => first,
+            never = renew_lease(&call, lease) => match never {},
         }
     }
 
@@ -70,12 +85,12 @@ impl Place {
         loop {
             // After a snapshot, the published store may briefly predate this entry's key, and so
             // lack the entries ahead of it.
-            let ticket = self.call.again().catch_up(self.created).await?;
-            let at = ticket.at;
-            let Some(before) = self.before(&ticket.reader, at) else { break };
-            drop(ticket);
+            let view = self.call.with_new_deadline().catch_up(self.created).await?;
+            let at = view.at;
+            let Some(before) = self.predecessor(&view.reader, at) else { break };
+            drop(view);
             let keys = KeyRange::key(&before);
-            let mut end = follow(&self.call, keys, at.next(), ChangeKinds::Deletes).await?;
+            let mut end = subscribe(&self.call, keys, at.next(), ChangeKinds::Deletes).await?;
             next(&self.call, &mut end).await?;
             has_waited = true;
         }
@@ -83,25 +98,26 @@ impl Place {
             self.is_waiting = false;
             return Ok(Some(self.at));
         }
-        let ticket = self.call.again().ticket(&[], false).await?;
-        let own = ticket.reader.row(&self.key, ticket.at);
+        let view = self.call.with_new_deadline().read_view(&[], false).await?;
+        let own = view.reader.row(&self.key, view.at);
         self.is_waiting = false;
-        Ok(own.filter(|own| own.create_revision == self.created).map(|_| ticket.at))
+        Ok(own.filter(|own| own.create_revision == self.created).map(|_| view.at))
     }
 
     /// Returns the key of the entry immediately ahead of this one.
-    fn before(&self, reader: &Reader, at: Revision) -> Option<Vec<u8>> {
-        let places = places(&self.queue, reader, at);
-        let earlier = places.filter(|place| place.create_revision < self.created);
-        earlier.max_by_key(|place| place.create_revision).map(|place| place.key.to_vec())
+    fn predecessor(&self, reader: &Reader, at: Revision) -> Option<Vec<u8>> {
+        let all = entries(&self.queue, reader, at);
+        let earlier = all.filter(|entry| entry.create_revision < self.created);
+        earlier.max_by_key(|entry| entry.create_revision).map(|entry| entry.key.to_vec())
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if self.is_waiting {
-            let (call, key, created) = (self.call.again(), self.key.clone(), self.created);
+            let (call, key, created) =
+                (self.call.with_new_deadline(), self.key.clone(), self.created);
             runtime.spawn(async move {
                 let delete = Step::Delete { keys: KeyRange::key(&key), previous: false };
                 // If the delete fails, the key is removed when its lease expires.
@@ -112,7 +128,7 @@ impl Drop for Place {
 }
 
 /// Returns all entries of a queue, in key order.
-pub(crate) fn places<'r>(
+pub(crate) fn entries<'r>(
     queue: &'r Queue,
     reader: &'r Reader,
     at: Revision,
@@ -122,13 +138,13 @@ pub(crate) fn places<'r>(
 }
 
 /// Renews the lease, if there is one, while its client waits. Never returns.
-async fn keep(call: &Call, lease: Option<i64>) -> Infallible {
+async fn renew_lease(call: &Call, lease: Option<i64>) -> Infallible {
     loop {
         sleep(Duration::from_secs(LEASE_TTL_S as u64 / 3)).await;
         if let Some(lease) = lease {
             let id = LeaseId(lease as u64);
             // Ignore a failure: renewals are a third of the TTL apart.
-            let _ = keep_alive::renew(&call.again(), id).await;
+            let _ = keep_alive::renew(&call.with_new_deadline(), id).await;
         }
     }
 }
@@ -156,8 +172,8 @@ pub(crate) async fn write_if(
     let condition = Step::If { compares: vec![compare], then: 1, otherwise: 0 };
     let txn = Txn { steps: vec![condition, step] };
     lease_keys::check_txn(call, &txn).await?;
-    let (_, ticket, done) = call.transact(txn).await?;
-    Ok((done.has_changed, ticket.reader, done.revision))
+    let (_, view, done) = call.transact(txn).await?;
+    Ok((done.has_changed, view.reader, done.revision))
 }
 
 /// The TTL of a lease that the server creates for a client, in seconds.

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Answers, Call, Requests, Result, errors, keys, long_reads, pb, select};
+use super::{Call, Requests, Responses, Result, errors, keys, long_reads, pb, select};
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::messages::mvccpb::KeyValue;
@@ -23,55 +23,55 @@ use crate::task;
 pub(crate) async fn range_stream(
     call: Call,
     mut requests: Requests<pb::RangeRequest>,
-    answers: Answers<pb::RangeStreamResponse>,
+    responses: Responses<pb::RangeStreamResponse>,
 ) -> Result<()> {
     let mut request = requests.only().await?;
     let property = check(&request)?;
     request.sort_target = SortTarget::Key as i32;
-    let wanted = select::of(&request)?;
-    let accesses = [Access::range(Verb::Read, wanted.keys)];
-    let mut ticket = call.ticket(&accesses, request.serializable).await?;
-    let (at, latest) = (revision(&ticket, request.revision)?, ticket.at);
-    let (mut part, mut last) = (pb::RangeResponse::default(), Vec::new());
-    let mut left = if wanted.mode == ScanMode::Count { 0 } else { wanted.limit };
+    let query = select::of(&request)?;
+    let accesses = [Access::range(Verb::Read, query.keys)];
+    let mut view = call.read_view(&accesses, request.serializable).await?;
+    let (at, latest) = (revision(&view, request.revision)?, view.at);
+    let (mut chunk, mut last) = (pb::RangeResponse::default(), Vec::new());
+    let mut left = if query.mode == ScanMode::Count { 0 } else { query.limit };
     while left > 0 {
         let mut bytes = 0;
         // The final rows go into the chunk with the header, even if they fill it.
-        let is_over = {
-            let mut range = Range::of(&wanted.keys);
+        let is_finished = {
+            let mut range = Range::of(&query.keys);
             if !last.is_empty() {
                 range.from = Bound::Excluded(&last);
             }
-            let mut rows = ticket.reader.scan(range, at);
-            while bytes < PART_BYTES
+            let mut rows = view.reader.scan(range, at);
+            while bytes < CHUNK_BYTES
                 && left > 0
                 && let Some(mut row) = rows.next()
             {
-                if wanted.mode == ScanMode::Keys {
+                if query.mode == ScanMode::Keys {
                     row.value = &[];
                 }
                 bytes += row.key.len() + row.value.len() + ROW_BYTES;
                 left -= 1;
-                part.kvs.push(keys::row(&row));
+                chunk.kvs.push(keys::row(&row));
             }
             left == 0 || rows.next().is_none()
         };
-        if is_over {
+        if is_finished {
             break;
         }
-        last = part.kvs.last().map_or_else(Vec::new, |kv| kv.key.to_vec());
-        sort(&mut part.kvs, property);
-        let sent = pb::RangeStreamResponse { range_response: Some(std::mem::take(&mut part)) };
-        ticket = send(&call, &answers, sent, ticket, at).await?;
+        last = chunk.kvs.last().map_or_else(Vec::new, |kv| kv.key.to_vec());
+        sort(&mut chunk.kvs, property);
+        let sent = pb::RangeStreamResponse { range_response: Some(std::mem::take(&mut chunk)) };
+        view = send(&call, &responses, sent, view, at).await?;
     }
-    let counted = Select { mode: ScanMode::Count, ..wanted };
-    let count = || ticket.reader.select(&counted, at).count;
-    let count = long_reads::read(&ticket.reader, [counted.keys], count);
-    sort(&mut part.kvs, property);
-    part.header = Some(call.shared.header(latest));
-    part.count = count as i64;
-    part.more = wanted.mode != ScanMode::Count && count > wanted.limit;
-    answers.send(pb::RangeStreamResponse { range_response: Some(part) }).await;
+    let counted = Select { mode: ScanMode::Count, ..query };
+    let count = || view.reader.select(&counted, at).count;
+    let count = long_reads::read(&view.reader, [counted.keys], count);
+    sort(&mut chunk.kvs, property);
+    chunk.header = Some(call.shared.header(latest));
+    chunk.count = count as i64;
+    chunk.more = query.mode != ScanMode::Count && count > query.limit;
+    responses.send(pb::RangeStreamResponse { range_response: Some(chunk) }).await;
     Ok(())
 }
 
@@ -79,26 +79,26 @@ pub(crate) async fn range_stream(
 /// store has replaced, so after a timeout the view is dropped and a new one is taken later.
 async fn send(
     call: &Call,
-    answers: &Answers<pb::RangeStreamResponse>,
-    part: pb::RangeStreamResponse,
-    ticket: ReadView,
+    responses: &Responses<pb::RangeStreamResponse>,
+    chunk: pb::RangeStreamResponse,
+    view: ReadView,
     at: Revision,
 ) -> Result<ReadView> {
     let (sending, sent) = oneshot::channel::<()>();
     // The timeout needs a separate task: this one is not polled while the client is stalled.
-    let kept = task::spawn(async move {
-        let is_soon = timeout(READER_PATIENCE, sent).await.is_ok();
-        is_soon.then_some(ticket)
+    let holder = task::spawn(async move {
+        let is_soon = timeout(READER_TIMEOUT, sent).await.is_ok();
+        is_soon.then_some(view)
     });
-    answers.send(part).await;
-    answers.room().await;
+    responses.send(chunk).await;
+    responses.wait_for_capacity().await;
     drop(sending);
-    if let Ok(Some(ticket)) = kept.await {
-        return Ok(ticket);
+    if let Ok(Some(view)) = holder.await {
+        return Ok(view);
     }
-    let ticket = call.service().read_now().map_err(errors::of_read)?;
-    revision(&ticket, at.0 as i64)?;
-    Ok(ticket)
+    let view = call.service().read_now().map_err(errors::of_read)?;
+    revision(&view, at.0 as i64)?;
+    Ok(view)
 }
 
 /// Rejects unsupported options, and returns the field by which each chunk is sorted.
@@ -128,9 +128,9 @@ fn sort(rows: &mut [KeyValue], property: Sort) {
 }
 
 /// The target size of a chunk. The last row of a chunk may exceed it.
-const PART_BYTES: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 /// How long a stream that is blocked on its client keeps its read view.
-const READER_PATIENCE: Duration = Duration::from_secs(1);
+const READER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The approximate size of a row's revisions and length prefixes.
 const ROW_BYTES: usize = 32;
 
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_streamed_upwards_by_key_only() {
+    fn only_ascending_key_order_is_supported() {
         let of = |order: SortOrder, target: SortTarget| {
             let (sort_order, sort_target) = (order.into(), target.into());
             check(&pb::RangeRequest { sort_order, sort_target, ..pb::RangeRequest::default() })

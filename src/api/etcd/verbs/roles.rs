@@ -27,12 +27,12 @@ pub(crate) async fn get(
     call: Call,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse> {
-    call.confirm().await?;
+    call.confirm_auth().await?;
     let users = call.users().await?;
     let own = call.user.as_ref().ok().and_then(Option::as_ref);
     let own = own.and_then(|user| users.users.get(&user.name));
     if !own.is_some_and(|user| user.roles.contains(&request.role)) {
-        call.may(Verb::Manage)?;
+        call.authorize(Verb::Manage)?;
     }
     let permissions = users.roles.get(&request.role).ok_or(errors::ROLE_UNKNOWN)?;
     let perm = match &*request.role {
@@ -49,8 +49,8 @@ pub(crate) async fn list(
     call: Call,
     _: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse> {
-    call.confirm().await?;
-    call.may(Verb::Manage)?;
+    call.confirm_auth().await?;
+    call.authorize(Verb::Manage)?;
     let roles = call.users().await?.roles.keys().cloned().collect();
     Ok(pb::AuthRoleListResponse { header: Some(call.shared.header_now()), roles })
 }

@@ -40,7 +40,7 @@ pub(crate) fn of(request: &pb::RangeRequest) -> Result<Select<'_>> {
 }
 
 /// Builds a range response from the rows that the query of [`of`] returned.
-pub(crate) fn answer(
+pub(crate) fn response(
     request: &pb::RangeRequest,
     header: pb::ResponseHeader,
     found: Rows<'_>,
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_property_without_an_order_sorts_only_the_first_keys() {
+    fn a_sort_target_without_an_order_sorts_only_the_first_keys() {
         let request = pb::RangeRequest {
             key: "a".into(),
             range_end: "\0".into(),
@@ -126,16 +126,16 @@ mod tests {
         assert_eq!((select.sort, select.limit), (Sort::Key, 3));
         let rows = vec![row(b"a", b"3"), row(b"b", b"2"), row(b"c", b"1")];
         let found = Rows { rows, count: 9, more: true };
-        let answer = answer(&request, pb::ResponseHeader::default(), found);
-        let keys: Vec<_> = answer.kvs.iter().map(|kv| &kv.key[..]).collect();
-        assert_eq!((keys, answer.more, answer.count), (vec![&b"c"[..], b"b"], true, 9));
+        let response = response(&request, pb::ResponseHeader::default(), found);
+        let keys: Vec<_> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
+        assert_eq!((keys, response.more, response.count), (vec![&b"c"[..], b"b"], true, 9));
         let ordered = pb::RangeRequest { sort_order: SortOrder::Ascend as i32, ..request };
         let select = of(&ordered).unwrap();
         assert_eq!((select.sort, select.limit), (Sort::Value, 2));
     }
 
     #[test]
-    fn an_unknown_order_is_refused_and_a_bound_of_zero_is_none() {
+    fn an_unknown_order_is_rejected_and_a_zero_bound_is_unbounded() {
         let request = pb::RangeRequest { key: "a".into(), ..pb::RangeRequest::default() };
         assert_eq!(of(&request).unwrap().filter, Filter::ANY);
         let bounded =

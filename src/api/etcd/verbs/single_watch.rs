@@ -18,23 +18,23 @@ use crate::store::{Change, Reader};
 use crate::watch::Notifier;
 
 /// One watch on an etcd watch stream.
-pub(crate) struct One {
+pub(crate) struct SingleWatch {
     pub(crate) watching: ActiveWatch,
     has_previous: bool,
     /// Whether the client allows a large revision to be split into fragments.
-    is_divided: bool,
+    allows_fragments: bool,
     /// Buffered events of a revision that has been read only in part.
-    held: Vec<Event>,
+    buffered: Vec<Event>,
     /// The revision up to which all events have been reported.
     pub(crate) until: Revision,
     /// Whether the client requested periodic progress notifications.
-    pub(crate) tells_progress: bool,
+    pub(crate) progress_notify: bool,
     /// Whether events were sent since the last progress notification tick.
-    pub(crate) has_told: bool,
+    pub(crate) has_sent: bool,
 }
 
 /// The result of reading a watch once.
-pub(crate) enum Next {
+pub(crate) enum ReadResult {
     Events {
         /// The events to send; `None` if no response is due.
         events: Option<Vec<Event>>,
@@ -48,18 +48,18 @@ pub(crate) enum Next {
     Compacted(Revision),
 }
 
-impl One {
+impl SingleWatch {
     /// Starts a watch that signals `notifier` with its ID. `latest` is the store's revision.
     ///
     /// # Errors
     /// The `cancel_reason` to send to the client.
-    pub(crate) async fn begin(
+    pub(crate) async fn start(
         call: &Call,
         request: &pb::WatchCreateRequest,
         id: i64,
-        bell: &Arc<Notifier>,
+        notifier: &Arc<Notifier>,
         latest: Revision,
-    ) -> Result<One, String> {
+    ) -> Result<SingleWatch, String> {
         if let Err(status) = &call.user {
             return Err(errors::as_text(status));
         }
@@ -80,33 +80,34 @@ impl One {
             (true, true) => ChangeKinds::None,
         };
         let watch = Watch { keys, from: Some(from.0), previous: request.prev_kv, kinds };
-        let begun = call.service().watch(&call.caller, &watch, Arc::clone(bell), id as u64).await;
-        let watching = begun.map_err(|refusal| errors::as_text(&errors::of_read(refusal)))?;
-        Ok(One {
+        let started =
+            call.service().watch(&call.caller, &watch, Arc::clone(notifier), id as u64).await;
+        let watching = started.map_err(|refusal| errors::as_text(&errors::of_read(refusal)))?;
+        Ok(SingleWatch {
             watching,
             has_previous: request.prev_kv,
-            is_divided: request.fragment,
-            held: Vec::new(),
+            allows_fragments: request.fragment,
+            buffered: Vec::new(),
             until: Revision(from.0 - 1).min(latest),
-            tells_progress: request.progress_notify,
-            has_told: false,
+            progress_notify: request.progress_notify,
+            has_sent: false,
         })
     }
 
     /// Reads the next batch of events, up to revision `last`.
-    pub(crate) fn read(&mut self, reader: &Reader, last: Revision) -> Next {
-        let news = match self.watching.watcher.read(reader, last) {
-            Ok(news) => news,
-            Err(compacted) => return Next::Compacted(compacted.oldest),
+    pub(crate) fn read(&mut self, reader: &Reader, last: Revision) -> ReadResult {
+        let batch = match self.watching.watcher.read(reader, last) {
+            Ok(batch) => batch,
+            Err(compacted) => return ReadResult::Compacted(compacted.oldest),
         };
-        let events = news.changes.iter().map(|change| event(change, self.has_previous));
-        self.held.extend(events);
-        let (is_divided, goes_on) = (self.is_divided, news.is_fragment);
-        self.until = if goes_on { Revision(news.until.0 - 1) } else { news.until };
-        let is_told = !self.held.is_empty() || is_divided && news.ends_fragments;
-        let is_held = goes_on && !is_divided;
-        let events = (is_told && !is_held).then(|| std::mem::take(&mut self.held));
-        Next::Events { events, fragment: goes_on, more: news.more }
+        let events = batch.changes.iter().map(|change| event(change, self.has_previous));
+        self.buffered.extend(events);
+        let (allows_fragments, is_partial) = (self.allows_fragments, batch.is_fragment);
+        self.until = if is_partial { Revision(batch.until.0 - 1) } else { batch.until };
+        let should_send = !self.buffered.is_empty() || allows_fragments && batch.ends_fragments;
+        let is_deferred = is_partial && !allows_fragments;
+        let events = (should_send && !is_deferred).then(|| std::mem::take(&mut self.buffered));
+        ReadResult::Events { events, fragment: is_partial, more: batch.more }
     }
 }
 

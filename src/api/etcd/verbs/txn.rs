@@ -21,26 +21,26 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
     let (txn, is_serializable) = flatten(&request, call.service().txn_operations_max)?;
     if txn.steps.iter().any(has_many_rows) {
         // Wait first: once the transaction is applied, it can no longer be rejected.
-        call.room().await?;
+        call.ready().await?;
     }
-    let (txn, ticket, done) = if txn.is_read_only() {
-        let (ticket, done) = call.query(&txn, is_serializable).await?;
-        (txn, ticket, done)
+    let (txn, view, done) = if txn.is_read_only() {
+        let (view, done) = call.query(&txn, is_serializable).await?;
+        (txn, view, done)
     } else {
         lease_keys::check_txn(&call, &txn).await?;
         call.transact(txn).await?
     };
-    let answer = || {
-        let results = ticket.reader.results_within(&txn, done, ANSWER_BYTES_MAX);
+    let response = || {
+        let results = view.reader.results_within(&txn, done, RESPONSE_BYTES_MAX);
         let results = results.ok_or_else(|| match txn.is_read_only() {
-            true => errors::TOO_LONG_ANSWER,
+            true => errors::RESPONSE_TOO_LARGE,
             // The transaction is already applied, so the error must not claim a rejection.
             false => errors::UNKNOWN_OUTCOME,
         })?;
-        Results::new(results, done).answer(&request)
+        Results::new(results, done).respond(&request)
     };
-    let answer = long_reads::read(&ticket.reader, long_reads::ranges(&txn), answer)?;
-    Ok(pb::TxnResponse { header: Some(call.shared.header(done.revision)), ..answer })
+    let response = long_reads::read(&view.reader, long_reads::ranges(&txn), response)?;
+    Ok(pb::TxnResponse { header: Some(call.shared.header(done.revision)), ..response })
 }
 
 /// Whether a step can return an unbounded number of rows.
@@ -55,7 +55,7 @@ fn has_many_rows(step: &Step<'_>) -> bool {
 
 /// Flattens and validates a transaction. Also returns whether all its reads are serializable.
 pub(crate) fn flatten(request: &pb::TxnRequest, operations_max: usize) -> Result<(Txn<'_>, bool)> {
-    let mut flat = Flat { steps: Vec::new(), is_serializable: true };
+    let mut flat = Flattener { steps: Vec::new(), is_serializable: true };
     flat.add(request, operations_max)?;
     let txn = Txn { steps: flat.steps };
     txn.check(operations_max).map_err(errors::of_txn)?;
@@ -65,13 +65,13 @@ pub(crate) fn flatten(request: &pb::TxnRequest, operations_max: usize) -> Result
 }
 
 /// Collects the steps of a nested transaction request in a flat list.
-struct Flat<'a> {
+struct Flattener<'a> {
     steps: Vec<Step<'a>>,
     /// Whether all range requests so far are serializable.
     is_serializable: bool,
 }
 
-impl<'a> Flat<'a> {
+impl<'a> Flattener<'a> {
     /// Adds a transaction. `max` is the length that enclosing transactions leave for each list.
     fn add(&mut self, request: &'a pb::TxnRequest, max: usize) -> Result<()> {
         let lists = [request.compare.len(), request.success.len(), request.failure.len()];
@@ -175,23 +175,23 @@ impl<'a> Results<'a> {
         Results { left: results.into_iter(), now: after - i64::from(done.has_changed), after }
     }
 
-    fn answer(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse> {
-        let Some(StepResult::If(succeeded)) = self.left.next() else { return Err(lost()) };
+    fn respond(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse> {
+        let Some(StepResult::If(succeeded)) = self.left.next() else { return Err(mismatch()) };
         let operations = if succeeded { &request.success } else { &request.failure };
-        let responses = operations.iter().map(|one| self.answer_operation(one));
+        let responses = operations.iter().map(|one| self.respond_to_op(one));
         let responses = responses.collect::<Result<_, _>>()?;
         // Only the outermost transaction gets a populated header.
         Ok(pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded, responses })
     }
 
-    fn answer_operation(&mut self, operation: &pb::RequestOp) -> Result<pb::ResponseOp> {
+    fn respond_to_op(&mut self, operation: &pb::RequestOp) -> Result<pb::ResponseOp> {
         if let Some(Request::RequestTxn(request)) = &operation.request {
-            let response = Some(Response::ResponseTxn(self.answer(request)?));
+            let response = Some(Response::ResponseTxn(self.respond(request)?));
             return Ok(pb::ResponseOp { response });
         }
         let response = match (&operation.request, self.left.next()) {
             (Some(Request::RequestRange(request)), Some(StepResult::Rows(found))) => {
-                Response::ResponseRange(select::answer(request, self.header(), found))
+                Response::ResponseRange(select::response(request, self.header(), found))
             }
             (Some(Request::RequestPut(_)), Some(StepResult::Put(previous))) => {
                 self.now = self.after;
@@ -208,7 +208,7 @@ impl<'a> Results<'a> {
                     prev_kvs: rows.iter().map(keys::row).collect(),
                 })
             }
-            _ => return Err(lost()),
+            _ => return Err(mismatch()),
         };
         Ok(pb::ResponseOp { response: Some(response) })
     }
@@ -219,12 +219,12 @@ impl<'a> Results<'a> {
 }
 
 /// The error for results that do not match the request's structure, which indicates a bug.
-fn lost() -> Status {
+fn mismatch() -> Status {
     Status::internal("the transaction's results do not match its operations")
 }
 
 /// The size limit for the rows of all operations together. Each may request the entire store.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ pub(crate) async fn add(
         return Err(errors::USER_EMPTY.into());
     }
     // Authorize before hashing the password, which is expensive.
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     let password = match options {
         Some(options) if options.no_password => None,
         _ => Some(hash(&call, password, &hashed_password).await?),
@@ -31,10 +31,10 @@ pub(crate) async fn get(
     call: Call,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse> {
-    call.confirm().await?;
+    call.confirm_auth().await?;
     let is_own = matches!(&call.user, Ok(Some(user)) if user.name == request.name);
     if !is_own {
-        call.may(Verb::Manage)?;
+        call.authorize(Verb::Manage)?;
     }
     let users = call.users().await?;
     let user = users.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
@@ -47,8 +47,8 @@ pub(crate) async fn list(
     call: Call,
     _: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse> {
-    call.confirm().await?;
-    call.may(Verb::Manage)?;
+    call.confirm_auth().await?;
+    call.authorize(Verb::Manage)?;
     let users = call.users().await?.users.keys().cloned().collect();
     Ok(pb::AuthUserListResponse { header: Some(call.shared.header_now()), users })
 }
@@ -67,7 +67,7 @@ pub(crate) async fn change_password(
     call: Call,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse> {
-    call.may(Verb::Manage)?;
+    call.authorize(Verb::Manage)?;
     let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
     let password = hash(&call, password, &hashed_password).await?;
     call.change_users(UsersOp::ChangePassword { name, password }).await?;

@@ -13,15 +13,15 @@ use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
 
 /// Subscribes to changes of these keys, starting at revision `from`.
-pub(crate) async fn follow(
+pub(crate) async fn subscribe(
     call: &Call,
     keys: KeyRange<'_>,
     from: Revision,
     kinds: ChangeKinds,
 ) -> Result<Subscription> {
     let watch = Watch { keys, from: Some(from.0), previous: false, kinds };
-    let begun = Subscription::begin(call.service(), &call.caller, &watch).await;
-    begun.map_err(errors::of_read)
+    let started = Subscription::start(call.service(), &call.caller, &watch).await;
+    started.map_err(errors::of_read)
 }
 
 /// Waits for the next changes. The result is never empty.
@@ -31,18 +31,18 @@ pub(crate) async fn next(call: &Call, keys: &mut Subscription) -> Result<Vec<Eve
             news.changes.iter().map(|change| event(change, false)).collect()
         }) {
             Ok(events) => events,
-            Err(Refusal::NotLeader { .. }) if call.wants_leader => {
+            Err(Refusal::NotLeader { .. }) if call.requires_leader => {
                 return Err(errors::NO_LEADER.into());
             }
             // As in etcd, a queue entry survives a period without a leader.
             Err(Refusal::NotLeader { .. }) => {
-                sleep(LEADER_PAUSE).await;
+                sleep(LEADER_POLL_INTERVAL).await;
                 continue;
             }
             Err(refusal) => return Err(errors::of_read(refusal)),
         };
         // Check after the read, so that no change made after a permission was revoked is sent.
-        call.check_again()?;
+        call.recheck_auth()?;
         if !events.is_empty() {
             return Ok(events);
         }
@@ -51,4 +51,4 @@ pub(crate) async fn next(call: &Call, keys: &mut Subscription) -> Result<Vec<Eve
 }
 
 /// How often a waiting call checks whether the cluster has a leader again.
-const LEADER_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);

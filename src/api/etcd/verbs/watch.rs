@@ -17,8 +17,8 @@ use std::sync::Arc;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
-use super::single_watch::{Next, One};
-use super::{Answers, Call, Requests, Result, pb};
+use super::single_watch::{ReadResult, SingleWatch};
+use super::{Call, Requests, Responses, Result, pb};
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::command::Revision;
 use crate::watch::Notifier;
@@ -27,30 +27,30 @@ use crate::watch::Notifier;
 pub(crate) async fn watch(
     call: Call,
     mut requests: Requests<pb::WatchRequest>,
-    answers: Answers<pb::WatchResponse>,
+    responses: Responses<pb::WatchResponse>,
 ) -> Result<()> {
     let every = call.shared.progress;
     let mut ticks = interval_at(Instant::now() + every, every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let bell = Arc::<Notifier>::default();
+    let notifier = Arc::<Notifier>::default();
     let mut stream = Stream {
         call,
-        answers,
-        bell: Arc::clone(&bell),
+        responses,
+        notifier: Arc::clone(&notifier),
         watches: BTreeMap::new(),
         next_id: 0,
         ready: VecDeque::new(),
     };
-    let mut is_asked_on = true;
+    let mut has_requests = true;
     loop {
         tokio::select! {
-            request = requests.message(), if is_asked_on => match request? {
-                Some(request) => stream.take(request).await?,
-                None => is_asked_on = false,
+            request = requests.message(), if has_requests => match request? {
+                Some(request) => stream.on_request(request).await?,
+                None => has_requests = false,
             },
-            numbers = bell.notified() => stream.ready.extend(numbers.into_iter().map(|id| id as i64)),
-            _ = ticks.tick() => stream.tell_progress().await,
-            () = stream.answers.room(), if !stream.ready.is_empty() => {
+            numbers = notifier.notified() => stream.ready.extend(numbers.into_iter().map(|id| id as i64)),
+            _ = ticks.tick() => stream.notify_progress().await,
+            () = stream.responses.wait_for_capacity(), if !stream.ready.is_empty() => {
                 if let Some(id) = stream.ready.pop_front() {
                     stream.read(id, None).await?;
                 }
@@ -62,48 +62,49 @@ pub(crate) async fn watch(
 /// The state of a watch stream and of all watches on it.
 struct Stream {
     call: Call,
-    answers: Answers<pb::WatchResponse>,
-    bell: Arc<Notifier>,
-    watches: BTreeMap<i64, One>,
+    responses: Responses<pb::WatchResponse>,
+    notifier: Arc<Notifier>,
+    watches: BTreeMap<i64, SingleWatch>,
     next_id: i64,
     /// The IDs of watches that may have new events. Some may have been cancelled since.
     ready: VecDeque<i64>,
 }
 
 impl Stream {
-    async fn take(&mut self, request: pb::WatchRequest) -> Result<()> {
+    async fn on_request(&mut self, request: pb::WatchRequest) -> Result<()> {
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
-            Some(RequestUnion::ProgressRequest(_)) => self.ask_progress().await,
+            Some(RequestUnion::ProgressRequest(_)) => self.on_progress_request().await,
             None => Ok(()),
         }
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
         // The user may have gained permissions since the stream was opened.
-        self.call.check_again()?;
+        self.call.recheck_auth()?;
         let id = match request.watch_id {
             0 => self.free_id(),
             id if self.watches.contains_key(&id) => {
-                return self.refuse("mvcc: duplicate watch ID provided on the WatchStream").await;
+                return self.reject("mvcc: duplicate watch ID provided on the WatchStream").await;
             }
             id => id,
         };
         let latest = self.latest()?;
-        let one = match One::begin(&self.call, &request, id, &self.bell, latest).await {
-            Ok(one) => one,
+        let watch = match SingleWatch::start(&self.call, &request, id, &self.notifier, latest).await
+        {
+            Ok(watch) => watch,
             Err(reason) => {
                 if request.watch_id == 0 {
                     self.next_id = id;
                 }
-                return self.refuse(&reason).await;
+                return self.reject(&reason).await;
             }
         };
-        let created = pb::WatchResponse { created: true, ..self.answer(latest, id) };
-        self.watches.insert(id, one);
+        let created = pb::WatchResponse { created: true, ..self.response(latest, id) };
+        self.watches.insert(id, watch);
         self.ready.push_back(id);
-        self.answers.send(created).await;
+        self.responses.send(created).await;
         Ok(())
     }
 
@@ -121,8 +122,9 @@ impl Stream {
     /// Cancels a watch. Sends no response if the watch does not exist.
     async fn cancel(&mut self, id: i64) -> Result<()> {
         if self.watches.remove(&id).is_some() {
-            let canceled = pb::WatchResponse { canceled: true, ..self.answer(self.latest()?, id) };
-            self.answers.send(canceled).await;
+            let canceled =
+                pb::WatchResponse { canceled: true, ..self.response(self.latest()?, id) };
+            self.responses.send(canceled).await;
         }
         Ok(())
     }
@@ -130,99 +132,100 @@ impl Stream {
     /// Handles a progress request: advances all watches to the latest revision and reports it.
     /// Clients apply that revision to every watch, so nothing is sent if a watch is far behind or
     /// starts at a future revision. As with etcd, the client then repeats the request.
-    async fn ask_progress(&mut self) -> Result<()> {
+    async fn on_progress_request(&mut self) -> Result<()> {
         let latest = self.latest()?;
-        if self.watches.values().any(|one| one.watching.from > latest.next()) {
+        if self.watches.values().any(|watch| watch.watching.from > latest.next()) {
             return Ok(());
         }
-        let behind = self.watches.iter().filter(|(_, one)| one.until < latest);
-        let behind: BTreeSet<i64> = behind.map(|(id, _)| *id).collect();
+        let lagging = self.watches.iter().filter(|(_, watch)| watch.until < latest);
+        let lagging: BTreeSet<i64> = lagging.map(|(id, _)| *id).collect();
         // These watches are read below, and are queued again if they have more events.
-        self.ready.retain(|id| !behind.contains(id));
-        for id in behind {
-            self.answers.room().await;
+        self.ready.retain(|id| !lagging.contains(id));
+        for id in lagging {
+            self.responses.wait_for_capacity().await;
             self.read(id, Some(latest)).await?;
         }
-        if !self.watches.is_empty() && self.watches.values().all(|one| one.until >= latest) {
-            self.answers.send(self.answer(latest, NO_WATCH)).await;
+        if !self.watches.is_empty() && self.watches.values().all(|watch| watch.until >= latest) {
+            self.responses.send(self.response(latest, NO_WATCH)).await;
         }
         Ok(())
     }
 
     /// Sends a progress notification for each idle watch that requested them.
-    async fn tell_progress(&mut self) {
-        let mut silent = Vec::new();
-        for (id, one) in self.watches.iter_mut().filter(|(_, one)| one.tells_progress) {
-            let has_told = std::mem::take(&mut one.has_told);
-            let until = one.watching.watcher.progress().filter(|_| !has_told);
-            silent.extend(until.map(|until| (*id, until)));
+    async fn notify_progress(&mut self) {
+        let mut idle = Vec::new();
+        for (id, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.progress_notify) {
+            let has_sent = std::mem::take(&mut watch.has_sent);
+            let until = watch.watching.watcher.progress().filter(|_| !has_sent);
+            idle.extend(until.map(|until| (*id, until)));
         }
-        for (id, until) in silent {
-            self.answers.send(self.answer(until, id)).await;
+        for (id, until) in idle {
+            self.responses.send(self.response(until, id)).await;
         }
     }
 
     /// Reads a watch and sends its next events, up to revision `last` if given.
     async fn read(&mut self, id: i64, last: Option<Revision>) -> Result<()> {
-        while self.read_part(id, last).await? {
-            self.answers.room().await;
+        while self.read_batch(id, last).await? {
+            self.responses.wait_for_capacity().await;
         }
         Ok(())
     }
 
     /// Reads one batch. Returns whether it ended within a revision, whose rest must follow next.
-    async fn read_part(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
-        let Some(one) = self.watches.get_mut(&id) else { return Ok(false) };
-        let ticket = self.call.read_changes()?;
+    async fn read_batch(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
+        let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
+        let view = self.call.read_changes()?;
         // Check after taking the view, so that no change made after a revocation is sent.
-        self.call.check_again()?;
-        let next = one.read(&ticket.reader, last.unwrap_or_else(|| ticket.reader.latest()));
-        drop(ticket);
+        self.call.recheck_auth()?;
+        let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()));
+        drop(view);
         match next {
-            Next::Events { events, fragment, more } => {
-                let until = one.until;
+            ReadResult::Events { events, fragment, more } => {
+                let until = watch.until;
                 if more && !fragment {
                     self.ready.push_back(id);
                 }
                 match events {
                     Some(events) => {
-                        one.has_told = true;
-                        let answer =
-                            pb::WatchResponse { fragment, events, ..self.answer(until, id) };
-                        self.answers.send(answer).await;
+                        watch.has_sent = true;
+                        let response =
+                            pb::WatchResponse { fragment, events, ..self.response(until, id) };
+                        self.responses.send(response).await;
                     }
                     // Nothing was sent, so yield explicitly to the other tasks on this thread.
                     None => yield_now().await,
                 }
                 Ok(fragment)
             }
-            Next::Compacted(oldest) => {
+            ReadResult::Compacted(oldest) => {
                 self.watches.remove(&id);
                 self.call.service().metrics.watches_compacted.add_shared(1);
-                let answer = self.answer(Revision(0), id);
+                let response = self.response(Revision(0), id);
                 let compact_revision = oldest.0 as i64;
-                let ended = pb::WatchResponse { canceled: true, compact_revision, ..answer };
-                self.answers.send(ended).await;
+                let ended = pb::WatchResponse { canceled: true, compact_revision, ..response };
+                self.responses.send(ended).await;
                 Ok(false)
             }
         }
     }
 
-    async fn refuse(&mut self, reason: &str) -> Result<()> {
+    async fn reject(&mut self, reason: &str) -> Result<()> {
         let cancel_reason = reason.to_owned();
-        let answer = self.answer(self.latest()?, NO_WATCH);
-        let refused = pb::WatchResponse { created: true, canceled: true, cancel_reason, ..answer };
-        self.answers.send(refused).await;
+        let response = self.response(self.latest()?, NO_WATCH);
+        let refused =
+            pb::WatchResponse { created: true, canceled: true, cancel_reason, ..response };
+        self.responses.send(refused).await;
         Ok(())
     }
 
     /// The latest revision that any read on this node may have returned.
     fn latest(&self) -> Result<Revision> {
-        let ticket = self.call.read_changes()?;
-        Ok(ticket.reader.latest())
+        let view = self.call.read_changes()?;
+        Ok(view.reader.latest())
     }
 
-    fn answer(&self, revision: Revision, watch_id: i64) -> pb::WatchResponse {
+    fn response(&self, revision: Revision, watch_id: i64) -> pb::WatchResponse {
         let header: pb::ResponseHeader = self.call.shared.header(revision);
         pb::WatchResponse { header: Some(header), watch_id, ..pb::WatchResponse::default() }
     }

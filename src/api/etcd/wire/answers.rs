@@ -18,17 +18,17 @@ use super::responses::Outlet;
 use crate::api::etcd::errors::Result;
 
 /// Builds a unary response from a message that is already framed (see [`frame`]).
-pub(crate) fn whole(message: Bytes) -> Response<Body> {
-    response(One { message: Some(message), is_over: false })
+pub(crate) fn unary(message: Bytes) -> Response<Body> {
+    response(UnaryBody { message: Some(message), is_finished: false })
 }
 
 /// Builds a streaming response from the messages that `work` sends; its result is the status. While
 /// the client is not reading, `work` is not polled, so its timeouts do not fire.
 pub(crate) fn stream<A: Message + 'static>(
-    answers: Outlet<A>,
+    responses: Outlet<A>,
     work: impl Future<Output = Result<()>> + Send + 'static,
 ) -> Response<Body> {
-    response(Many { work: Box::pin(work), answers, ended: None, is_over: false })
+    response(StreamBody { work: Box::pin(work), responses, ended: None, is_finished: false })
 }
 
 fn response<B>(body: B) -> Response<Body>
@@ -41,8 +41,8 @@ where
 }
 
 /// Encodes a response message with its gRPC frame header.
-pub(crate) fn frame<A: Message>(answer: &A) -> Result<Bytes> {
-    frame_of(answer.encoded_len(), |frame| answer.encode(frame))
+pub(crate) fn frame<A: Message>(response: &A) -> Result<Bytes> {
+    frame_of(response.encoded_len(), |frame| response.encode(frame))
 }
 
 /// Frames a message of `length` bytes, which `encode` appends to the buffer.
@@ -59,20 +59,20 @@ pub(crate) fn frame_of(
     Ok(frame.freeze())
 }
 
-struct One {
+struct UnaryBody {
     message: Option<Bytes>,
-    is_over: bool,
+    is_finished: bool,
 }
 
-struct Many<A> {
+struct StreamBody<A> {
     work: Pin<Box<dyn Future<Output = Result<()>> + Send>>,
-    answers: Outlet<A>,
+    responses: Outlet<A>,
     /// The result of `work`, once it has completed.
     ended: Option<Result<()>>,
-    is_over: bool,
+    is_finished: bool,
 }
 
-impl HttpBody for One {
+impl HttpBody for UnaryBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -80,12 +80,12 @@ impl HttpBody for One {
         if let Some(message) = self.message.take() {
             return Poll::Ready(Some(Ok(Frame::data(message))));
         }
-        let was_over = std::mem::replace(&mut self.is_over, true);
-        Poll::Ready((!was_over).then(|| trailers(Ok(()))))
+        let was_finished = std::mem::replace(&mut self.is_finished, true);
+        Poll::Ready((!was_finished).then(|| trailers(Ok(()))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_over
+        self.is_finished
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -95,22 +95,22 @@ impl HttpBody for One {
     }
 }
 
-impl<A: Message> HttpBody for Many<A> {
+impl<A: Message> HttpBody for StreamBody<A> {
     type Data = Bytes;
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
-        if self.is_over {
+        if self.is_finished {
             return Poll::Ready(None);
         }
-        let mut next = self.answers.lock().take();
+        let mut next = self.responses.lock().take();
         if next.is_none() && self.ended.is_none() {
             if let Poll::Ready(ended) = self.work.as_mut().poll(context) {
                 self.ended = Some(ended);
             }
-            next = self.answers.lock().take();
+            next = self.responses.lock().take();
         }
-        let ended = match next.map(|(answer, _weight)| frame(&answer)) {
+        let ended = match next.map(|(response, _weight)| frame(&response)) {
             Some(Ok(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
             Some(Err(status)) => Err(status),
             None => match self.ended.take() {
@@ -118,12 +118,12 @@ impl<A: Message> HttpBody for Many<A> {
                 None => return Poll::Pending,
             },
         };
-        self.is_over = true;
+        self.is_finished = true;
         Poll::Ready(Some(trailers(ended)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_over
+        self.is_finished
     }
 }
 
@@ -152,20 +152,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_ends_as_its_work_does_also_if_that_drops_the_answers_before() {
-        let (sending, answers) = responses::way::<Sent>(Meter::new(0));
+    async fn a_stream_ends_with_its_handlers_status_even_if_the_sender_is_dropped() {
+        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
         let work = async move {
             drop(sending);
             tokio::task::yield_now().await;
             Err::<(), _>(Status::aborted("timed out"))
         };
-        let body = stream(answers, work).into_body().collect().await.unwrap();
+        let body = stream(responses, work).into_body().collect().await.unwrap();
         assert_eq!(body.trailers().unwrap()["grpc-status"], "10");
     }
 
     #[tokio::test]
-    async fn a_stream_of_many_answers_leaves_others_their_turn() {
-        let (sending, answers) = responses::way::<Sent>(Meter::new(0));
+    async fn a_long_stream_yields_to_other_tasks() {
+        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
         let work = async move {
             for ttl in 0..1000 {
                 sending.send(sent(ttl)).await;
@@ -173,7 +173,7 @@ mod tests {
             Ok(())
         };
         let other = tokio::spawn(async {});
-        stream(answers, work).into_body().collect().await.unwrap();
+        stream(responses, work).into_body().collect().await.unwrap();
         assert!(other.is_finished());
     }
 }

@@ -17,7 +17,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::open_requests::Held;
+use super::open_requests::ConnectionBudget;
 use crate::api::etcd::errors::Result;
 use crate::quic::MeterGuard;
 
@@ -30,7 +30,7 @@ pub(crate) struct Messages<B = Body> {
     /// The bytes of the next message that have been received so far.
     unread: BytesMut,
     /// The budget that `unread` is charged to. Only for streams: `PartialBody` covers unary calls.
-    held: Option<Arc<Held>>,
+    budget: Option<Arc<ConnectionBudget>>,
     weight: Option<MeterGuard>,
     bytes_max: usize,
 }
@@ -41,9 +41,13 @@ pub(crate) struct Requests<Q>(Messages, PhantomData<fn() -> Q>);
 impl<Q: Message + Default> Requests<Q> {
     /// Reads messages of at most `bytes_max` each. A message may remain incomplete indefinitely,
     /// and is charged to the connection's budget in the meantime.
-    pub(crate) fn of(request: Request<Body>, bytes_max: usize, held: &Arc<Held>) -> Requests<Q> {
+    pub(crate) fn of(
+        request: Request<Body>,
+        bytes_max: usize,
+        budget: &Arc<ConnectionBudget>,
+    ) -> Requests<Q> {
         let messages = Messages::of(request, bytes_max);
-        Requests(Messages { held: Some(Arc::clone(held)), ..messages }, PhantomData)
+        Requests(Messages { budget: Some(Arc::clone(budget)), ..messages }, PhantomData)
     }
 
     /// Returns the next message, or `None` at the end of the stream. Cancel-safe.
@@ -66,8 +70,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
     pub(crate) fn of(request: Request<B>, bytes_max: usize) -> Messages<B> {
         let has_gzip = request.headers().get(ENCODING).is_some_and(|name| name == GZIP);
         let (body, unread) = (request.into_body(), BytesMut::new());
-        let (held, weight) = (None, None);
-        Messages { body, has_gzip, inflated: 0, unread, held, weight, bytes_max }
+        let (budget, weight) = (None, None);
+        Messages { body, has_gzip, inflated: 0, unread, budget, weight, bytes_max }
     }
 
     /// Returns the next message, or `None` at the end of the body. Cancel-safe.
@@ -116,8 +120,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
     fn count(&mut self) -> Result<()> {
         // Release the previous charge first, so that no byte is counted twice.
         self.weight = None;
-        let held = self.held.as_ref().filter(|_| self.unread.len() > SHORT_BYTES);
-        self.weight = held.map(|held| held.weigh(self.unread.len())).transpose()?;
+        let budget = self.budget.as_ref().filter(|_| self.unread.len() > SHORT_BYTES);
+        self.weight = budget.map(|budget| budget.charge(self.unread.len())).transpose()?;
         Ok(())
     }
 
@@ -155,11 +159,11 @@ fn check_length(length: usize, bytes_max: usize) -> Result<()> {
 }
 
 fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes> {
-    let (mut whole, limit) = (Vec::new(), bytes_max as u64 + 1);
-    let read = GzDecoder::new(message).take(limit).read_to_end(&mut whole);
+    let (mut bytes, limit) = (Vec::new(), bytes_max as u64 + 1);
+    let read = GzDecoder::new(message).take(limit).read_to_end(&mut bytes);
     read.map_err(|error| Status::internal(format!("cannot decompress a message: {error}")))?;
-    check_length(whole.len(), bytes_max)?;
-    Ok(whole.into())
+    check_length(bytes.len(), bytes_max)?;
+    Ok(bytes.into())
 }
 
 /// Rejects a request whose `grpc-encoding` is not supported.
@@ -195,9 +199,9 @@ mod tests {
     use crate::api::etcd::wire::answers::frame;
 
     /// A request body that arrives in the given chunks.
-    struct Parts(VecDeque<Bytes>);
+    struct Chunks(VecDeque<Bytes>);
 
-    impl HttpBody for Parts {
+    impl HttpBody for Chunks {
         type Data = Bytes;
         type Error = Status;
 
@@ -205,7 +209,7 @@ mod tests {
             mut self: Pin<&mut Self>,
             _: &mut Context<'_>,
         ) -> Poll<Option<Result<Frame<Bytes>>>> {
-            Poll::Ready(self.0.pop_front().map(|part| Ok(Frame::data(part))))
+            Poll::Ready(self.0.pop_front().map(|chunk| Ok(Frame::data(chunk))))
         }
     }
 
@@ -214,9 +218,9 @@ mod tests {
     }
 
     /// Decodes `bytes`, delivered in chunks of a given size. Returns the TTLs and the final error.
-    fn read(bytes: &[u8], part: usize, bytes_max: usize) -> (Vec<i64>, Option<Status>) {
-        let parts = bytes.chunks(part).map(Bytes::copy_from_slice).collect();
-        let request = Request::new(Parts(parts));
+    fn read(bytes: &[u8], chunk: usize, bytes_max: usize) -> (Vec<i64>, Option<Status>) {
+        let parts = bytes.chunks(chunk).map(Bytes::copy_from_slice).collect();
+        let request = Request::new(Chunks(parts));
         let mut messages = Messages::of(request, bytes_max);
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {
@@ -233,25 +237,25 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_read_however_they_are_divided(
+        fn messages_are_read_regardless_of_chunk_boundaries(
             ttls in proptest::collection::vec(any::<i64>(), 0..5),
-            part in 1..40_usize,
+            chunk in 1..40_usize,
             missing in 0..30_usize,
         ) {
             let frames: Vec<Bytes> = ttls.iter().map(|ttl| frame(&sent(*ttl)).unwrap()).collect();
-            let whole = frames.concat();
-            let (read_all, ended) = read(&whole, part, 100);
+            let bytes = frames.concat();
+            let (read_all, ended) = read(&bytes, chunk, 100);
             prop_assert!(ended.is_none() && read_all == ttls);
-            let cut = &whole[..whole.len().saturating_sub(missing)];
-            let (read_some, ended) = read(cut, part, 100);
+            let truncated = &bytes[..bytes.len().saturating_sub(missing)];
+            let (read_some, ended) = read(truncated, chunk, 100);
             prop_assert!(ttls.starts_with(&read_some));
             let ends: usize = frames[..read_some.len()].iter().map(Bytes::len).sum();
-            prop_assert_eq!(ended.is_some(), ends < cut.len());
+            prop_assert_eq!(ended.is_some(), ends < truncated.len());
         }
     }
 
     #[test]
-    fn a_compressed_message_is_no_way_around_the_limit() {
+    fn compression_does_not_bypass_the_size_limit() {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
         encoder.write_all(&[0; 1000]).unwrap();
         let message = encoder.finish().unwrap();
@@ -263,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_or_compressed_message_is_refused_by_its_header() {
+    fn an_oversized_or_compressed_message_is_rejected_by_its_header() {
         let long = [0, 0, 0, 0, 101];
         let refused = read(&long, 5, 100).1.unwrap();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);

@@ -18,7 +18,7 @@ trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
 /// A connection's stream, which adds the bytes that it transfers to the metrics.
-pub(crate) struct Line {
+pub(crate) struct CountedStream {
     stream: Stream,
     /// The metrics that hold the byte counters of all connections.
     calls: Arc<Calls>,
@@ -26,12 +26,12 @@ pub(crate) struct Line {
     ahead: BytesMut,
 }
 
-impl Line {
+impl CountedStream {
     pub(crate) fn new(
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         calls: Arc<Calls>,
-    ) -> Line {
-        Line { stream: Box::new(stream), calls, ahead: BytesMut::new() }
+    ) -> CountedStream {
+        CountedStream { stream: Box::new(stream), calls, ahead: BytesMut::new() }
     }
 
     /// Returns whether the stream starts with `preface`, and consumes the preface if so.
@@ -46,11 +46,11 @@ impl Line {
                 break;
             }
         }
-        let is_whole = first == preface;
-        if !is_whole {
+        let is_preface = first == preface;
+        if !is_preface {
             self.ahead = first;
         }
-        Ok(is_whole)
+        Ok(is_preface)
     }
 
     fn sent(&self, polled: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
@@ -61,7 +61,7 @@ impl Line {
     }
 }
 
-impl AsyncRead for Line {
+impl AsyncRead for CountedStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -79,7 +79,7 @@ impl AsyncRead for Line {
     }
 }
 
-impl AsyncWrite for Line {
+impl AsyncWrite for CountedStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -118,14 +118,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_that_are_no_preface_are_read_again() {
+    async fn bytes_that_are_not_the_preface_are_replayed() {
         for (sent, rest) in [("preface and more", " and more"), ("pre", "pre"), ("post", "post")] {
             let (near, mut far) = duplex(2);
             let writing = tokio::spawn(async move { far.write_all(sent.as_bytes()).await });
-            let mut line = Line::new(near, Arc::default());
-            assert_eq!(line.has_preface(b"preface").await.unwrap(), sent.len() > 4);
+            let mut counted = CountedStream::new(near, Arc::default());
+            assert_eq!(counted.has_preface(b"preface").await.unwrap(), sent.len() > 4);
             let mut read = String::new();
-            line.read_to_string(&mut read).await.unwrap();
+            counted.read_to_string(&mut read).await.unwrap();
             assert_eq!(read, rest);
             writing.await.unwrap().unwrap();
         }

@@ -24,7 +24,7 @@ use crate::server::{Account, Awaited, Caller, Service};
 
 /// The memory budget of a connection, also charged to its principal. A connection that uses little
 /// memory can proceed while others of the same principal have exhausted the principal's limit.
-pub(crate) struct Held {
+pub(crate) struct ConnectionBudget {
     service: Arc<Service>,
     client: Identity,
     account: Arc<Account>,
@@ -33,20 +33,20 @@ pub(crate) struct Held {
     /// Bytes of unread stream messages. Separate, so that a large response does not block them.
     pub(crate) events: Arc<Meter>,
     /// Bytes of partially received requests.
-    pub(crate) halves: Arc<Meter>,
+    pub(crate) partial: Arc<Meter>,
     /// The number of times that response bytes were sent, used to detect a stalled client.
-    taken: AtomicUsize,
+    sends: AtomicUsize,
 }
 
-impl Held {
-    pub(crate) fn new(service: &Arc<Service>, caller: &Caller) -> Arc<Held> {
+impl ConnectionBudget {
+    pub(crate) fn new(service: &Arc<Service>, caller: &Caller) -> Arc<ConnectionBudget> {
         let (service, client) = (Arc::clone(service), caller.identity.clone());
         let account = Arc::clone(&caller.account);
         let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
         let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
-        let halves = Meter::child_of(&account.partial_frames, CONNECTION_BYTES_MAX);
-        let taken = AtomicUsize::new(0);
-        Arc::new(Held { service, client, account, replies, events, halves, taken })
+        let partial = Meter::child_of(&account.partial_frames, CONNECTION_BYTES_MAX);
+        let sends = AtomicUsize::new(0);
+        Arc::new(ConnectionBudget { service, client, account, replies, events, partial, sends })
     }
 
     /// Completes when the connection should be closed to free memory: unread responses have reached
@@ -54,11 +54,11 @@ impl Held {
     pub(crate) async fn stalled(&self) {
         loop {
             self.replies.overloaded().await;
-            let taken = self.taken.load(Ordering::Relaxed);
-            sleep(CROWD_PATIENCE).await;
-            let is_stalled = self.taken.load(Ordering::Relaxed) == taken;
+            let sends = self.sends.load(Ordering::Relaxed);
+            sleep(STALL_TIMEOUT).await;
+            let is_stalled = self.sends.load(Ordering::Relaxed) == sends;
             let bytes = self.replies.bytes() + self.events.bytes();
-            if is_stalled && bytes >= PART_BYTES && self.replies.is_overloaded() {
+            if is_stalled && bytes >= CHUNK_BYTES && self.replies.is_overloaded() {
                 return;
             }
         }
@@ -68,16 +68,16 @@ impl Held {
     ///
     /// # Errors
     /// If the client's partial requests exceed its limit.
-    pub(crate) fn weigh(&self, bytes: usize) -> Result<MeterGuard> {
-        let weight = self.halves.track(bytes);
-        if self.has_too_much() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(weight) }
+    pub(crate) fn charge(&self, bytes: usize) -> Result<MeterGuard> {
+        let weight = self.partial.track(bytes);
+        if self.is_over_limit() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(weight) }
     }
 
     /// Whether the principal's partial requests exceed its limit. Connections that use little get
     /// twice the limit, but no more, so that many of them cannot exhaust the node's memory.
-    fn has_too_much(&self) -> bool {
+    fn is_over_limit(&self) -> bool {
         let bytes = self.account.partial_frames.bytes();
-        bytes > HALF_BYTES_MAX && (bytes > 2 * HALF_BYTES_MAX || self.halves.is_full())
+        bytes > PARTIAL_BYTES_MAX && (bytes > 2 * PARTIAL_BYTES_MAX || self.partial.is_full())
     }
 
     /// Records how long the node waited for this client, for the slow-client log.
@@ -87,8 +87,8 @@ impl Held {
 }
 
 /// Counts a request as open for its principal until dropped.
-pub(crate) struct Load {
-    held: Arc<Held>,
+pub(crate) struct OpenRequest {
+    budget: Arc<ConnectionBudget>,
     is_stream: bool,
     /// The memory charge for the response, if its size was known in advance.
     weight: Option<MeterGuard>,
@@ -102,78 +102,81 @@ pub(crate) struct IsStream {
     pub(crate) of_lines: bool,
 }
 
-impl Load {
+impl OpenRequest {
     /// Counts a new request, or rejects it if its principal has too many open.
-    pub(crate) fn begin(held: &Arc<Held>) -> Result<Load> {
-        if held.account.request_capacity() == 0 {
+    pub(crate) fn start(budget: &Arc<ConnectionBudget>) -> Result<OpenRequest> {
+        if budget.account.request_capacity() == 0 {
             return Err(errors::TOO_MANY_REQUESTS.into());
         }
-        held.account.charge_requests(1);
-        Ok(Load { held: Arc::clone(held), is_stream: false, weight: None })
+        budget.account.charge_requests(1);
+        Ok(OpenRequest { budget: Arc::clone(budget), is_stream: false, weight: None })
     }
 
     fn meter(&self) -> &Arc<Meter> {
-        if self.is_stream { &self.held.events } else { &self.held.replies }
+        if self.is_stream { &self.budget.events } else { &self.budget.replies }
     }
 }
 
-impl Drop for Load {
+impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.held.account.release_requests(1);
+        self.budget.account.release_requests(1);
     }
 }
 
 /// A response body that is sent in chunks, each when flow control allows it.
-pub(crate) struct Answer {
+pub(crate) struct ResponseBody {
     body: Body,
     rest: Bytes,
-    part_bytes_max: usize,
-    load: Option<Arc<Load>>,
+    chunk_bytes_max: usize,
+    open: Option<Arc<OpenRequest>>,
 }
 
 /// A chunk of a response body. It keeps its request counted as open until it has been sent, however
 /// long the client stalls.
-pub(crate) struct Part {
+pub(crate) struct Chunk {
     bytes: Bytes,
     /// The creation time of the chunk; `None` for the last chunk of a message.
-    made: Option<Instant>,
-    load: Option<Arc<Load>>,
+    created: Option<Instant>,
+    open: Option<Arc<OpenRequest>>,
 }
 
-impl Answer {
+impl ResponseBody {
     /// Wraps a response body, so that its request stays counted until the body has been sent.
-    pub(crate) fn of(response: Response<Body>, mut load: Load) -> Response<Answer> {
+    pub(crate) fn of(response: Response<Body>, mut open: OpenRequest) -> Response<ResponseBody> {
         let stream = response.extensions().get::<IsStream>();
-        load.is_stream = stream.is_some();
+        open.is_stream = stream.is_some();
         let has_lines = stream.is_some_and(|stream| stream.of_lines);
-        let part_bytes_max = if has_lines { usize::MAX } else { PART_BYTES };
+        let chunk_bytes_max = if has_lines { usize::MAX } else { CHUNK_BYTES };
         // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
-        load.weight = (bytes > 0).then(|| load.meter().track(bytes));
-        response.map(|body| Answer { part_bytes_max, ..Answer::new(body, Some(Arc::new(load))) })
+        open.weight = (bytes > 0).then(|| open.meter().track(bytes));
+        response.map(|body| ResponseBody {
+            chunk_bytes_max,
+            ..ResponseBody::new(body, Some(Arc::new(open)))
+        })
     }
 
-    pub(crate) fn new(body: Body, load: Option<Arc<Load>>) -> Answer {
-        Answer { body, rest: Bytes::new(), part_bytes_max: PART_BYTES, load }
+    pub(crate) fn new(body: Body, open: Option<Arc<OpenRequest>>) -> ResponseBody {
+        ResponseBody { body, rest: Bytes::new(), chunk_bytes_max: CHUNK_BYTES, open }
     }
 
     /// Charges a stream message until it has been sent. A unary response is already charged.
     fn counted(&self, message: Bytes) -> Bytes {
-        match &self.load {
-            Some(load) if load.weight.is_none() => responses::counted(message, load.meter()),
+        match &self.open {
+            Some(open) if open.weight.is_none() => responses::counted(message, open.meter()),
             Some(_) | None => message,
         }
     }
 }
 
-impl HttpBody for Answer {
-    type Data = Part;
+impl HttpBody for ResponseBody {
+    type Data = Chunk;
     type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Part>>>> {
+    ) -> Poll<Option<Result<Frame<Chunk>>>> {
         if self.rest.is_empty() {
             let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
                 return Poll::Ready(None);
@@ -182,15 +185,15 @@ impl HttpBody for Answer {
                 Ok(data) => self.rest = self.counted(data),
                 Err(trailers) => {
                     let trailers =
-                        trailers.map_data(|bytes| Part { bytes, made: None, load: None });
+                        trailers.map_data(|bytes| Chunk { bytes, created: None, open: None });
                     return Poll::Ready(Some(Ok(trailers)));
                 }
             }
         }
-        let length = self.rest.len().min(self.part_bytes_max);
-        let (bytes, load) = (self.rest.split_to(length), self.load.clone());
-        let made = (!self.rest.is_empty()).then(Instant::now);
-        Poll::Ready(Some(Ok(Frame::data(Part { bytes, made, load }))))
+        let length = self.rest.len().min(self.chunk_bytes_max);
+        let (bytes, open) = (self.rest.split_to(length), self.open.clone());
+        let created = (!self.rest.is_empty()).then(Instant::now);
+        Poll::Ready(Some(Ok(Frame::data(Chunk { bytes, created, open }))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -202,7 +205,7 @@ impl HttpBody for Answer {
     }
 }
 
-impl Buf for Part {
+impl Buf for Chunk {
     fn remaining(&self) -> usize {
         self.bytes.remaining()
     }
@@ -213,33 +216,39 @@ impl Buf for Part {
 
     fn advance(&mut self, count: usize) {
         self.bytes.advance(count);
-        let Some(load) = &self.load else { return };
-        load.held.taken.fetch_add(1, Ordering::Relaxed);
-        if let Some(made) = self.made.filter(|_| self.bytes.is_empty()) {
-            load.held.waited(Awaited::Response, made.elapsed());
+        let Some(open) = &self.open else { return };
+        open.budget.sends.fetch_add(1, Ordering::Relaxed);
+        if let Some(created) = self.created.filter(|_| self.bytes.is_empty()) {
+            open.budget.waited(Awaited::Response, created.elapsed());
         }
     }
 }
 
 /// A request body that is still being received. Its bytes are charged to the principal, and it
 /// fails if the client takes too long to send it.
-pub(crate) struct Half {
+pub(crate) struct PartialBody {
     body: Body,
-    held: Arc<Held>,
+    budget: Arc<ConnectionBudget>,
     bytes: usize,
     /// The upload deadline, set when the body first has to wait for the client.
-    end: Option<Pin<Box<Sleep>>>,
+    deadline: Option<Pin<Box<Sleep>>>,
     /// The time from the first wait for the client until the latest frame arrived.
     waited: Duration,
 }
 
-impl Half {
-    pub(crate) fn new(body: Body, held: &Arc<Held>) -> Half {
-        Half { body, held: Arc::clone(held), bytes: 0, end: None, waited: Duration::ZERO }
+impl PartialBody {
+    pub(crate) fn new(body: Body, budget: &Arc<ConnectionBudget>) -> PartialBody {
+        PartialBody {
+            body,
+            budget: Arc::clone(budget),
+            bytes: 0,
+            deadline: None,
+            waited: Duration::ZERO,
+        }
     }
 }
 
-impl HttpBody for Half {
+impl HttpBody for PartialBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -248,11 +257,11 @@ impl HttpBody for Half {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>>>> {
         let Poll::Ready(polled) = Pin::new(&mut self.body).poll_frame(context) else {
-            let end = self.end.get_or_insert_with(|| Box::pin(sleep(HALF_PATIENCE)));
+            let end = self.deadline.get_or_insert_with(|| Box::pin(sleep(UPLOAD_TIMEOUT)));
             if end.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
             }
-            self.waited = HALF_PATIENCE;
+            self.waited = UPLOAD_TIMEOUT;
             let late = Status::deadline_exceeded("timed out receiving the request");
             return Poll::Ready(Some(Err(late)));
         };
@@ -261,15 +270,15 @@ impl HttpBody for Half {
                 lost.map_err(|error| Status::cancelled(format!("request interrupted: {error}")))
             }));
         };
-        if let Some(end) = &self.end {
+        if let Some(end) = &self.deadline {
             self.waited =
-                (Instant::now() + HALF_PATIENCE).saturating_duration_since(end.deadline());
+                (Instant::now() + UPLOAD_TIMEOUT).saturating_duration_since(end.deadline());
         }
         if let Some(data) = frame.data_ref() {
-            if self.held.has_too_much() {
+            if self.budget.is_over_limit() {
                 return Poll::Ready(Some(Err(errors::TOO_MANY_REQUESTS.into())));
             }
-            self.held.halves.add(data.len());
+            self.budget.partial.add(data.len());
             self.bytes += data.len();
         }
         Poll::Ready(Some(Ok(frame)))
@@ -284,21 +293,21 @@ impl HttpBody for Half {
     }
 }
 
-impl Drop for Half {
+impl Drop for PartialBody {
     fn drop(&mut self) {
-        self.held.halves.remove(self.bytes);
-        self.held.waited(Awaited::Request, self.waited);
+        self.budget.partial.remove(self.bytes);
+        self.budget.waited(Awaited::Request, self.waited);
     }
 }
 
 /// The size of a response chunk, which bounds what a response keeps in the connection's buffers.
-pub(crate) const PART_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 /// The limit on one principal's partial requests. New requests start only below the account's lower
 /// limit, so only many concurrent large requests reach this one.
-const HALF_BYTES_MAX: usize = 64 << 20;
+const PARTIAL_BYTES_MAX: usize = 64 << 20;
 /// How long a client may read nothing while other clients are waiting for response memory.
-const CROWD_PATIENCE: Duration = Duration::from_secs(2);
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client may take to send a request body.
-const HALF_PATIENCE: Duration = Duration::from_secs(30);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// The per-connection limit for unread responses and for partial requests. One may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;

@@ -16,23 +16,23 @@ use crate::quic::{Meter, MeterGuard};
 
 /// An encoded response message together with its memory charge.
 struct Encoded {
-    answer: Bytes,
+    message: Bytes,
     _weight: MeterGuard,
 }
 
 /// Charges the bytes to `unread` until they have been sent. Releasing the charge only with the next
 /// message would block other streams indefinitely when this one is idle.
-pub(crate) fn counted(answer: Bytes, unread: &Arc<Meter>) -> Bytes {
-    if answer.len() <= SHORT_BYTES {
-        return answer;
+pub(crate) fn counted(message: Bytes, unread: &Arc<Meter>) -> Bytes {
+    if message.len() <= SHORT_BYTES {
+        return message;
     }
-    let weight = unread.track(answer.len());
-    Bytes::from_owner(Encoded { answer, _weight: weight })
+    let weight = unread.track(message.len());
+    Bytes::from_owner(Encoded { message, _weight: weight })
 }
 
 impl AsRef<[u8]> for Encoded {
     fn as_ref(&self) -> &[u8] {
-        &self.answer
+        &self.message
     }
 }
 
@@ -40,7 +40,7 @@ impl AsRef<[u8]> for Encoded {
 ///
 /// The handler runs in the task that sends its messages. A handler that waits for capacity
 /// therefore needs no waker: that task polls it whenever it needs the next message.
-pub(crate) struct Answers<A> {
+pub(crate) struct Responses<A> {
     next: Outlet<A>,
     unread: Arc<Meter>,
 }
@@ -49,25 +49,25 @@ pub(crate) struct Answers<A> {
 pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<MeterGuard>)>>>;
 
 /// Creates both halves of a streaming response whose messages are charged to `unread`.
-pub(crate) fn way<A>(unread: Arc<Meter>) -> (Answers<A>, Outlet<A>) {
+pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet<A>) {
     let next = Outlet::default();
-    (Answers { next: Arc::clone(&next), unread }, next)
+    (Responses { next: Arc::clone(&next), unread }, next)
 }
 
-impl<A: Message> Answers<A> {
+impl<A: Message> Responses<A> {
     /// Sends a message, after the connection has picked up the previous one.
-    pub(crate) async fn send(&self, answer: A) {
+    pub(crate) async fn send(&self, message: A) {
         // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
-        let bytes = answer.encoded_len();
+        let bytes = message.encoded_len();
         let weight = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
         self.taken().await;
-        *self.next.lock() = Some((answer, weight));
+        *self.next.lock() = Some((message, weight));
     }
 
     /// Waits until the client has read enough from the connection's streams for a large message to
     /// fit in the budget.
-    pub(crate) async fn room(&self) {
+    pub(crate) async fn wait_for_capacity(&self) {
         self.taken().await;
         self.unread.wait_for_capacity().await;
     }

@@ -19,33 +19,33 @@ pub(crate) fn frame(header: ResponseHeader, found: &Rows<'_>) -> Result<Bytes> {
     // Concatenated protobuf messages merge, so groups of fields can be encoded separately.
     let before = RangeResponse { header: Some(header), ..RangeResponse::default() };
     let (more, count) = (found.more, found.count as i64);
-    let behind = RangeResponse { more, count, ..RangeResponse::default() };
+    let after = RangeResponse { more, count, ..RangeResponse::default() };
     let rows = found.rows.iter().map(|row| field_len(ROWS, row_len(row))).sum::<usize>();
-    frame_of(before.encoded_len() + rows + behind.encoded_len(), |frame| {
+    frame_of(before.encoded_len() + rows + after.encoded_len(), |frame| {
         before.encode(frame)?;
         for row in &found.rows {
-            put_head(ROWS, row_len(row), frame);
+            put_prefix(ROWS, row_len(row), frame);
             put_row(row, frame);
         }
-        behind.encode(frame)
+        after.encode(frame)
     })
 }
 
 /// The encoded length of a row as a [`KeyValue`].
 fn row_len(row: &Row<'_>) -> usize {
-    let [between, behind] = numbers(row);
+    let [between, after] = numbers(row);
     let texts = [(KEY, row.key), (VALUE, row.value)].into_iter().filter(|(_, it)| !it.is_empty());
     let texts = texts.map(|(tag, text)| field_len(tag, text.len())).sum::<usize>();
-    between.encoded_len() + texts + behind.encoded_len()
+    between.encoded_len() + texts + after.encoded_len()
 }
 
 /// Encodes a [`KeyValue`].
 fn put_row(row: &Row<'_>, into: &mut impl BufMut) {
-    let [between, behind] = numbers(row);
-    put_text(KEY, row.key, into);
+    let [between, after] = numbers(row);
+    put_bytes(KEY, row.key, into);
     between.encode_raw(into);
-    put_text(VALUE, row.value, into);
-    behind.encode_raw(into);
+    put_bytes(VALUE, row.value, into);
+    after.encode_raw(into);
 }
 
 /// Returns a row's integer fields: those between the key and the value, and those after it.
@@ -60,14 +60,14 @@ fn numbers(row: &Row<'_>) -> [KeyValue; 2] {
 }
 
 /// Encodes a `bytes` field, omitting it if it is empty.
-fn put_text(tag: u32, text: &[u8], into: &mut impl BufMut) {
+fn put_bytes(tag: u32, text: &[u8], into: &mut impl BufMut) {
     if !text.is_empty() {
-        put_head(tag, text.len(), into);
+        put_prefix(tag, text.len(), into);
         into.put_slice(text);
     }
 }
 
-fn put_head(tag: u32, length: usize, into: &mut impl BufMut) {
+fn put_prefix(tag: u32, length: usize, into: &mut impl BufMut) {
     encode_key(tag, WireType::LengthDelimited, into);
     encode_varint(length as u64, into);
 }
@@ -96,7 +96,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_rows_are_encoded_as_the_whole_message_is(
+        fn direct_encoding_matches_the_generated_code(
             texts in vec((vec(any::<u8>(), 0..200), vec(any::<u8>(), 0..200)), 0..5),
             numbers in vec(prop_oneof![Just(0), any::<u64>()], 4),
             more: bool,
@@ -113,13 +113,13 @@ mod tests {
             };
             let found = Rows { rows: texts.iter().map(row).collect(), count: numbers[0], more };
             let header = ResponseHeader { revision: 7, ..ResponseHeader::default() };
-            let whole = RangeResponse {
+            let message = RangeResponse {
                 header: Some(header),
                 kvs: found.rows.iter().map(keys::row).collect(),
                 more,
                 count: found.count as i64,
             };
-            prop_assert_eq!(frame(header, &found).unwrap(), answers::frame(&whole).unwrap());
+            prop_assert_eq!(frame(header, &found).unwrap(), answers::frame(&message).unwrap());
         }
     }
 }

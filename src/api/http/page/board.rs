@@ -14,8 +14,8 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use super::cluster::view;
-use super::member::Heard;
-use super::series::{self, Happened, Series};
+use super::member::LastReport;
+use super::series::{self, ClusterEvent, Series};
 use super::{stream, write};
 use crate::api::http::answer::Body;
 use crate::proto::client::Refusal;
@@ -23,18 +23,18 @@ use crate::server::{Overview, Service, StreamGrant};
 use crate::task;
 
 /// The cached cluster status, and the limits that all status pages share.
-pub(in crate::api::http) struct Board {
-    last: Mutex<Last>,
+pub(in crate::api::http) struct StatusCache {
+    last: Mutex<Cached>,
     /// Serializes history requests, because their responses are large.
     history: Mutex<()>,
     streams: Arc<Semaphore>,
 }
 
 #[derive(Default)]
-struct Last {
+struct Cached {
     /// The cached status JSON and the time at which it was built.
     status: Option<(Instant, Bytes)>,
-    heard: BTreeMap<u64, Heard>,
+    reports: BTreeMap<u64, LastReport>,
 }
 
 #[derive(Serialize)]
@@ -42,50 +42,50 @@ struct History {
     /// The time of the response, in Unix milliseconds.
     now_ms: u64,
     series: Vec<Series>,
-    events: Vec<Happened>,
+    events: Vec<ClusterEvent>,
 }
 
-impl Default for Board {
-    fn default() -> Board {
+impl Default for StatusCache {
+    fn default() -> StatusCache {
         let streams = Arc::new(Semaphore::new(STREAMS_MAX));
-        Board { last: Mutex::default(), history: Mutex::default(), streams }
+        StatusCache { last: Mutex::default(), history: Mutex::default(), streams }
     }
 }
 
-impl Board {
+impl StatusCache {
     /// Returns the current cluster status as JSON.
     pub(super) async fn status(&self, service: &Arc<Service>) -> Bytes {
         let mut last = self.last.lock().await;
         if let Some((at, json)) = &last.status
-            && at.elapsed() < FRESH
+            && at.elapsed() < CACHE_TTL
         {
             return json.clone();
         }
         let facts = service.collect_reports(RECENT).await;
         let now = Instant::now();
-        last.heard.retain(|id, _| facts.members.iter().any(|seen| seen.member.id == *id));
+        last.reports.retain(|id, _| facts.members.iter().any(|seen| seen.member.id == *id));
         for seen in &facts.members {
             if let Ok(report) = &seen.report {
-                last.heard.insert(seen.member.id, Heard { at: now, report: report.clone() });
+                last.reports.insert(seen.member.id, LastReport { at: now, report: report.clone() });
             }
         }
-        let json = write(&view(&facts, &last.heard, service.node_id(), now));
+        let json = write(&view(&facts, &last.reports, service.node_id(), now));
         last.status = Some((now, json.clone()));
         json
     }
 
     /// Returns the members' samples and events since a time in Unix milliseconds, as JSON.
     pub(super) async fn history(&self, service: &Arc<Service>, since_ms: u64) -> Bytes {
-        let _turn = self.history.lock().await;
-        let (told, own) = (service.collect_reports(HISTORY).await.members, service.node_id());
-        let series = series::of(&told, own, since_ms);
-        let mut events = series::events(&told, own);
+        let _guard = self.history.lock().await;
+        let (reports, own) = (service.collect_reports(HISTORY).await.members, service.node_id());
+        let series = series::of(&reports, own, since_ms);
+        let mut events = series::events(&reports, own);
         events.retain(|event| event.at_ms >= since_ms);
-        write(&History { now_ms: series::now_ms(&told, own), series, events })
+        write(&History { now_ms: series::now_ms(&reports, own), series, events })
     }
 
     /// Acquires a permit for an event stream.
-    pub(super) fn place(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+    pub(super) fn acquire(&self) -> Result<OwnedSemaphorePermit, Refusal> {
         Arc::clone(&self.streams).try_acquire_owned().map_err(|_| Refusal::BUSY)
     }
 }
@@ -93,18 +93,18 @@ impl Board {
 /// Streams the status once per second, while the client stays connected and authorized.
 pub(super) fn follow(
     right: StreamGrant,
-    board: &Arc<Board>,
+    cache: &Arc<StatusCache>,
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
-    let place = board.place()?;
+    let permit = cache.acquire()?;
     let (events, response) = stream::open();
-    let (board, overview) = (Arc::clone(board), Arc::clone(overview));
+    let (cache, overview) = (Arc::clone(cache), Arc::clone(overview));
     task::spawn(async move {
-        let _place = place;
+        let _permit = permit;
         // Look the service up each time: a repair replaces it.
         while let Some(service) = overview.service().filter(|service| right.is_valid(service)) {
-            let next = Instant::now() + EVERY;
-            let status = board.status(&service).await;
+            let next = Instant::now() + STATUS_INTERVAL;
+            let status = cache.status(&service).await;
             drop(service);
             if events.send("status", None, &status).await.is_err() {
                 break;
@@ -115,9 +115,9 @@ pub(super) fn follow(
     Ok(response)
 }
 
-const EVERY: Duration = Duration::from_secs(1);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a cached status is reused.
-const FRESH: Duration = Duration::from_millis(900);
+const CACHE_TTL: Duration = Duration::from_millis(900);
 /// The span of samples that is sent with each status. It overlaps, so that a page misses none.
 const RECENT: Duration = Duration::from_secs(5);
 const HISTORY: Duration = Duration::from_secs(600);

@@ -18,12 +18,12 @@ pub(super) struct Client {
 }
 
 /// Merges the clients of all members, ordered by descending number of connections.
-pub(super) fn of(told: &[MemberView]) -> Vec<Client> {
+pub(super) fn of(seen: &[MemberView]) -> Vec<Client> {
     let mut all: BTreeMap<(String, String), Vec<(u64, u64)>> = BTreeMap::new();
-    for told in told {
-        for client in told.report.iter().flat_map(|report| &report.clients) {
+    for seen in seen {
+        for client in seen.report.iter().flat_map(|report| &report.clients) {
             let who = (text::part(&client.name), text::part(&client.role));
-            all.entry(who).or_default().push((told.member.id, client.connections));
+            all.entry(who).or_default().push((seen.member.id, client.connections));
         }
     }
     let client = |((name, role), connections)| Client { name, role, connections };

@@ -10,8 +10,8 @@ use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
 use super::clients::{self, Client};
-use super::member::{Heard, Node, node};
-use super::series::{self, Happened, Series};
+use super::member::{LastReport, Node, node};
+use super::series::{self, ClusterEvent, Series};
 use crate::health::{Evaluation, Facts, Finding, Severity, Writes, evaluate};
 
 /// The cluster status as seen by one node.
@@ -34,12 +34,17 @@ pub(super) struct View {
     nodes: Vec<Node>,
     /// The members' samples of the last few seconds.
     series: Vec<Series>,
-    events: Vec<Happened>,
+    events: Vec<ClusterEvent>,
     clients: Vec<Client>,
 }
 
 /// Builds the current cluster status.
-pub(super) fn view(facts: &Facts, heard: &BTreeMap<u64, Heard>, own: u64, now: Instant) -> View {
+pub(super) fn view(
+    facts: &Facts,
+    last_reports: &BTreeMap<u64, LastReport>,
+    own: u64,
+    now: Instant,
+) -> View {
     let Evaluation { takes_writes, writes, tolerance, findings, .. } = evaluate(facts);
     let members = &facts.members;
     let own_report = members.iter().find(|seen| seen.member.id == own);
@@ -63,7 +68,7 @@ pub(super) fn view(facts: &Facts, heard: &BTreeMap<u64, Heard>, own: u64, now: I
         findings,
         nodes: members
             .iter()
-            .map(|seen| node(facts, seen, heard.get(&seen.member.id), now))
+            .map(|seen| node(facts, seen, last_reports.get(&seen.member.id), now))
             .collect(),
         series: series::of(members, own, 0),
         events: series::events(members, own),

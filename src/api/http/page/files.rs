@@ -4,13 +4,13 @@ use bytes::Bytes;
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Response, StatusCode};
 
-use crate::api::http::answer::{Body, whole};
+use crate::api::http::answer::{Body, full};
 
 /// A static file of the status page.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::api::http) struct File {
     path: &'static str,
-    kind: &'static str,
+    content_type: &'static str,
     bytes: &'static [u8],
 }
 
@@ -20,8 +20,8 @@ impl File {
     }
 
     /// Serves the file. It contains no cluster data, so no authentication is required.
-    pub(in crate::api::http) fn answer(self) -> Response<Body> {
-        let mut response = whole(StatusCode::OK, self.kind, Bytes::from_static(self.bytes));
+    pub(in crate::api::http) fn respond(self) -> Response<Body> {
+        let mut response = full(StatusCode::OK, self.content_type, Bytes::from_static(self.bytes));
         // Force revalidation: after an upgrade the same paths serve different files.
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         response
@@ -33,13 +33,13 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 const FILES: [File; 7] = [
-    File { path: "/", kind: HTML, bytes: include_bytes!("assets/page.html") },
-    File { path: "/page/style.css", kind: CSS, bytes: include_bytes!("assets/style.css") },
-    File { path: "/page/main.js", kind: SCRIPT, bytes: include_bytes!("assets/main.js") },
-    File { path: "/page/keys.js", kind: SCRIPT, bytes: include_bytes!("assets/keys.js") },
-    File { path: "/page/plots.js", kind: SCRIPT, bytes: include_bytes!("assets/plots.js") },
-    File { path: "/page/text.js", kind: SCRIPT, bytes: include_bytes!("assets/text.js") },
-    File { path: "/page/wire.js", kind: SCRIPT, bytes: include_bytes!("assets/wire.js") },
+    File { path: "/", content_type: HTML, bytes: include_bytes!("assets/page.html") },
+    File { path: "/page/style.css", content_type: CSS, bytes: include_bytes!("assets/style.css") },
+    File { path: "/page/main.js", content_type: SCRIPT, bytes: include_bytes!("assets/main.js") },
+    File { path: "/page/keys.js", content_type: SCRIPT, bytes: include_bytes!("assets/keys.js") },
+    File { path: "/page/plots.js", content_type: SCRIPT, bytes: include_bytes!("assets/plots.js") },
+    File { path: "/page/text.js", content_type: SCRIPT, bytes: include_bytes!("assets/text.js") },
+    File { path: "/page/wire.js", content_type: SCRIPT, bytes: include_bytes!("assets/wire.js") },
 ];
 
 #[cfg(test)]
@@ -47,12 +47,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_small_and_everything_that_it_names_is_there() {
+    fn the_page_is_small_and_all_referenced_files_exist() {
         assert!(FILES.iter().map(|file| file.bytes.len()).sum::<usize>() <= 60 << 10);
         for file in FILES {
             let text = std::str::from_utf8(file.bytes).unwrap();
             for name in text.split(['"', '\'']) {
-                if let Some(name) = name.strip_prefix("./").filter(|_| file.kind == SCRIPT) {
+                if let Some(name) = name.strip_prefix("./").filter(|_| file.content_type == SCRIPT)
+                {
                     assert!(File::at(&format!("/page/{name}")).is_some(), "{name}");
                 }
                 if name.starts_with("/page/") {

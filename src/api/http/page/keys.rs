@@ -16,7 +16,7 @@ use crate::store::{Range, Reader, Versioned};
 
 /// The parameters for one page of a key listing.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted<'a> {
+pub(super) struct ListOptions<'a> {
     /// The prefix of the keys to list.
     pub(super) prefix: &'a [u8],
     /// The key to resume from: the `next` of the previous page.
@@ -59,26 +59,26 @@ pub(super) struct Value {
 
 /// A key at one revision, with its version history.
 #[derive(Debug, Serialize)]
-pub(super) struct Shown {
+pub(super) struct KeyDetails {
     revision: u64,
     /// The key and its value; `None` if the key does not exist at this revision.
     row: Option<Value>,
     /// The versions that have not been compacted, newest first.
-    versions: Vec<Old>,
+    versions: Vec<KeyVersion>,
     /// Whether `versions` omits older versions.
     more: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Old {
+struct KeyVersion {
     revision: u64,
     /// The length of the value at this revision; `None` if the revision deleted the key.
     bytes: Option<usize>,
 }
 
 /// Returns one page of keys and folders.
-pub(super) fn list(reader: &Reader, at: Revision, wanted: Wanted<'_>) -> List {
-    let Wanted { prefix, from, limit, delimiter } = wanted;
+pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> List {
+    let ListOptions { prefix, from, limit, delimiter } = options;
     let end = prefix_end(prefix);
     let range = Range {
         from: Bound::Included(from.map_or(prefix, |from| from.max(prefix))),
@@ -102,11 +102,11 @@ pub(super) fn list(reader: &Reader, at: Revision, wanted: Wanted<'_>) -> List {
             break;
         }
         let is_delimiter = |byte: &u8| Some(*byte) == delimiter;
-        let Some(place) = row.key[prefix.len()..].iter().position(is_delimiter) else {
+        let Some(offset) = row.key[prefix.len()..].iter().position(is_delimiter) else {
             rows.push(Row::Key(value(row.key, &row.versioned(), PREVIEW_BYTES)));
             continue;
         };
-        let folder = &row.key[..=prefix.len() + place];
+        let folder = &row.key[..=prefix.len() + offset];
         rows.push(Row::Folder { folder: base64url(folder) });
         match prefix_end(folder) {
             Some(after) => scan.seek(&after),
@@ -117,17 +117,17 @@ pub(super) fn list(reader: &Reader, at: Revision, wanted: Wanted<'_>) -> List {
 }
 
 /// Returns the key at revision `at`, and its versions up to `newest`.
-pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) -> Shown {
+pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) -> KeyDetails {
     let row = reader.get(key, at).map(|found| value(key, &found, VALUE_BYTES));
     let oldest = reader.oldest();
     let found = reader.revisions_of(&KeyRange::key(key), oldest, newest, VERSIONS_STEPS_MAX);
-    let old = |&revision: &Revision| Old {
+    let old = |&revision: &Revision| KeyVersion {
         revision: revision.0,
         bytes: reader.get(key, revision).map(|found| found.value.len()),
     };
     let (versions, more) = match found {
         Some(all) => {
-            let newest: Vec<Old> = all.iter().rev().take(VERSIONS_MAX).map(old).collect();
+            let newest: Vec<KeyVersion> = all.iter().rev().take(VERSIONS_MAX).map(old).collect();
             (newest, all.len() > VERSIONS_MAX)
         }
         // Too many versions to search: list the newest ones, back to the key's latest creation.
@@ -137,12 +137,14 @@ pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) 
                 reader.get(key, before).filter(|it| it.revision >= oldest)
             });
             let versions = versions.take(VERSIONS_MAX);
-            let old =
-                |it: Versioned<'_>| Old { revision: it.revision.0, bytes: Some(it.value.len()) };
+            let old = |it: Versioned<'_>| KeyVersion {
+                revision: it.revision.0,
+                bytes: Some(it.value.len()),
+            };
             (versions.map(old).collect(), true)
         }
     };
-    Shown { revision: at.0, row, versions, more }
+    KeyDetails { revision: at.0, row, versions, more }
 }
 
 /// Describes a key, with its value truncated to `bytes_max`.

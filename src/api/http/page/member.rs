@@ -9,7 +9,7 @@ use crate::proto::report::Report;
 use crate::text;
 
 /// The last report received from a member.
-pub(super) struct Heard {
+pub(super) struct LastReport {
     pub(super) at: Instant,
     pub(super) report: Report,
 }
@@ -25,7 +25,7 @@ pub(super) struct Node {
     pub(super) kind: MemberKind,
     pub(super) role: Option<&'static str>,
     #[serde(rename = "answers")]
-    pub(super) answers: bool,
+    pub(super) is_reachable: bool,
     /// The reason why the member is unreachable.
     pub(super) error: Option<String>,
     /// The age of the member's last report.
@@ -55,20 +55,27 @@ pub(super) struct Certificate {
 }
 
 /// Builds a member's row from its current report or, failing that, from its last one.
-pub(super) fn node(facts: &Facts, told: &MemberView, heard: Option<&Heard>, now: Instant) -> Node {
-    let member = &told.member;
+pub(super) fn node(
+    facts: &Facts,
+    seen: &MemberView,
+    last_report: Option<&LastReport>,
+    now: Instant,
+) -> Node {
+    let member = &seen.member;
     let node = Node {
         id: member.id,
         name: text::part(&member.name),
         address: text::part(&member.client_address),
         kind: member.kind,
-        answers: told.report.is_ok(),
-        error: told.report.as_ref().err().map(|silence| silence.why.clone()),
-        heard_ms_ago: heard.map(|heard| now.duration_since(heard.at).as_millis() as u64),
-        round_trip_us: told.round_trip.map(|time| time.as_micros() as u64),
+        is_reachable: seen.report.is_ok(),
+        error: seen.report.as_ref().err().map(|silence| silence.why.clone()),
+        heard_ms_ago: last_report
+            .map(|last_report| now.duration_since(last_report.at).as_millis() as u64),
+        round_trip_us: seen.round_trip.map(|time| time.as_micros() as u64),
         ..Node::default()
     };
-    let Some(report) = told.report.as_ref().ok().or_else(|| heard.map(|heard| &heard.report))
+    let Some(report) =
+        seen.report.as_ref().ok().or_else(|| last_report.map(|last_report| &last_report.report))
     else {
         return node;
     };
@@ -78,12 +85,12 @@ pub(super) fn node(facts: &Facts, told: &MemberView, heard: Option<&Heard>, now:
         name: text::part(&soonest.name),
         days_left: soonest.days_left,
     });
-    let left_ms = facts.behind(member.id).and_then(|behind| behind.left_ms);
+    let left_ms = facts.behind(member.id).and_then(|after| after.left_ms);
     let syncs = report.samples.iter().map(|sample| sample.syncs).filter(|syncs| syncs.count > 0);
     Node {
-        role: node.answers.then(|| role(member.kind, status.role)),
+        role: node.is_reachable.then(|| role(member.kind, status.role)),
         term: Some(status.term),
-        lag: facts.lag(told),
+        lag: facts.lag(seen),
         caught_up_in_s: left_ms.map(|left_ms| left_ms / 1000 + 1),
         sync_p99_us: syncs.map(|syncs| syncs.p99_us).max(),
         disk_free_bytes: report.disk_free_bytes,

@@ -45,12 +45,12 @@ use crate::proto::client::Refusal;
 use crate::proto::range::{KeyRange, prefix_end};
 use crate::server::{Caller, Overview, Service};
 
-pub(super) use board::Board;
+pub(super) use board::StatusCache;
 pub(super) use files::File;
 
 /// An endpoint under `/api/v1/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Topic {
+pub(super) enum Endpoint {
     Status,
     History,
     Events,
@@ -60,23 +60,23 @@ pub(super) enum Topic {
     Watch,
 }
 
-impl Topic {
-    pub(super) fn of(name: &str) -> Option<Topic> {
+impl Endpoint {
+    pub(super) fn of(name: &str) -> Option<Endpoint> {
         Some(match name {
-            "status" => Topic::Status,
-            "history" => Topic::History,
-            "events" => Topic::Events,
-            "settings" => Topic::Settings,
-            "keys" => Topic::Keys,
-            "key" => Topic::Key,
-            "watch" => Topic::Watch,
+            "status" => Endpoint::Status,
+            "history" => Endpoint::History,
+            "events" => Endpoint::Events,
+            "settings" => Endpoint::Settings,
+            "keys" => Endpoint::Keys,
+            "key" => Endpoint::Key,
+            "watch" => Endpoint::Watch,
             _ => return None,
         })
     }
 }
 
 /// An authenticated API request, which may read what the caller's permissions allow.
-pub(super) struct Ask<'a> {
+pub(super) struct ApiRequest<'a> {
     pub(super) service: Arc<Service>,
     pub(super) caller: Caller,
     /// The expiry time of the credentials, at which a streaming response also ends.
@@ -89,64 +89,66 @@ pub(super) struct Ask<'a> {
 ///
 /// # Errors
 /// The reason for rejecting the request; [`error_response`] converts it to a response.
-pub(super) async fn answer(
-    topic: Topic,
-    ask: Ask<'_>,
-    board: &Arc<Board>,
+pub(super) async fn value(
+    endpoint: Endpoint,
+    request: ApiRequest<'_>,
+    cache: &Arc<StatusCache>,
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
-    if ![Topic::Keys, Topic::Key, Topic::Watch].contains(&topic) {
-        ask.caller.authorize(&[Access::all(Verb::Look)])?;
+    if ![Endpoint::Keys, Endpoint::Key, Endpoint::Watch].contains(&endpoint) {
+        request.caller.authorize(&[Access::all(Verb::Status)])?;
     }
-    match topic {
-        Topic::Keys => list(&ask),
-        Topic::Key => show(&ask),
-        Topic::Watch => watch::answer(ask, board).await,
-        Topic::Status => Ok(json(StatusCode::OK, board.status(&ask.service).await)),
-        Topic::History => {
-            let since_ms = number(ask.query, "since")?.unwrap_or(0);
-            Ok(json(StatusCode::OK, board.history(&ask.service, since_ms).await))
+    match endpoint {
+        Endpoint::Keys => list(&request),
+        Endpoint::Key => show(&request),
+        Endpoint::Watch => watch::respond(request, cache).await,
+        Endpoint::Status => Ok(json(StatusCode::OK, cache.status(&request.service).await)),
+        Endpoint::History => {
+            let since_ms = number(request.query, "since")?.unwrap_or(0);
+            Ok(json(StatusCode::OK, cache.history(&request.service, since_ms).await))
         }
-        Topic::Events => {
-            board::follow(ask.service.stream_grant(&ask.caller, ask.until), board, overview)
-        }
-        Topic::Settings => Ok(as_json(&diagnostics::global().map_or("", Diagnostics::config))),
+        Endpoint::Events => board::follow(
+            request.service.stream_grant(&request.caller, request.until),
+            cache,
+            overview,
+        ),
+        Endpoint::Settings => Ok(as_json(&diagnostics::global().map_or("", Diagnostics::config))),
     }
 }
 
-fn list(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
-    let prefix = bytes(ask.query, "prefix")?.unwrap_or_default();
-    let from = bytes(ask.query, "from")?;
-    let limit = number(ask.query, "limit")?.unwrap_or(keys::ROWS_MAX as u64);
+fn list(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
+    let prefix = bytes(request.query, "prefix")?.unwrap_or_default();
+    let from = bytes(request.query, "from")?;
+    let limit = number(request.query, "limit")?.unwrap_or(keys::ROWS_MAX as u64);
     let limit = limit.clamp(1, keys::ROWS_MAX as u64) as usize;
     let end = prefix_end(&prefix);
     let range = KeyRange::between(&prefix, end.as_deref());
-    ask.caller.authorize(&[Access::range(Verb::Read, range)])?;
-    let ticket = ask.service.read_now()?;
-    let delimiter = delimiter(ask.query)?;
-    let wanted = keys::Wanted { prefix: &prefix, from: from.as_deref(), limit, delimiter };
-    Ok(as_json(&keys::list(&ticket.reader, ticket.at, wanted)))
+    request.caller.authorize(&[Access::range(Verb::Read, range)])?;
+    let view = request.service.read_now()?;
+    let delimiter = delimiter(request.query)?;
+    let wanted = keys::ListOptions { prefix: &prefix, from: from.as_deref(), limit, delimiter };
+    Ok(as_json(&keys::list(&view.reader, view.at, wanted)))
 }
 
-fn show(ask: &Ask<'_>) -> Result<Response<Body>, Refusal> {
-    let key = bytes(ask.query, "key")?.ok_or_else(|| invalid("missing parameter: key"))?;
-    ask.caller.authorize(&[Access::key(Verb::Read, &key)])?;
-    let ticket = ask.service.read_now()?;
-    let at = ticket.at(number(ask.query, "revision")?)?;
-    Ok(as_json(&keys::show(&ticket.reader, ticket.at, at, &key)))
+fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
+    let key = bytes(request.query, "key")?.ok_or_else(|| invalid("missing parameter: key"))?;
+    request.caller.authorize(&[Access::key(Verb::Read, &key)])?;
+    let view = request.service.read_now()?;
+    let at = view.at(number(request.query, "revision")?)?;
+    Ok(as_json(&keys::show(&view.reader, view.at, at, &key)))
 }
 
-fn as_json(answer: &impl Serialize) -> Response<Body> {
-    json(StatusCode::OK, write(answer))
+fn as_json(value: &impl Serialize) -> Response<Body> {
+    json(StatusCode::OK, write(value))
 }
 
-fn write(answer: &impl Serialize) -> Bytes {
-    let written = serde_json::to_vec(answer);
+fn write(value: &impl Serialize) -> Bytes {
+    let written = serde_json::to_vec(value);
     written.expect("the response serializes to JSON").into()
 }
 
 /// Converts a rejection to a text response, whose status code shows whether a retry may help.
-pub(super) fn refused(refusal: Refusal) -> Response<Body> {
+pub(super) fn error_response(refusal: Refusal) -> Response<Body> {
     let (status, reason) = match refusal {
         Refusal::Denied { role } => {
             (StatusCode::FORBIDDEN, format!("permission denied for role {role}"))

@@ -28,7 +28,7 @@ pub(super) struct Series {
 
 /// A cluster event, with the node that recorded it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Happened {
+pub(super) struct ClusterEvent {
     pub(super) at_ms: u64,
     node: String,
     is_warning: bool,
@@ -36,26 +36,26 @@ pub(super) struct Happened {
 }
 
 /// Returns the time series of all members, starting at `since_ms`.
-pub(super) fn of(told: &[MemberView], own: u64, since_ms: u64) -> Vec<Series> {
-    let samples = clocks(told, own).flat_map(|(told, clock)| {
-        let samples = told.report.iter().flat_map(|report| &report.samples);
-        samples.map(move |sample| (told.member.id, clock.read(sample.at_ms), sample))
+pub(super) fn of(seen: &[MemberView], own: u64, since_ms: u64) -> Vec<Series> {
+    let samples = clocks(seen, own).flat_map(|(seen, clock)| {
+        let samples = seen.report.iter().flat_map(|report| &report.samples);
+        samples.map(move |sample| (seen.member.id, clock.read(sample.at_ms), sample))
     });
     let mut samples: Vec<(u64, u64, &Sample)> = samples.collect();
     samples.retain(|&(_, at_ms, _)| at_ms >= since_ms);
     // Sort by time, because samples from successive leaders are merged into one lag series.
     samples.sort_by_key(|&(_, at_ms, _)| at_ms);
-    told.iter().map(|told| Series::of(told.member.id, &samples)).collect()
+    seen.iter().map(|seen| Series::of(seen.member.id, &samples)).collect()
 }
 
 /// The events of all members, oldest first.
-pub(super) fn events(told: &[MemberView], own: u64) -> Vec<Happened> {
+pub(super) fn events(seen: &[MemberView], own: u64) -> Vec<ClusterEvent> {
     let mut all = Vec::new();
-    for (told, clock) in clocks(told, own) {
-        let Ok(report) = &told.report else { continue };
-        all.extend(report.events.iter().map(|event| Happened {
+    for (seen, clock) in clocks(seen, own) {
+        let Ok(report) = &seen.report else { continue };
+        all.extend(report.events.iter().map(|event| ClusterEvent {
             at_ms: clock.read(event.at_ms),
-            node: text::part(&told.member.name),
+            node: text::part(&seen.member.name),
             is_warning: event.is_warning,
             text: text::part(&event.text),
         }));
@@ -67,7 +67,7 @@ pub(super) fn events(told: &[MemberView], own: u64) -> Vec<Happened> {
 impl Series {
     /// Builds one member's series from all samples, each a tuple of (reporter, time, sample).
     fn of(id: u64, samples: &[(u64, u64, &Sample)]) -> Series {
-        let columns = OWN.map(|(name, _)| (name, Vec::new()));
+        let columns = LOCAL_METRICS.map(|(name, _)| (name, Vec::new()));
         let mut series = Series { id, own: columns.into(), ..Series::default() };
         let own = samples.iter().filter(|(by, ..)| *by == id);
         own.for_each(|&(_, at_ms, sample)| series.push(at_ms, sample));
@@ -88,30 +88,30 @@ impl Series {
         self.at_ms.push(at_ms);
         self.leads.push(sample.leads.into());
         self.writes.push(sample.writes.count);
-        for (name, figure) in OWN {
-            self.own.entry(name).or_default().push(Some(figure(sample)));
+        for (name, metric) in LOCAL_METRICS {
+            self.own.entry(name).or_default().push(Some(metric(sample)));
         }
     }
 
     /// Adds a second in which a follower saw this member as the leader, unless the member has
     /// reported that second itself.
     fn fill(&mut self, at_ms: u64, entries: u64) {
-        let place = self.at_ms.partition_point(|&known| known < at_ms);
-        let around = &self.at_ms[place.saturating_sub(1)..self.at_ms.len().min(place + 1)];
+        let index = self.at_ms.partition_point(|&known| known < at_ms);
+        let around = &self.at_ms[index.saturating_sub(1)..self.at_ms.len().min(index + 1)];
         if around.iter().any(|known| known.abs_diff(at_ms) < SECOND_MS) {
             return;
         }
-        self.at_ms.insert(place, at_ms);
-        self.leads.insert(place, 1);
-        self.writes.insert(place, entries);
-        self.own.values_mut().for_each(|column| column.insert(place, None));
+        self.at_ms.insert(index, at_ms);
+        self.leads.insert(index, 1);
+        self.writes.insert(index, entries);
+        self.own.values_mut().for_each(|column| column.insert(index, None));
     }
 }
 
-type Figure = fn(&Sample) -> u64;
+type Metric = fn(&Sample) -> u64;
 
 /// The metrics that only the member itself reports. Latencies are 0 for an idle second.
-const OWN: [(&str, Figure); 8] = [
+const LOCAL_METRICS: [(&str, Metric); 8] = [
     ("reads", |sample| sample.reads.count),
     ("read_p50_us", |sample| sample.reads.p50_us),
     ("read_p99_us", |sample| sample.reads.p99_us),
@@ -140,16 +140,16 @@ impl Clock {
 }
 
 /// Returns the current time on the responding node's clock.
-pub(super) fn now_ms(told: &[MemberView], own: u64) -> u64 {
-    let ours = told.iter().find(|told| told.member.id == own);
-    ours.and_then(|told| told.report.as_ref().ok()).map_or(0, |report| report.now_ms)
+pub(super) fn now_ms(seen: &[MemberView], own: u64) -> u64 {
+    let ours = seen.iter().find(|seen| seen.member.id == own);
+    ours.and_then(|seen| seen.report.as_ref().ok()).map_or(0, |report| report.now_ms)
 }
 
 /// Pairs each member with the clock reading from its report.
-fn clocks(told: &[MemberView], own: u64) -> impl Iterator<Item = (&MemberView, Clock)> {
-    let ours_ms = now_ms(told, own);
-    told.iter().map(move |told| {
-        let theirs_ms = told.report.as_ref().map_or(0, |report| report.now_ms);
-        (told, Clock { ours_ms, theirs_ms })
+fn clocks(seen: &[MemberView], own: u64) -> impl Iterator<Item = (&MemberView, Clock)> {
+    let ours_ms = now_ms(seen, own);
+    seen.iter().map(move |seen| {
+        let theirs_ms = seen.report.as_ref().map_or(0, |report| report.now_ms);
+        (seen, Clock { ours_ms, theirs_ms })
     })
 }

@@ -12,20 +12,20 @@ use http_body_util::BodyExt;
 use hyper::body::Frame;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use crate::api::http::answer::{Body, whole};
+use crate::api::http::answer::{Body, full};
 
 /// The sending half of an event stream.
 pub(super) struct Events(Sender<Bytes>);
 
 /// The browser has disconnected.
-pub(super) struct Gone;
+pub(super) struct Disconnected;
 
 struct Stream(Receiver<Bytes>);
 
 /// Creates a streaming response and the sender for its events.
 pub(super) fn open() -> (Events, Response<Body>) {
     let (sender, receiver) = channel(1);
-    let response = whole(StatusCode::OK, "text/event-stream", "");
+    let response = full(StatusCode::OK, "text/event-stream", "");
     let mut response = response.map(|_| Stream(receiver).boxed_unsync());
     // Disable buffering in reverse proxies.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
@@ -34,21 +34,26 @@ pub(super) fn open() -> (Events, Response<Body>) {
 
 impl Events {
     /// Sends a JSON event. After reconnecting, the browser resumes after the last `id`.
-    pub(super) async fn send(&self, name: &str, id: Option<u64>, json: &[u8]) -> Result<(), Gone> {
+    pub(super) async fn send(
+        &self,
+        name: &str,
+        id: Option<u64>,
+        json: &[u8],
+    ) -> Result<(), Disconnected> {
         let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
         let head = format!("event: {name}\n{id}data: ");
         let event = [head.as_bytes(), json, b"\n\n"].concat();
-        self.0.send(event.into()).await.map_err(|_| Gone)
+        self.0.send(event.into()).await.map_err(|_| Disconnected)
     }
 
     /// Sends a keep-alive on an idle stream, optionally advancing the event `id`.
-    pub(super) async fn rest(&self, id: Option<u64>) -> Result<(), Gone> {
+    pub(super) async fn keep_alive(&self, id: Option<u64>) -> Result<(), Disconnected> {
         let id = id.map_or_else(|| ":".to_owned(), |id| format!("id: {id}"));
-        self.0.send((id + "\n\n").into()).await.map_err(|_| Gone)
+        self.0.send((id + "\n\n").into()).await.map_err(|_| Disconnected)
     }
 
     /// Completes when the browser has disconnected.
-    pub(super) async fn gone(&self) {
+    pub(super) async fn disconnected(&self) {
         self.0.closed().await;
     }
 }

@@ -10,10 +10,10 @@ use http::Response;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::board::Board;
+use super::board::StatusCache;
 use super::keys::{PREVIEW_BYTES, Value, value};
-use super::stream::{self, Events, Gone};
-use super::{Ask, base64url, bytes, number, write};
+use super::stream::{self, Disconnected, Events};
+use super::{ApiRequest, base64url, bytes, number, write};
 use crate::api::http::answer::Body;
 use crate::api::subscription::Subscription;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
@@ -38,15 +38,18 @@ struct Change {
 }
 
 /// Starts a watch and returns its event stream.
-pub(super) async fn answer(ask: Ask<'_>, board: &Board) -> Result<Response<Body>, Refusal> {
-    let Ask { service, caller, until, query, headers } = ask;
+pub(super) async fn respond(
+    request: ApiRequest<'_>,
+    cache: &StatusCache,
+) -> Result<Response<Body>, Refusal> {
+    let ApiRequest { service, caller, until, query, headers } = request;
     let prefix = bytes(query, "prefix")?.unwrap_or_default();
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse::<u64>().ok());
     let from = match last {
         Some(last) => Some(last.saturating_add(1)),
         None => number(query, "from_revision")?,
     };
-    let place = board.place()?;
+    let permit = cache.acquire()?;
     let oldest = service.read_now()?.reader.oldest().0;
     if from.is_some_and(|from| from < oldest) {
         return Err(Refusal::Compacted { oldest });
@@ -55,43 +58,43 @@ pub(super) async fn answer(ask: Ask<'_>, board: &Board) -> Result<Response<Body>
     let keys = KeyRange::between(&prefix, end.as_deref());
     let watch = Watch { keys, from, previous: false, kinds: ChangeKinds::All };
     let right = service.stream_grant(&caller, until);
-    let subscription = Subscription::begin(&service, &caller, &watch).await?;
+    let subscription = Subscription::start(&service, &caller, &watch).await?;
     let (events, response) = stream::open();
     let node = Arc::downgrade(&service);
     task::spawn(async move {
         // Stops if the browser disconnects, or if this node can no longer serve the watch.
-        let _ = tell(subscription, &events, (node, right)).await;
-        drop((caller, place));
+        let _ = send_changes(subscription, &events, (node, right)).await;
+        drop((caller, permit));
     });
     Ok(response)
 }
 
-async fn tell(
+async fn send_changes(
     mut subscription: Subscription,
     events: &Events,
     (node, right): (Weak<Service>, StreamGrant),
-) -> Result<(), Gone> {
+) -> Result<(), Disconnected> {
     // A repair replaces the service, which ends the watch.
     while let Some(service) = node.upgrade().filter(|service| right.is_valid(service)) {
-        let told = subscription.read(&service, |news| {
-            let changes: Vec<Change> = news.changes.iter().map(change).collect();
-            let until = (!news.is_fragment).then_some(news.until.0);
-            let is_told = !changes.is_empty() || news.ends_fragments;
-            (is_told.then(|| write(&Changes { until: news.until.0, changes })), until)
+        let read = subscription.read(&service, |batch| {
+            let changes: Vec<Change> = batch.changes.iter().map(change).collect();
+            let until = (!batch.is_fragment).then_some(batch.until.0);
+            let should_send = !changes.is_empty() || batch.ends_fragments;
+            (should_send.then(|| write(&Changes { until: batch.until.0, changes })), until)
         });
         drop(service);
-        let Ok((json, until)) = told else { break };
+        let Ok((json, until)) = read else { break };
         if let Some(json) = json {
             events.send("changes", until, &json).await?;
         }
         tokio::select! {
-            changed = timeout_at(Instant::now() + REST, subscription.changed()) => {
+            changed = timeout_at(Instant::now() + KEEP_ALIVE_INTERVAL, subscription.changed()) => {
                 if changed.is_err() {
                     let until = subscription.watching.watcher.progress();
-                    events.rest(until.map(|until| until.0)).await?;
+                    events.keep_alive(until.map(|until| until.0)).await?;
                 }
             }
-            () = events.gone() => return Err(Gone),
+            () = events.disconnected() => return Err(Disconnected),
         }
     }
     Ok(())
@@ -104,4 +107,4 @@ fn change(change: &store::Change<'_>) -> Change {
 }
 
 /// The keep-alive interval. Some proxies close connections that are idle for longer.
-const REST: Duration = Duration::from_secs(15);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);

@@ -30,13 +30,13 @@ fn inner(request: pb::TxnRequest) -> pb::RequestOp {
 }
 
 fn flat(request: &pb::TxnRequest, max: usize) -> Result<Vec<Step<'_>>, String> {
-    let mut flat = Flat { steps: Vec::new(), is_serializable: true };
+    let mut flat = Flattener { steps: Vec::new(), is_serializable: true };
     flat.add(request, max).map_err(|status| status.message().to_owned())?;
     Ok(flat.steps)
 }
 
 #[test]
-fn a_transaction_in_another_becomes_a_run_in_a_run() {
+fn a_nested_transaction_becomes_a_nested_branch() {
     let nested = pb::TxnRequest { success: vec![put("c")], failure: vec![], compare: vec![] };
     let request = pb::TxnRequest {
         compare: vec![pb::Compare { key: "a".into(), ..Default::default() }],
@@ -66,7 +66,7 @@ fn inner_transactions_share_the_limit_with_the_outer_ones() {
 }
 
 #[test]
-fn each_mistake_has_the_text_of_etcd() {
+fn each_error_has_the_etcd_message() {
     let one = |operation| pb::TxnRequest { success: vec![operation], ..Default::default() };
     let refused = |operation| flat(&one(operation), 8).unwrap_err();
     assert_eq!(refused(pb::RequestOp { request: None }), "etcdserver: key not found");
@@ -83,7 +83,7 @@ fn each_mistake_has_the_text_of_etcd() {
 }
 
 #[test]
-fn a_missing_operand_is_zero_and_a_lease_is_a_number_without_sign() {
+fn a_missing_operand_is_zero_and_a_lease_id_is_unsigned() {
     let target = CompareTarget::Lease as i32;
     let key = || "k".into();
     let with = pb::Compare { key: key(), target, target_union: None, ..Default::default() };
@@ -97,7 +97,7 @@ fn a_missing_operand_is_zero_and_a_lease_is_a_number_without_sign() {
 }
 
 #[test]
-fn headers_of_operations_tell_how_far_the_transaction_was() {
+fn each_operation_header_has_the_revision_after_that_operation() {
     let request = pb::TxnRequest {
         success: vec![
             get("a"),
@@ -122,8 +122,8 @@ fn headers_of_operations_tell_how_far_the_transaction_was() {
         rows(),
     ];
     let done = TxnOutcome { revision: at, has_changed: true };
-    let answer = Results::new(results, done).answer(&request).unwrap();
-    let revisions: Vec<_> = answer
+    let response = Results::new(results, done).respond(&request).unwrap();
+    let revisions: Vec<_> = response
         .responses
         .iter()
         .map(|one| match one.response.as_ref().unwrap() {
@@ -134,11 +134,11 @@ fn headers_of_operations_tell_how_far_the_transaction_was() {
         })
         .collect();
     assert_eq!(revisions, [7, 7, 8, 8, 0]);
-    assert!(answer.succeeded);
+    assert!(response.succeeded);
 }
 
 #[test]
-fn only_reads_may_allow_an_old_state() {
+fn only_serializable_ranges_allow_stale_state() {
     let read = |key: &'static str, serializable| {
         operation(Request::RequestRange(pb::RangeRequest {
             key: key.into(),
@@ -160,7 +160,7 @@ fn only_reads_may_allow_an_old_state() {
 
 /// etcd operands are signed, but a key's revisions and version are never negative.
 #[test]
-fn a_comparison_with_a_negative_number_is_known_beforehand() {
+fn a_comparison_with_a_negative_number_is_constant() {
     for (result, holds) in [
         (CompareResult::Greater, true),
         (CompareResult::NotEqual, true),

@@ -9,7 +9,7 @@ use crate::proto::client::{
 };
 use crate::proto::report::{self, Behind, Event, Peer, Report, Sample, Times};
 
-fn told(id: u64, now_ms: u64, role: RoleName) -> MemberView {
+fn report_of(id: u64, now_ms: u64, role: RoleName) -> MemberView {
     let certificate = |name: &str, days_left| CertificateStatus {
         name: name.to_owned(),
         not_after_s: 0,
@@ -34,8 +34,8 @@ fn told(id: u64, now_ms: u64, role: RoleName) -> MemberView {
         ..Sample::default()
     };
     let event = Event { at_ms: now_ms - 500, is_warning: true, text: "a\u{202e}b".to_owned() };
-    let behind = Some(Behind { left_ms: Some(4000), ..Behind::default() });
-    let peers = Some(vec![Peer { id: 2, is_reached: true, behind, ..Peer::default() }]);
+    let after = Some(Behind { left_ms: Some(4000), ..Behind::default() });
+    let peers = Some(vec![Peer { id: 2, is_reached: true, behind: after, ..Peer::default() }]);
     let (samples, events) = (vec![sample(2000, 50), sample(1000, 40)], vec![event]);
     let client = |name: &str, connections| report::Client {
         name: name.to_owned(),
@@ -57,23 +57,23 @@ fn told(id: u64, now_ms: u64, role: RoleName) -> MemberView {
 }
 
 #[test]
-fn a_silent_member_keeps_its_last_figures_and_times_are_those_of_this_node() {
+fn an_unreachable_member_keeps_its_last_values_and_times_use_the_local_clock() {
     let now = Instant::now();
     let mut all = vec![
-        told(1, 1_000_000, RoleName::Leader),
-        told(2, 5_000_000, RoleName::Follower),
-        told(3, 9_000, RoleName::Follower),
+        report_of(1, 1_000_000, RoleName::Leader),
+        report_of(2, 5_000_000, RoleName::Follower),
+        report_of(3, 9_000, RoleName::Follower),
     ];
     let gone = std::mem::replace(&mut all[2].report, Err(Unreachable::default()));
-    let heard = Heard { at: now - Duration::from_secs(7), report: gone.unwrap() };
+    let last_report = LastReport { at: now - Duration::from_secs(7), report: gone.unwrap() };
     let facts = Facts { own: Some(1), members: all };
-    let view = view(&facts, &BTreeMap::from([(3, heard)]), 1, now);
+    let view = view(&facts, &BTreeMap::from([(3, last_report)]), 1, now);
     assert_eq!((view.takes_writes, view.failure_tolerance), (true, 0));
     let [first, second, third] = &view.nodes[..] else { panic!("{view:?}") };
     assert_eq!((first.role, first.lag, first.round_trip_us), (Some("leader"), Some(110), None));
     assert_eq!((second.lag, second.round_trip_us), (Some(20), Some(300)));
     assert_eq!(second.caught_up_in_s, Some(5));
-    assert_eq!((third.answers, third.role, third.lag), (false, None, None));
+    assert_eq!((third.is_reachable, third.role, third.lag), (false, None, None));
     assert_eq!((third.term, third.heard_ms_ago), (Some(3), Some(7000)));
     assert_eq!(second.certificate.as_ref().map(|soonest| soonest.days_left), Some(200));
     let events: Vec<String> = view.events.iter().map(|event| format!("{event:?}")).collect();
@@ -95,11 +95,11 @@ fn a_silent_member_keeps_its_last_figures_and_times_are_those_of_this_node() {
 }
 
 #[test]
-fn lags_are_in_the_order_of_time_whoever_led() {
+fn lags_are_in_time_order_across_leader_changes() {
     let mut all = vec![
-        told(1, 1_000_000, RoleName::Leader),
-        told(2, 1_000_000, RoleName::Follower),
-        told(3, 1_000_000, RoleName::Leader),
+        report_of(1, 1_000_000, RoleName::Leader),
+        report_of(2, 1_000_000, RoleName::Follower),
+        report_of(3, 1_000_000, RoleName::Leader),
     ];
     for sample in &mut all[2].report.as_mut().unwrap().samples {
         sample.at_ms -= 10_000;
@@ -109,11 +109,11 @@ fn lags_are_in_the_order_of_time_whoever_led() {
 }
 
 #[test]
-fn followers_tell_who_led_and_how_much_was_written_when_the_leader_cannot() {
+fn followers_report_leadership_and_writes_for_an_unreachable_leader() {
     let mut all = vec![
-        told(1, 1_000_000, RoleName::Leader),
-        told(2, 1_000_000, RoleName::Follower),
-        told(3, 1_000_300, RoleName::Follower),
+        report_of(1, 1_000_000, RoleName::Leader),
+        report_of(2, 1_000_000, RoleName::Follower),
+        report_of(3, 1_000_300, RoleName::Follower),
     ];
     for seen in &mut all[1..] {
         for sample in &mut seen.report.as_mut().unwrap().samples {
@@ -123,8 +123,8 @@ fn followers_tell_who_led_and_how_much_was_written_when_the_leader_cannot() {
     let first = |all: &[MemberView]| serde_json::to_value(&series::of(all, 2, 0)[0]).unwrap();
     assert_eq!(first(&all)["writes"], serde_json::json!([7, 7]), "own samples take precedence");
     all[0].report = Err(Unreachable::default());
-    let told = first(&all);
-    assert_eq!(told["at_ms"], serde_json::json!([998_000, 999_000]));
-    assert_eq!((&told["leads"], &told["writes"][0]), (&serde_json::json!([1, 1]), &70.into()));
-    assert_eq!(told["memory_bytes"][0], serde_json::Value::Null);
+    let series = first(&all);
+    assert_eq!(series["at_ms"], serde_json::json!([998_000, 999_000]));
+    assert_eq!((&series["leads"], &series["writes"][0]), (&serde_json::json!([1, 1]), &70.into()));
+    assert_eq!(series["memory_bytes"][0], serde_json::Value::Null);
 }

@@ -37,14 +37,14 @@ impl World {
     fn rows(&self, prefix: &[u8], limit: usize, delimiter: Option<u8>) -> Vec<Vec<u8>> {
         let (mut rows, mut from) = (Vec::new(), None);
         loop {
-            let wanted = Wanted { prefix, from: from.as_deref(), limit, delimiter };
-            let part = list(&self.store.reader(), self.store.revision(), wanted);
-            assert!(part.rows.len() <= limit);
-            rows.extend(part.rows.iter().map(|row| match row {
+            let options = ListOptions { prefix, from: from.as_deref(), limit, delimiter };
+            let page = list(&self.store.reader(), self.store.revision(), options);
+            assert!(page.rows.len() <= limit);
+            rows.extend(page.rows.iter().map(|row| match row {
                 Row::Folder { folder } => from_base64url(folder).unwrap(),
                 Row::Key(value) => from_base64url(&value.key).unwrap(),
             }));
-            from = part.next.map(|next| from_base64url(&next).unwrap());
+            from = page.next.map(|next| from_base64url(&next).unwrap());
             if from.is_none() {
                 return rows;
             }
@@ -53,7 +53,7 @@ impl World {
 }
 
 #[test]
-fn keys_below_a_slash_become_one_folder_whatever_the_length_of_a_part() {
+fn keys_with_a_common_prefix_are_grouped_at_any_page_size() {
     let mut world = World::new();
     let keys: [&[u8]; 9] =
         [b"a", b"a/1", b"a/2/x", b"a/2/y", b"a0", b"b/", b"b/\xff\xff", b"\xff/1", b"\xff\xff"];
@@ -68,7 +68,7 @@ fn keys_below_a_slash_become_one_folder_whatever_the_length_of_a_part() {
 }
 
 #[test]
-fn a_long_run_of_deleted_keys_hides_no_key_behind_it() {
+fn a_long_run_of_deleted_keys_hides_no_later_key() {
     let mut world = World::new();
     for number in 0..STEPS_MAX + 10 {
         let key = format!("a/{number:06}");
@@ -92,7 +92,7 @@ fn a_key_comes_with_its_versions_and_its_deletions() {
     let row = shown.row.unwrap();
     assert_eq!((row.bytes, row.version, row.revision), (VALUE_BYTES + 1, 1, 4));
     assert_eq!(from_base64url(&row.value).unwrap().len(), VALUE_BYTES);
-    let old = |revision, bytes| Old { revision, bytes };
+    let old = |revision, bytes| KeyVersion { revision, bytes };
     assert_eq!(shown.versions, [old(4, Some(VALUE_BYTES + 1)), old(3, None), old(2, Some(3))]);
     assert!(!shown.more && show(Revision(3)).row.is_none());
     assert_eq!(from_base64url(&show(Revision(2)).row.unwrap().value).unwrap(), b"one");
