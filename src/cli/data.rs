@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::admin::{health, log_level, member, probe, status, token, ui};
 use super::keys::{delete, lease, lines, local, put, scan, txn, undelete, watch};
-use super::tools::{Failure, Format, Output, Result, read_value, say, terminal_text};
+use super::tools::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
 use crate::task::LocalBoxed;
@@ -212,11 +212,11 @@ impl DataCommand {
             | Status(_)
             | Export(_)
             | Member(member::MemberCommand::List) => true,
-            Health { .. } | Ui { .. } => return self.do_it(client, output).await,
+            Health { .. } | Ui { .. } => return self.execute(client, output).await,
             DataCommand::Lease(command) => command.reads(),
             _ => false,
         };
-        match self.do_it(client, output).await {
+        match self.execute(client, output).await {
             Ok(()) => Ok(()),
             Err(failure) => {
                 let failure = health::explain(failure, client, reads).await;
@@ -225,7 +225,7 @@ impl DataCommand {
         }
     }
 
-    fn do_it<'a>(self, client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
+    fn execute<'a>(self, client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Result> {
         Box::pin(async move {
             match self {
                 DataCommand::Put(args) => put::run(args, client, output).await,
@@ -282,7 +282,7 @@ async fn get(args: GetArgs, client: &Client, output: &Output) -> Result {
             missing = true;
             // For a single key, the shell prints "not found" itself.
             if !is_one || (!output.in_shell && io::stderr().is_terminal()) {
-                say(format_args!("not found: {}", terminal_text(&key)));
+                eprint_line(format_args!("not found: {}", terminal_text(&key)));
             }
             continue;
         };

@@ -27,7 +27,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use self::data::DataCommand;
 pub use self::tools::failure::EXIT_CODES;
-use self::tools::{ClientFlags, Failure, Result, print_bytes, print_line, say};
+use self::tools::{ClientFlags, Failure, Result, eprint_line, print_bytes, print_line};
 use crate::disk::install_sigxfsz_handler;
 
 /// A durable, replicated, ordered key-value store in one binary
@@ -57,7 +57,7 @@ enum Command {
     /// saved in the --certs directory, where other commands look for them.
     Login(admin::login::LoginArgs),
     #[command(flatten)]
-    OnCluster(OnCluster),
+    OnCluster(ClientCommand),
     /// Inspect or salvage the write-ahead log (WAL) of a stopped node
     #[command(subcommand)]
     Log(machine::log::LogCommand),
@@ -82,7 +82,7 @@ enum Command {
 
 /// The commands that connect to a cluster. [`definition`] adds [`ClientFlags`] to each of them.
 #[derive(Debug, Subcommand)]
-enum OnCluster {
+enum ClientCommand {
     #[command(flatten)]
     Data(DataCommand),
     /// Run a command under a distributed lock
@@ -128,7 +128,7 @@ pub fn main() -> ExitCode {
     definition.build();
     match prepare(&definition) {
         Ok(warnings) => {
-            warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
+            warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
         }
         Err(error) => return Failure::usage(error).report(),
     }
@@ -143,7 +143,7 @@ pub fn main() -> ExitCode {
             Command::Node(args) => return machine::node::run(*args),
             Command::Cert(command) => admin::cert::run(command),
             Command::Login(args) => admin::login::run(&args),
-            Command::OnCluster(command) => match on_cluster(command, &matches) {
+            Command::OnCluster(command) => match run_client_command(command, &matches) {
                 Ok(code) => return ExitCode::from(code),
                 Err(failure) => Err(failure),
             },
@@ -174,10 +174,10 @@ const FILES_MIN: usize = 12;
 
 /// Builds the clap definition of all commands, with their flags and examples.
 pub fn definition() -> clap::Command {
-    let on_cluster = OnCluster::augment_subcommands(clap::Command::new(""));
+    let client_commands = ClientCommand::augment_subcommands(clap::Command::new(""));
     let flags = ClientFlags::augment_args(clap::Command::new(""));
     let definition = Cli::command().mut_subcommands(|command| {
-        match on_cluster.find_subcommand(command.get_name()) {
+        match client_commands.find_subcommand(command.get_name()) {
             Some(_) => tools::flags::add_to(command, &flags),
             None => command,
         }
@@ -190,7 +190,7 @@ pub fn definition() -> clap::Command {
 fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> Vec<OsString> {
     let flags = ClientFlags::augment_args(clap::Command::new(""));
     let mut command = 1;
-    while let Some(count) = words.get(command).and_then(|word| flag_words(word, &flags)) {
+    while let Some(count) = words.get(command).and_then(|word| flag_arg_count(word, &flags)) {
         command += count;
     }
     if command >= words.len() {
@@ -198,14 +198,14 @@ fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> 
         words.truncate(1);
         return words;
     }
-    let names = tools::shell_words::name_commands(&mut words[command..], definition);
+    let names = tools::shell_words::lowercase_commands(&mut words[command..], definition);
     words[1..command + names].rotate_left(command - 1);
     words
 }
 
 /// Returns how many arguments the flag `word` occupies, including its value, or `None` if `word` is
 /// not one of `flags`.
-fn flag_words(word: &OsStr, flags: &clap::Command) -> Option<usize> {
+fn flag_arg_count(word: &OsStr, flags: &clap::Command) -> Option<usize> {
     let word = word.as_bytes();
     flags.get_arguments().find_map(|flag| {
         let longs = flag.get_long().into_iter().chain(flag.get_all_aliases().into_iter().flatten());
@@ -231,7 +231,7 @@ fn completion(shell: clap_complete::Shell) -> Result {
 }
 
 /// Runs a command that connects to a cluster, and returns the exit code.
-fn on_cluster(command: OnCluster, matches: &clap::ArgMatches) -> Result<u8> {
+fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Result<u8> {
     let mut matches = matches;
     while let Some((_, deeper)) = matches.subcommand() {
         matches = deeper;
@@ -239,19 +239,19 @@ fn on_cluster(command: OnCluster, matches: &clap::ArgMatches) -> Result<u8> {
     let flags = ClientFlags::from_arg_matches(matches)
         .expect("`definition` adds the client flags to each cluster command");
     match command {
-        OnCluster::Data(command) => {
+        ClientCommand::Data(command) => {
             command.check()?;
             // A local read must be served by one of the given endpoints, not by another member.
             let is_local = command.is_local();
             flags
                 .with_client(is_local, async |client, output| command.run(client, output).await)?;
         }
-        OnCluster::Bench(args) => admin::bench::run(&args, &flags)?,
-        OnCluster::Debug(args) => admin::debug::run(&args, &flags)?,
-        OnCluster::Ca(command) => admin::ca::run(&command, &flags)?,
-        OnCluster::Lock(args) => return keys::lock::lock(args, &flags),
-        OnCluster::Elect(args) => return keys::lock::elect(args, &flags),
-        OnCluster::Shell(args) => return shell::run(args, &flags),
+        ClientCommand::Bench(args) => admin::bench::run(&args, &flags)?,
+        ClientCommand::Debug(args) => admin::debug::run(&args, &flags)?,
+        ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,
+        ClientCommand::Lock(args) => return keys::lock::lock(args, &flags),
+        ClientCommand::Elect(args) => return keys::lock::elect(args, &flags),
+        ClientCommand::Shell(args) => return shell::run(args, &flags),
     }
     Ok(0)
 }

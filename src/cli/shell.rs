@@ -26,7 +26,7 @@ use self::completion::Commands;
 use super::data::DataCommand;
 use super::keys::txn::Script;
 use super::tools::{
-    ClientFlags, Failure, Format, Output, Result, line_of, print_line, say, shell_words,
+    ClientFlags, Failure, Format, Output, Result, eprint_line, one_line, print_line, shell_words,
 };
 use crate::client::{Client, Error, Txn};
 use crate::lock::Mutex;
@@ -76,12 +76,12 @@ pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
         let output = Output { in_shell: true, ..*output };
         match io::stdin().is_terminal() {
             true => interactive(client, &output).await.map(|()| 0),
-            false => piped(args, client, &output).await,
+            false => run_script(args, client, &output).await,
         }
     })
 }
 
-fn piped<'a>(
+fn run_script<'a>(
     args: ShellArgs,
     client: &'a Client,
     output: &'a Output,
@@ -101,7 +101,7 @@ fn piped<'a>(
             let result = match parse(line, &mut definition) {
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                    run_command(command, &mut last, client, &of_line(output, format)).await
+                    run_command(command, &mut last, client, &with_format(output, format)).await
                 }
                 Ok(None) => Ok(()),
                 Err(failure) => Err(failure),
@@ -110,12 +110,12 @@ fn piped<'a>(
                 if matches!(failure, Failure::OutputClosed) {
                     return Err(failure);
                 }
-                if args.stop || ends_script(&failure) {
-                    let (place, cause) = (format!("line {number}"), Box::new(failure));
+                if args.stop || stops_script(&failure) {
+                    let (location, cause) = (format!("line {number}"), Box::new(failure));
                     let rest = "the remaining lines were not run".to_owned();
-                    return Err(Failure::At { place, cause, rest });
+                    return Err(Failure::At { location, cause, rest });
                 }
-                say(format_args!("line {number}: {failure}"));
+                eprint_line(format_args!("line {number}: {failure}"));
                 code = code.max(failure.code());
             }
         }
@@ -141,10 +141,10 @@ async fn run_command(
     output: &Output,
 ) -> Result {
     let args = match command {
-        DataCommand::Txn(args) if args.is_typed() => args,
+        DataCommand::Txn(args) if args.is_stdin() => args,
         other => return other.run(client, output).await,
     };
-    let (mut script, mut mistake) = (Script::new(), None);
+    let (mut script, mut first_error) = (Script::new(), None);
     loop {
         let line = next_line(last).await?;
         match line.trim_ascii() {
@@ -155,21 +155,21 @@ async fn run_command(
             b"commit" => break,
             b"abort" => return Ok(()),
             line => {
-                if let Err(reason) = script.take(line) {
-                    mistake.get_or_insert((*last, reason));
+                if let Err(reason) = script.push_line(line) {
+                    first_error.get_or_insert((*last, reason));
                 }
             }
         }
     }
-    if let Some((line, reason)) = mistake {
+    if let Some((line, reason)) = first_error {
         let text = format!("the transaction was not sent: error in line {line}: {reason}");
         return Err(Failure::usage(text));
     }
-    DataCommand::Txn(args.typed(script.finish())).run(client, output).await
+    DataCommand::Txn(args.with_txn(script.finish())).run(client, output).await
 }
 
 /// Applies the `-o` flag of a single line to the shell's output settings.
-fn of_line(output: &Output, format: Option<Format>) -> Output {
+fn with_format(output: &Output, format: Option<Format>) -> Output {
     Output { format: format.unwrap_or(output.format), ..*output }
 }
 
@@ -188,9 +188,9 @@ fn read_line() -> io::Result<Vec<u8>> {
 const LINE_BYTES_MAX: u64 = VALUE_BYTES_CEILING as u64;
 
 /// Whether a script should stop after this failure because the remaining lines would fail too.
-fn ends_script(failure: &Failure) -> bool {
+fn stops_script(failure: &Failure) -> bool {
     match failure {
-        Failure::Output(_) | Failure::Untold(_) => true,
+        Failure::Output(_) | Failure::OutputAfterChange(_) => true,
         Failure::Client(error) | Failure::Rows { error, .. } => matches!(
             error,
             Error::Timeout { .. } | Error::Unreachable { .. } | Error::Local(_) | Error::Closed
@@ -210,18 +210,18 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
             let _ = editor.load_history(path);
         }
         let editor = Arc::new(Mutex::new(editor));
-        say(concat!(
+        eprint_line(concat!(
             "quicraft ",
             env!("QUICRAFT_VERSION"),
             ": type `help` for commands, Ctrl-D to exit"
         ));
         loop {
-            let line = match ask(&editor, "quicraft> ").await {
+            let line = match prompt_line(&editor, "quicraft> ").await {
                 Ok(line) => line,
                 Err(ReadlineError::Interrupted) => continue,
                 Err(ReadlineError::Eof) => break,
                 Err(ReadlineError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                    say("invalid UTF-8: type raw bytes as escapes, such as \"\\xff\"");
+                    eprint_line("invalid UTF-8: type raw bytes as escapes, such as \"\\xff\"");
                     continue;
                 }
                 Err(error) => return Err(terminal_failure(error)),
@@ -232,17 +232,17 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
                     let command = match command {
-                        DataCommand::Txn(args) if args.is_typed() => {
-                            typed(&editor).await.map(|txn| DataCommand::Txn(args.typed(txn)))
-                        }
+                        DataCommand::Txn(args) if args.is_stdin() => prompt_txn(&editor)
+                            .await
+                            .map(|txn| DataCommand::Txn(args.with_txn(txn))),
                         other => Some(other),
                     };
                     if let Some(command) = command {
-                        timed(command, client, &of_line(output, format)).await;
+                        run_timed(command, client, &with_format(output, format)).await;
                     }
                 }
                 Ok(None) => {}
-                Err(failure) => say(text::line(&failure.to_string())),
+                Err(failure) => eprint_line(text::line(&failure.to_string())),
             }
         }
         if let Some(path) = &history {
@@ -256,30 +256,30 @@ type Terminal = Arc<Mutex<Editor<Commands, FileHistory>>>;
 
 /// Prompts for a line. The editor blocks, so it runs on another thread to keep the connection
 /// alive.
-async fn ask(editor: &Terminal, prompt: &'static str) -> rustyline::Result<String> {
+async fn prompt_line(editor: &Terminal, prompt: &'static str) -> rustyline::Result<String> {
     let editor = Arc::clone(editor);
     let read = task::spawn_blocking(move || editor.lock().readline(prompt)).await;
     read.unwrap_or_else(|error| Err(io::Error::other(error).into()))
 }
 
 /// Prompts for the lines of a transaction up to `commit`. Returns `None` if the user aborts.
-async fn typed(editor: &Terminal) -> Option<Txn> {
-    say("type `commit` to send the transaction, or `abort` to discard it");
+async fn prompt_txn(editor: &Terminal) -> Option<Txn> {
+    eprint_line("type `commit` to send the transaction, or `abort` to discard it");
     let mut script = Script::new();
     loop {
-        match ask(editor, "txn> ").await.as_deref().map(str::trim) {
+        match prompt_line(editor, "txn> ").await.as_deref().map(str::trim) {
             Ok("commit") => return Some(script.finish()),
             Ok("abort") | Err(_) => return None,
             Ok(line) => {
-                if let Err(reason) = script.take(line.as_bytes()) {
-                    say(text::line(&reason));
+                if let Err(reason) = script.push_line(line.as_bytes()) {
+                    eprint_line(text::line(&reason));
                 }
             }
         }
     }
 }
 
-async fn timed(command: DataCommand, client: &Client, output: &Output) {
+async fn run_timed(command: DataCommand, client: &Client, output: &Output) {
     let begin = Instant::now();
     // Ctrl-C cancels the command but does not exit the shell.
     let result = tokio::select! {
@@ -290,8 +290,10 @@ async fn timed(command: DataCommand, client: &Client, output: &Output) {
     };
     let took = begin.elapsed();
     match result {
-        Ok(()) => say(format_args!("({took:.1?})")),
-        Err(failure) => say(format_args!("{} ({took:.1?})", text::line(&failure.to_string()))),
+        Ok(()) => eprint_line(format_args!("({took:.1?})")),
+        Err(failure) => {
+            eprint_line(format_args!("{} ({took:.1?})", text::line(&failure.to_string())))
+        }
     }
 }
 
@@ -309,7 +311,7 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
     if words.is_empty() {
         return Ok(None);
     }
-    shell_words::name_commands(&mut words, definition);
+    shell_words::lowercase_commands(&mut words, definition);
     let matches = definition.try_get_matches_from_mut(words);
     match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(line) => Ok(Some(line)),
@@ -320,7 +322,7 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             Err(Failure::usage("missing subcommand: use --help to list the subcommands"))
         }
-        Err(error) => Err(Failure::usage(line_of(&error))),
+        Err(error) => Err(Failure::usage(one_line(&error))),
     }
 }
 
@@ -371,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_line_says_all_that_is_wrong_on_one_line() {
+    fn an_invalid_line_gives_a_one_line_error() {
         for (line, text) in [
             ("pug a b", "unrecognized subcommand 'pug'"),
             ("put k", "<VALUE|@FILE|->"),

@@ -11,7 +11,7 @@ fn parse(line: &[&str]) -> Result<clap::ArgMatches, clap::Error> {
 }
 
 #[test]
-fn long_help_is_longer_than_the_list_of_commands_says() {
+fn long_help_extends_the_summary() {
     let mut cli = definition();
     for (command, part) in [("cluster", "the same cluster"), ("node", "Exit codes: 0")] {
         let command = cli.find_subcommand_mut(command).unwrap();
@@ -22,12 +22,12 @@ fn long_help_is_longer_than_the_list_of_commands_says() {
 }
 
 #[test]
-fn the_definition_of_the_command_line_is_sound() {
+fn the_clap_definition_is_valid() {
     definition().debug_assert();
 }
 
 #[test]
-fn flags_stand_before_the_command_or_before_or_after_its_arguments() {
+fn flags_are_accepted_before_and_after_the_command() {
     for line in [
         "put -o json k v",
         "put k v -o json",
@@ -59,7 +59,7 @@ fn flags_stand_before_the_command_or_before_or_after_its_arguments() {
 }
 
 #[test]
-fn each_command_has_an_example_and_each_example_is_one_of_the_command_line() {
+fn each_command_has_an_example_and_each_example_parses() {
     for words in tools::examples::words() {
         let definition = definition();
         let words = flags_after_command(words, &definition);
@@ -80,7 +80,7 @@ fn each_command_has_an_example_and_each_example_is_one_of_the_command_line() {
 
 /// Covers all commands. Node settings are skipped, because the configuration parser checks them.
 #[test]
-fn no_number_goes_in_without_a_range() {
+fn every_numeric_argument_has_a_range() {
     let numbers = ["N", "TIME", "BYTES", "REVISION", "SHARE", "PORT", "DAYS"];
     let mut found = 0;
     let mut commands = vec![(vec!["quicraft".to_owned()], Cli::command())];
@@ -113,7 +113,7 @@ fn no_number_goes_in_without_a_range() {
 }
 
 #[test]
-fn the_long_help_of_a_node_tells_its_exit_codes_and_variables() {
+fn node_help_lists_exit_codes_and_environment_variables() {
     let mut cli = Cli::command();
     let node = cli.find_subcommand_mut("node").expect("the `node` command exists");
     let help = node.render_long_help().to_string();

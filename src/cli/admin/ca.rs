@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::cli::tools::{
-    ClientFlags, Column, Failure, Output, Result, print_line, say, table, terminal_width,
+    ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_width,
 };
 use crate::client::Client;
 use crate::pki::{self, Credentials};
@@ -56,19 +56,19 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
                 pki::promote_next(certs)?;
             }
         }
-        let way = Way { client, members, certs, name };
+        let rotation = Rotation { client, members, certs, name };
         let done = match command {
-            CaCommand::Status => return status(&way.members, output),
-            CaCommand::Add => way.add().await?,
-            CaCommand::Use(args) => way.use_next(args.now).await?,
-            CaCommand::Drop(args) => way.drop_old(args.now).await?,
+            CaCommand::Status => return status(&rotation.members, output),
+            CaCommand::Add => rotation.add().await?,
+            CaCommand::Use(args) => rotation.use_next(args.now).await?,
+            CaCommand::Drop(args) => rotation.drop_old(args.now).await?,
         };
         output.line(|| done.clone(), || json!({"done": done}))
     })
 }
 
 /// The state needed to run one step of a CA rotation.
-struct Way<'a> {
+struct Rotation<'a> {
     client: &'a Client,
     members: Members,
     /// The operator's certificate directory. `name` is the client that runs this command.
@@ -89,7 +89,7 @@ async fn members(client: &Client) -> Result<Members> {
 }
 
 /// Sends a rotation step to every member, and waits until `is_done` holds for all of them.
-async fn take(
+async fn apply_step(
     client: &Client,
     step: &AuthorityStep,
     is_done: impl Fn(&Authorities) -> bool,
@@ -97,30 +97,30 @@ async fn take(
     for member in client.current_members().await? {
         client.rotate_ca(member.id, step.clone()).await?;
     }
-    let give_up = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + RELOAD_TIMEOUT;
     loop {
         let members = members(client).await?;
         let Some((name, _)) = members.iter().find(|(_, state)| !is_done(state)) else {
             return Ok(());
         };
-        if Instant::now() >= give_up {
+        if Instant::now() >= deadline {
             let text = format!(
                 "{name} has not loaded its new certificates yet: run the same command again"
             );
             return Err(Failure::refused(text));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-impl Way<'_> {
+impl Rotation<'_> {
     async fn add(&self) -> Result<String> {
-        let Way { client, certs, .. } = *self;
+        let Rotation { client, certs, .. } = *self;
         let (id, certificate) = pki::next_authority(certs)?;
         let step = AuthorityStep::Trust { certificate: certificate.clone() };
-        take(client, &step, |state| find(state, &id).is_some()).await?;
+        apply_step(client, &step, |state| find(state, &id).is_some()).await?;
         pki::trust(certs, &certificate)?;
-        say(format_args!(
+        eprint_line(format_args!(
             "Clients that enrolled with a token receive the new CA when they renew their \
              certificates. Copy the updated {} to all other clients, including etcd clients. \
              Next: `quicraft ca use`.",
@@ -129,8 +129,8 @@ impl Way<'_> {
         Ok(format!("all nodes now also trust CA {id}"))
     }
 
-    async fn use_next(&self, is_hurried: bool) -> Result<String> {
-        let Way { client, ref members, certs, .. } = *self;
+    async fn use_next(&self, skip_wait: bool) -> Result<String> {
+        let Rotation { client, ref members, certs, .. } = *self;
         let (id, [certificate, key]) = pki::newest_signer(certs)?;
         let is_done = members.iter().all(|(_, state)| state.own == id);
         if is_done && !pki::has_next(certs) {
@@ -151,34 +151,36 @@ impl Way<'_> {
                 )));
             }
             if !is_done {
-                check_time(next.made_s, state.life_s, is_hurried)?;
+                check_renewal_period(next.made_s, state.life_s, skip_wait)?;
             }
         }
         // Skip this step if an interrupted earlier run has already completed it.
         if !is_done {
             let step = AuthorityStep::Sign { certificate, key };
-            take(client, &step, |state| state.own == id).await?;
+            apply_step(client, &step, |state| state.own == id).await?;
         }
         self.renew().await?;
         pki::promote_next(certs)?;
-        say("Each node now holds an intermediate CA key that can issue certificates: \
+        eprint_line(
+            "Each node now holds an intermediate CA key that can issue certificates: \
              certs/signer.ca.key. Next: `quicraft ca drop`, which invalidates all certificates \
-             issued by the old CA.");
+             issued by the old CA.",
+        );
         Ok(format!("CA {id} now issues all certificates"))
     }
 
-    async fn drop_old(&self, is_hurried: bool) -> Result<String> {
-        let Way { client, ref members, certs, name } = *self;
+    async fn drop_old(&self, skip_wait: bool) -> Result<String> {
+        let Rotation { client, ref members, certs, name } = *self;
         let own = members.first().map_or("", |(_, state)| &state.own);
         let mut old: Vec<&str> = Vec::new();
         for (member, state) in members {
-            let present = find(state, own).filter(|_| state.own == own).ok_or_else(|| {
+            let current = find(state, own).filter(|_| state.own == own).ok_or_else(|| {
                 Failure::refused(format!(
                     "{member}'s certificate was issued by a different CA than the other nodes': \
                      run `quicraft ca use` first"
                 ))
             })?;
-            if state.trusted.iter().any(|other| other.made_s > present.made_s) {
+            if state.trusted.iter().any(|other| other.made_s > current.made_s) {
                 return Err(Failure::refused(
                     "the new CA is not in use yet: run `quicraft ca use` first",
                 ));
@@ -190,7 +192,11 @@ impl Way<'_> {
         old.dedup();
         if !old.is_empty() {
             for (_, state) in members {
-                check_time(state.signs_since_s.unwrap_or_default(), state.life_s, is_hurried)?;
+                check_renewal_period(
+                    state.signs_since_s.unwrap_or_default(),
+                    state.life_s,
+                    skip_wait,
+                )?;
             }
             self.renew().await?;
             let credentials = Credentials::load(certs, name)?;
@@ -204,7 +210,7 @@ impl Way<'_> {
         }
         for id in old {
             let step = AuthorityStep::Drop { id: id.to_owned() };
-            take(client, &step, |state| find(state, id).is_none()).await?;
+            apply_step(client, &step, |state| find(state, id).is_none()).await?;
         }
         // Always update the local trust file: an earlier run may have been interrupted here.
         let credentials = Credentials::load(certs, name)?;
@@ -218,7 +224,7 @@ impl Way<'_> {
 
     /// Renews the certificate of the client that runs this command.
     async fn renew(&self) -> Result {
-        let Way { client, certs, name, .. } = *self;
+        let Rotation { client, certs, name, .. } = *self;
         let own = Credentials::load(certs, name)?;
         let Some(public_key) = own.renewable_key() else { return Ok(()) };
         let [authorities, certificate] = client.new_certificate(public_key).await?;
@@ -231,9 +237,9 @@ fn find<'a>(state: &'a Authorities, id: &str) -> Option<&'a TrustedAuthority> {
 }
 
 /// Fails unless one certificate lifetime has passed since the last step, so clients have renewed.
-fn check_time(since_s: u64, life_s: u64, is_hurried: bool) -> Result {
+fn check_renewal_period(since_s: u64, life_s: u64, skip_wait: bool) -> Result {
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(since_s.saturating_add(life_s));
-    if is_hurried || SystemTime::now() >= from {
+    if skip_wait || SystemTime::now() >= from {
         return Ok(());
     }
     Err(Failure::refused(format!(
@@ -243,8 +249,8 @@ fn check_time(since_s: u64, life_s: u64, is_hurried: bool) -> Result {
     )))
 }
 
-fn date(moment: SystemTime) -> String {
-    humantime::format_rfc3339_seconds(moment).to_string()
+fn date(time: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 const COLUMNS: [Column; 4] = [("NODE", 0), ("TRUSTS", 0), ("ISSUED BY", 0), ("SIGNS SINCE", 1)];
@@ -274,5 +280,5 @@ fn status(members: &Members, output: &Output) -> Result {
 }
 
 /// How long to wait for the nodes to reload their certificates, which takes a few seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(500);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -16,7 +16,8 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 
 use crate::cli::tools::{
-    ClientFlags, Column, Failure, Result, print_line, say, table, terminal_text, terminal_width,
+    ClientFlags, Column, Failure, Result, eprint_line, print_line, table, terminal_text,
+    terminal_width,
 };
 use crate::config::count;
 use crate::pki::{
@@ -144,12 +145,12 @@ impl From<IssueArgs> for Issue {
 pub(super) fn role_parser() -> impl TypedValueParser<Value = Role> {
     let roles =
         [("readonly", Role::ReadOnly), ("readwrite", Role::ReadWrite), ("admin", Role::Admin)];
-    let values = roles.map(|(name, role)| PossibleValue::new(name).help(may(role)));
+    let values = roles.map(|(name, role)| PossibleValue::new(name).help(permissions(role)));
     PossibleValuesParser::new(values).try_map(|text| text.parse::<Role>())
 }
 
 /// Describes the permissions of a role. The nodes enforce them.
-fn may(role: Role) -> &'static str {
+fn permissions(role: Role) -> &'static str {
     match role {
         Role::ReadOnly => "can read all keys and save snapshots",
         Role::ReadWrite => "can read and write all keys",
@@ -159,13 +160,13 @@ fn may(role: Role) -> &'static str {
 
 /// The output of a `quicraft cert` subcommand.
 #[derive(Default)]
-struct Told {
+struct CertOutput {
     /// The result, printed on standard output for scripts.
     result: String,
     /// Hints for the user, printed on standard error.
     advice: Vec<String>,
     /// Errors for the certificates that `cert show` could not read.
-    wrong: Vec<String>,
+    errors: Vec<String>,
 }
 
 /// Runs a `quicraft cert` subcommand. `show` fails if any certificate cannot be read.
@@ -175,15 +176,15 @@ pub(crate) fn run(command: CertCommand) -> Result {
         CertCommand::Revoke { name, node, cluster } => return revoke(name, node, &cluster),
     };
     let changes = !matches!(command, FileCommand::Show { .. });
-    let told = do_it(command, terminal_width())?;
-    if !told.result.is_empty() {
-        print_line(told.result)
+    let output = execute(command, terminal_width())?;
+    if !output.result.is_empty() {
+        print_line(output.result)
             .map_err(|failure| if changes { failure.after_change() } else { failure })?;
     }
-    told.advice.iter().for_each(say);
-    match told.wrong.is_empty() {
+    output.advice.iter().for_each(eprint_line);
+    match output.errors.is_empty() {
         true => Ok(()),
-        false => Err(Failure::usage(told.wrong.join("\nerror: "))),
+        false => Err(Failure::usage(output.errors.join("\nerror: "))),
     }
 }
 
@@ -198,7 +199,7 @@ fn revoke(name: String, is_node: bool, cluster: &ClientFlags) -> Result {
 }
 
 /// Executes a subcommand on local files. `width` is the terminal width, if there is a terminal.
-fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
+fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
     let (path, advice, days) = match command {
         FileCommand::Show { files, dir: Dir { dir } } => {
             let files = if files.is_empty() { certificates_in(&dir)? } else { files };
@@ -213,7 +214,11 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
                  the cluster.\nNext: run `quicraft cert node NAME --host HOST` for each node, and \
                  `quicraft cert client`."
             );
-            return Ok(Told { result: cluster.into(), advice: vec![advice], wrong: Vec::new() });
+            return Ok(CertOutput {
+                result: cluster.into(),
+                advice: vec![advice],
+                errors: Vec::new(),
+            });
         }
         FileCommand::Node { name, hosts, issue, dir: Dir { dir } } => {
             let path = Authority::load(&dir)?.issue_node(&name, &hosts, issue.into())?;
@@ -225,7 +230,7 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
             let advice = format!(
                 "Copy ca.crt, {name}.crt and {name}.key to the client. With the {role} role, it \
                  {}.",
-                may(role)
+                permissions(role)
             );
             (path, advice, issue.days)
         }
@@ -242,13 +247,13 @@ fn do_it(command: FileCommand, width: Option<u16>) -> Result<Told> {
             (path, advice, days)
         }
     };
-    let advice = [advice].into_iter().chain(early_end(&path, days)).collect();
-    Ok(Told { result: path.display().to_string(), advice, ..Told::default() })
+    let advice = [advice].into_iter().chain(short_validity_warning(&path, days)).collect();
+    Ok(CertOutput { result: path.display().to_string(), advice, ..CertOutput::default() })
 }
 
 /// Returns a warning if a new certificate is valid for fewer than `days` days because its CA
 /// expires earlier.
-fn early_end(path: &Path, days: u32) -> Option<String> {
+fn short_validity_warning(path: &Path, days: u32) -> Option<String> {
     let certificate = read(path).ok()?.into_iter().next()?;
     let left = certificate.not_after.duration_since(SystemTime::now()).ok()?;
     // Add an hour of slack, because the certificate was issued a moment ago.
@@ -262,9 +267,9 @@ fn early_end(path: &Path, days: u32) -> Option<String> {
 const COLUMNS: [Column; 6] =
     [("FILE", 0), ("WHO", 0), ("ROLE", 1), ("CLUSTER", 3), ("VALID UNTIL", 0), ("HOSTS", 2)];
 
-fn show(files: &[PathBuf], width: Option<u16>) -> Told {
+fn show(files: &[PathBuf], width: Option<u16>) -> CertOutput {
     let mut rows = Vec::new();
-    let mut told = Told::default();
+    let mut output = CertOutput::default();
     for file in files {
         match read(file) {
             Ok(certificates) => {
@@ -273,19 +278,19 @@ fn show(files: &[PathBuf], width: Option<u16>) -> Told {
                     if let Subject::Leaf(Identity { who: Who::Client { role, .. }, .. }) =
                         certificate.subject
                     {
-                        told.advice.push(format!("{role}: {}", may(role)));
+                        output.advice.push(format!("{role}: {}", permissions(role)));
                     }
                 }
             }
-            Err(error) => told.wrong.push(error.to_string()),
+            Err(error) => output.errors.push(error.to_string()),
         }
     }
-    told.advice.sort();
-    told.advice.dedup();
+    output.advice.sort();
+    output.advice.dedup();
     if !rows.is_empty() {
-        told.result = table(&COLUMNS, COLUMNS.len(), &rows, width);
+        output.result = table(&COLUMNS, COLUMNS.len(), &rows, width);
     }
-    told
+    output
 }
 
 fn row(file: &Path, certificate: &Certificate) -> Vec<String> {

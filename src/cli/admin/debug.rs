@@ -44,7 +44,7 @@ pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
     let work = async |client: &Client, output: &Output| collect(args.clone(), client, output).await;
     flags.with_client(false, work).map_err(|failure| match failure.code() {
         // The node is unreachable: point to the offline way of creating the bundle.
-        3 => Failure::down(format!(
+        3 => Failure::unavailable(format!(
             "{failure}. If {} does not start, run `quicraft node --report FILE` on its machine",
             args.node
         )),
@@ -75,7 +75,7 @@ pub(crate) struct Archive {
     node: String,
     file: PathBuf,
     target: Target,
-    whole: File,
+    staged: File,
 }
 
 impl Archive {
@@ -83,15 +83,15 @@ impl Archive {
     pub(crate) fn open(node: String, file: Option<PathBuf>, overwrite: bool) -> Result<Archive> {
         let file = file.unwrap_or_else(|| format!("{node}.tar.gz").into());
         let target = Target::open(&file, overwrite)?;
-        let whole = target.whole()?;
-        Ok(Archive { node, file, target, whole })
+        let staged = target.staging_file()?;
+        Ok(Archive { node, file, target, staged })
     }
 
     /// Writes `files` to the archive, publishes it, and prints a summary.
     pub(crate) fn write(self, files: &[(String, Bytes)], output: &Output) -> Result {
-        let Archive { node, file, target, whole } = self;
-        let failed = |error| target.whole_failure(Failure::Output(error));
-        let mut archive = tar::Builder::new(GzEncoder::new(whole, Compression::default()));
+        let Archive { node, file, target, staged } = self;
+        let failed = |error| target.staging_failure(Failure::Output(error));
+        let mut archive = tar::Builder::new(GzEncoder::new(staged, Compression::default()));
         let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
         let mut bytes = 0;
         for (name, content) in files {
@@ -103,11 +103,11 @@ impl Archive {
             added.map_err(failed)?;
             bytes += content.len() as u64;
         }
-        let whole = archive.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
+        let staged = archive.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
         let (count, shown) = (files.len(), file.display().to_string());
         let text = format!("{shown}: {count} files, {} uncompressed", human_bytes(bytes));
         let json = || json!({"file": shown, "files": count, "bytes": bytes});
-        let about = if target.is_stdout() { text } else { output.form(|| text, json) };
-        target.publish_whole(whole, &about)
+        let summary = if target.is_stdout() { text } else { output.render(|| text, json) };
+        target.publish_staged(staged, &summary)
     }
 }

@@ -10,37 +10,37 @@ use crate::health::{Evaluation, Facts, MemberView, Unreachable, evaluate};
 use crate::proto::report::Report;
 
 /// Queries all members. If their reports contradict each other, waits and queries them again.
-pub(crate) async fn look(client: &Client) -> Facts {
-    let facts = look_once(client).await;
+pub(crate) async fn collect(client: &Client) -> Facts {
+    let facts = collect_once(client).await;
     if !facts.has_contradiction() {
         return facts;
     }
-    sleep(CONTRADICTION_LASTS).await;
-    let mut facts = look_once(client).await;
+    sleep(RECHECK_DELAY).await;
+    let mut facts = collect_once(client).await;
     facts.trust_members();
     facts
 }
 
-async fn look_once(client: &Client) -> Facts {
-    let looks = client.look_at_all().await;
-    Facts { own: None, members: looks.into_iter().map(seen).collect() }
+async fn collect_once(client: &Client) -> Facts {
+    let probes = client.look_at_all().await;
+    Facts { own: None, members: probes.into_iter().map(member_facts).collect() }
 }
 
-fn seen(look: Look) -> MemberView {
-    let Look { status: NodeStatus { member, status }, facts, is_closed, .. } = look;
-    let told = facts.as_deref().map(serde_json::from_slice::<Report>);
+fn member_facts(probe: Look) -> MemberView {
+    let Look { status: NodeStatus { member, status }, facts, is_closed, .. } = probe;
+    let reported = facts.as_deref().map(serde_json::from_slice::<Report>);
     // An older node version reports only its status.
-    let told = told.and_then(Result::ok).unwrap_or_default();
-    let report = status.map(|status| Report { status, ..told });
+    let reported = reported.and_then(Result::ok).unwrap_or_default();
+    let report = status.map(|status| Report { status, ..reported });
     let report = report.map_err(|error| Unreachable { is_closed, why: error.to_string() });
     MemberView { member, report, round_trip: None }
 }
 
 /// Converts a health evaluation to a command result: exit code 3 if writes are blocked, and 4 for
 /// any other problem.
-pub(crate) fn check(judgement: &Evaluation) -> Result {
-    let problem = judgement.problem().map(|finding| finding.text.clone()).unwrap_or_default();
-    match judgement.code() {
+pub(crate) fn check(evaluation: &Evaluation) -> Result {
+    let problem = evaluation.problem().map(|finding| finding.text.clone()).unwrap_or_default();
+    match evaluation.code() {
         0 => Ok(()),
         code => Err(Failure::new(code, problem)),
     }
@@ -56,19 +56,19 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     {
         return failure;
     }
-    let judgement = evaluate(&look(client).await);
-    match judgement.problem() {
-        Some(problem) if !judgement.takes_writes => {
+    let evaluation = evaluate(&collect(client).await);
+    match evaluation.problem() {
+        Some(problem) if !evaluation.takes_writes => {
             let then = match (reads, code) {
                 (true, _) => "; reads are also blocked unless they use --local",
                 (false, 3) => "; nothing was changed",
                 _ => "",
             };
-            failure.because(&format!("{}{then} (see `quicraft status`)", problem.text))
+            failure.with_diagnosis(&format!("{}{then} (see `quicraft status`)", problem.text))
         }
         _ => failure,
     }
 }
 
 /// How long the other members need to notice that a member has failed.
-const CONTRADICTION_LASTS: Duration = Duration::from_secs(1);
+const RECHECK_DELAY: Duration = Duration::from_secs(1);

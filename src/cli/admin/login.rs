@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::cert::Dir;
-use crate::cli::tools::{Failure, Result, client_file, print_line, runtime, say};
+use crate::cli::tools::{Failure, Result, client_file, eprint_line, print_line, runtime};
 use crate::enrollment::{Request, Welcome, enroll};
 use crate::pki::{JoinKind, JoinToken, NewKey};
 
@@ -24,11 +24,11 @@ pub(crate) struct LoginArgs {
 
 /// Enrolls with the token, and saves the certificate and the cluster's endpoints.
 pub(crate) fn run(args: &LoginArgs) -> Result {
-    let (token, dir) = (token(&args.token, JoinKind::Client)?, &args.dir.dir);
+    let (token, dir) = (parse_token(&args.token, JoinKind::Client)?, &args.dir.dir);
     let key = NewKey::load_or_generate(dir)?;
     let request = Request::new(&token, key.public.clone());
     let Welcome { files, endpoints } =
-        runtime()?.block_on(ask(&args.address, &token, (&request, &key)))?;
+        runtime()?.block_on(request_certificate(&args.address, &token, (&request, &key)))?;
     files.write(dir, &key)?;
     client_file::write(dir, &endpoints)?;
     key.remove();
@@ -36,7 +36,7 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
     let path = dir.join(format!("{name}.crt"));
     print_line(path.display().to_string()).map_err(Failure::after_change)?;
     if name != "client" {
-        say(format_args!(
+        eprint_line(format_args!(
             "To use this certificate, pass --name {name} or set QUICRAFT_CLIENT={name}."
         ));
     }
@@ -45,7 +45,7 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
 
 /// Parses a join token. If it is of the wrong kind (node or client), the error suggests the right
 /// command.
-pub(crate) fn token(text: &str, joins: JoinKind) -> Result<JoinToken> {
+pub(crate) fn parse_token(text: &str, joins: JoinKind) -> Result<JoinToken> {
     let token: JoinToken = text.parse().map_err(Failure::usage)?;
     match (token.kind, joins) {
         (JoinKind::Node, JoinKind::Client) => Err(Failure::usage(
@@ -59,30 +59,33 @@ pub(crate) fn token(text: &str, joins: JoinKind) -> Result<JoinToken> {
 }
 
 /// Sends an enrollment request to a node, retrying transient failures until a timeout.
-pub(crate) async fn ask(
+pub(crate) async fn request_certificate(
     address: &str,
     token: &JoinToken,
     machine: (&Request, &NewKey),
 ) -> Result<Welcome> {
-    let give_up = Instant::now() + PATIENCE;
-    let mut is_told = false;
+    let deadline = Instant::now() + ENROLL_TIMEOUT;
+    let mut is_reported = false;
     loop {
-        let (why, may_pass) = match enroll(address, token, machine).await {
+        let (why, is_transient) = match enroll(address, token, machine).await {
             Ok(welcome) => return Ok(welcome),
             Err(failed) => failed,
         };
-        if !may_pass {
+        if !is_transient {
             return Err(Failure::refused(why));
         }
-        if Instant::now() >= give_up {
-            return Err(Failure::down(why));
+        if Instant::now() >= deadline {
+            return Err(Failure::unavailable(why));
         }
-        if !std::mem::replace(&mut is_told, true) {
-            say(format_args!("{why} Retrying for up to {} seconds.", PATIENCE.as_secs()));
+        if !std::mem::replace(&mut is_reported, true) {
+            eprint_line(format_args!(
+                "{why} Retrying for up to {} seconds.",
+                ENROLL_TIMEOUT.as_secs()
+            ));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_secs(1);
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -58,7 +58,7 @@ pub(crate) enum MemberCommand {
 
 /// Derives the default client address from a peer address: the same host, with the port minus 100,
 /// as in node.toml and `quicraft cluster`.
-fn usual_client_address(peer: &str) -> Result<String> {
+fn default_client_address(peer: &str) -> Result<String> {
     let parts = peer.rsplit_once(':').and_then(|(host, port)| {
         let port = port.parse::<u16>().ok()?.checked_sub(100).filter(|port| *port > 0)?;
         Some(format!("{host}:{port}"))
@@ -77,7 +77,7 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
         MemberCommand::Add { name, peer, client, learner } => {
             let client_address = match client {
                 Some(address) => address.clone(),
-                None => usual_client_address(peer)?,
+                None => default_client_address(peer)?,
             };
             for address in [peer, &client_address] {
                 let bad = |why| Failure::usage(format!("invalid member address {address}: {why}"));
@@ -103,7 +103,7 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
             ("is now a voter", name, Manage::Promote { id })
         }
         MemberCommand::Remove { name, id } => {
-            let id = the_only(&client.current_members().await?, name, *id)?;
+            let id = unique_id(&client.current_members().await?, name, *id)?;
             ("was removed", name, Manage::Remove { id })
         }
     };
@@ -116,7 +116,7 @@ pub(crate) async fn transfer(name: &str, client: &Client, output: &Output) -> Re
     let is_voter = |kind| kind == MemberKind::Voter;
     let to = named(&client.current_members().await?, name, is_voter)?.id;
     client.manage(&Manage::Transfer { to }).await?;
-    let deadline = Instant::now() + TRANSFER_PATIENCE;
+    let deadline = Instant::now() + TRANSFER_TIMEOUT;
     while client.status(to).await?.leader != Some(to) {
         if Instant::now() >= deadline {
             let text = format!("leadership transfer to {name} failed: another node is the leader");
@@ -143,25 +143,25 @@ pub(crate) fn named(
 
 /// Resolves the ID of the member to remove. An ambiguous name requires `id`, because removing the
 /// wrong member cannot be undone.
-fn the_only(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64> {
+fn unique_id(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64> {
     let first = named(members, name, |_| true)?.id;
-    let fitting: Vec<_> = members.iter().filter(|member| member.name == name).collect();
+    let matching: Vec<_> = members.iter().filter(|member| member.name == name).collect();
     match id {
-        Some(id) if fitting.iter().any(|member| member.id == id) => return Ok(id),
+        Some(id) if matching.iter().any(|member| member.id == id) => return Ok(id),
         Some(id) => {
             let text = format!("no member named {name} has ID {id} (see `quicraft member list`)");
             return Err(Failure::usage(text));
         }
-        None if fitting.len() == 1 => return Ok(first),
+        None if matching.len() == 1 => return Ok(first),
         None => {}
     }
-    let each = fitting.iter().map(|MemberInfo { id, kind: part, peer_address, .. }| {
+    let each = matching.iter().map(|MemberInfo { id, kind: part, peer_address, .. }| {
         format!("id {id} is a {} at {}", kind(*part), terminal_text(peer_address.as_bytes()))
     });
     Err(Failure::usage(format!(
         "{} members are named {name}: {}. Nothing was removed; select one with `quicraft member \
          remove {name} --id ID`",
-        fitting.len(),
+        matching.len(),
         each.collect::<Vec<_>>().join(", ")
     )))
 }
@@ -208,7 +208,7 @@ pub(crate) fn kind(kind: MemberKind) -> &'static str {
     }
 }
 
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 const TRANSFER_POLL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_of_two_members_removes_neither() {
+    fn an_ambiguous_name_removes_no_member() {
         let member = |id, name: &str, kind| MemberInfo {
             id,
             name: name.to_owned(),
@@ -229,7 +229,7 @@ mod tests {
             member(3, "n3", MemberKind::Voter),
             member(4, "n3", MemberKind::Learner),
         ];
-        let find = |name, id| the_only(&members, name, id);
+        let find = |name, id| unique_id(&members, name, id);
         assert_eq!(find("n2", None).unwrap(), 2);
         assert_eq!((find("n3", Some(3)).unwrap(), find("n3", Some(4)).unwrap()), (3, 4));
         let both = find("n3", None).unwrap_err().to_string();
@@ -240,11 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_looked_for_a_hundred_ports_below_peers() {
-        assert_eq!(usual_client_address("n4.example:7104").unwrap(), "n4.example:7004");
-        assert_eq!(usual_client_address("[::1]:7104").unwrap(), "[::1]:7004");
+    fn the_default_client_port_is_the_peer_port_minus_100() {
+        assert_eq!(default_client_address("n4.example:7104").unwrap(), "n4.example:7004");
+        assert_eq!(default_client_address("[::1]:7104").unwrap(), "[::1]:7004");
         for peer in ["n4", "n4:", "n4:100", "n4:70000", ""] {
-            assert!(usual_client_address(peer).is_err(), "{peer}");
+            assert!(default_client_address(peer).is_err(), "{peer}");
         }
     }
 }

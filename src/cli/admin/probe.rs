@@ -29,7 +29,7 @@ pub(crate) async fn run(is_local: bool, client: &Client, output: &Output) -> Res
         return Ok(());
     };
     let text = line(node, problem.as_deref());
-    Err(if node.checks.is_err() { Failure::down(text) } else { Failure::refused(text) })
+    Err(if node.checks.is_err() { Failure::unavailable(text) } else { Failure::refused(text) })
 }
 
 /// Returns why a node is unreachable or not ready, or `None` if it is ready.
@@ -38,8 +38,8 @@ fn problem(node: &EndpointHealth, is_local: bool) -> Option<String> {
         Ok(checks) => checks,
         Err(error) => return Some(error.to_string()),
     };
-    let counts = |it: &&Finding| !(is_local && it.check == NEEDS_OTHERS);
-    let problems = checks.iter().filter(counts).filter_map(|it| it.problem.as_deref());
+    let is_relevant = |it: &&Finding| !(is_local && it.check == QUORUM_CHECK);
+    let problems = checks.iter().filter(is_relevant).filter_map(|it| it.problem.as_deref());
     let problems = problems.collect::<Vec<_>>().join(", ");
     (!problems.is_empty()).then_some(problems)
 }
@@ -74,7 +74,7 @@ fn as_json(node: &EndpointHealth, problem: Option<&str>, report: Option<&[u8]>) 
 }
 
 /// The readiness check that requires a quorum, which `--local` ignores.
-const NEEDS_OTHERS: &str = "linearizable_read";
+const QUORUM_CHECK: &str = "linearizable_read";
 
 #[cfg(test)]
 mod tests {
@@ -82,7 +82,7 @@ mod tests {
     use crate::client::Error;
 
     #[test]
-    fn a_node_without_a_majority_is_ready_by_itself() {
+    fn a_node_without_a_quorum_passes_the_local_check() {
         let finding = |check: &str, problem: Option<&str>| Finding {
             check: check.to_owned(),
             problem: problem.map(str::to_owned),
@@ -93,11 +93,11 @@ mod tests {
             finding("linearizable_read", Some("no majority")),
         ]));
         assert_eq!(problem(&alone, true), None);
-        let told = |node| line(node, problem(node, false).as_deref());
-        assert_eq!(told(&alone), "n1:7001 is not ready: no majority");
+        let describe = |node| line(node, problem(node, false).as_deref());
+        assert_eq!(describe(&alone), "n1:7001 is not ready: no majority");
         let tried = vec![("n1:7001".to_owned(), "nothing is listening".to_owned())];
         let silent = node(Err(Error::Unreachable { tried }));
-        assert_eq!(told(&silent), "n1:7001 is unreachable: nothing is listening");
+        assert_eq!(describe(&silent), "n1:7001 is unreachable: nothing is listening");
         let gone = node(Err(Error::Closed));
         let expected = json!({
             "endpoint": "n1:7001",

@@ -18,8 +18,8 @@ use serde_json::json;
 
 use super::health;
 use crate::cli::tools::{
-    ClientFlags, Failure, Format, NodeKeys, Result, Target, Writer, human_bytes, print_line, say,
-    source, terminal_text,
+    ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, eprint_line, human_bytes,
+    print_line, source, terminal_text,
 };
 use crate::client::{Client, Error};
 use crate::config::SKIPPED_REVISIONS;
@@ -88,7 +88,7 @@ pub(crate) struct RestoreArgs {
     file: PathBuf,
     /// Number of revisions to skip, so that none is reused. Must exceed the number that the old
     /// cluster wrote after the snapshot, and be the same on all nodes
-    #[arg(long, value_name = "N", default_value_t = SKIPPED_USUALLY,
+    #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]
     skip_revisions: u64,
     /// Accept `member/snap/db` from a stopped etcd, which has no checksum. Warning: this file lacks
@@ -96,7 +96,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     skip_hash_check: bool,
     #[command(flatten)]
-    node: NodeKeys,
+    node: NodeFlags,
 }
 
 /// Runs a `quicraft snapshot` subcommand.
@@ -107,8 +107,8 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
             let (dir, found) = open_any(&file, skip_hash_check)?;
             let about = describe(&dir, &file)?;
             Ok(print_line(match found {
-                Some(found) => etcd::shown(&file, &about, &found, output),
-                None => shown(&file, &about, output),
+                Some(found) => etcd::summary(&file, &about, &found, output),
+                None => summary(&file, &about, output),
             })?)
         }
         SnapshotCommand::Restore(args) => restore(*args),
@@ -124,21 +124,21 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
     if target.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
-    let mut whole = target.whole()?;
+    let mut staged = target.staging_file()?;
     let saved =
-        flags.with_client(false, async |client, _| match download(client, &mut whole).await {
-            Err(Failure::Client(Error::NoSpace)) => Err(not_made(client)),
+        flags.with_client(false, async |client, _| match download(client, &mut staged).await {
+            Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
             Err(failure) => Err(health::explain(failure, client, true).await),
             done => done,
         });
-    saved.map_err(|failure| target.whole_failure(failure))?;
-    let copy = whole.try_clone()?;
+    saved.map_err(|failure| target.staging_failure(failure))?;
+    let copy = staged.try_clone()?;
     let about = describe(&dir_of(path, copy), path)?;
-    target.publish_whole(whole, &shown(path, &about, flags.output))
+    target.publish_staged(staged, &summary(path, &about, flags.output))
 }
 
 /// The failure for a leader that could not write the local snapshot file that it would send.
-fn not_made(client: &Client) -> Failure {
+fn snapshot_failed(client: &Client) -> Failure {
     let leader = client.leader();
     let leader = client.members().into_iter().find(|member| Some(member.id) == leader);
     let name = leader.map(|member| terminal_text(member.name.as_bytes()));
@@ -150,15 +150,15 @@ fn not_made(client: &Client) -> Failure {
 }
 
 /// Downloads a snapshot into the file. Restarts with a new snapshot if the node fails mid-transfer.
-async fn download(client: &Client, whole: &mut File) -> Result {
+async fn download(client: &Client, staged: &mut File) -> Result {
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(Duration::from_millis(200));
     let mut tries = 1;
     loop {
         bar.set_message("waiting for the cluster to take a snapshot");
-        whole.set_len(0)?;
-        whole.rewind()?;
-        match download_once(client, whole, &bar).await {
+        staged.set_len(0)?;
+        staged.rewind()?;
+        match download_once(client, staged, &bar).await {
             Err(Failure::Client(Error::ScanBroken { .. })) if tries < TRIES_MAX => tries += 1,
             result => {
                 bar.finish_and_clear();
@@ -168,7 +168,7 @@ async fn download(client: &Client, whole: &mut File) -> Result {
     }
 }
 
-async fn download_once(client: &Client, whole: &File, bar: &ProgressBar) -> Result {
+async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Result {
     let mut stream = client.snapshot().await?;
     let (_, bytes) = stream.begin().await?;
     let style = ProgressStyle::with_template(
@@ -177,7 +177,7 @@ async fn download_once(client: &Client, whole: &File, bar: &ProgressBar) -> Resu
     bar.set_style(style.expect("the progress bar template is valid"));
     bar.set_length(bytes);
     bar.set_position(0);
-    let file = whole.try_clone()?;
+    let file = staged.try_clone()?;
     let mut writer = Writer::start(move || Ok(PacedWriter::new(file)))?;
     while let Some(chunk) = stream.next().await? {
         writer.write(&chunk).await?;
@@ -192,7 +192,7 @@ fn restore(args: RestoreArgs) -> Result {
     let settings = config.settings;
     let dir = open(&file, skip_hash_check)?;
     let revision = server::restore(&settings, &dir, &file, skip_revisions)
-        .map_err(|error| Failure::unmade(&error))?;
+        .map_err(|error| Failure::init_failed(&error))?;
     let text = format!(
         "initialized {} from {} at revision {revision}; start the node with `quicraft node`",
         settings.data.display(),
@@ -205,19 +205,19 @@ fn restore(args: RestoreArgs) -> Result {
 /// not imported; `skip_hash_check` also accepts an etcd database without a checksum.
 pub(crate) fn open(path: &Path, skip_hash_check: bool) -> Result<Dir> {
     let (dir, found) = open_any(path, skip_hash_check)?;
-    if let Some(parts) = found.as_ref().and_then(etcd::left_out) {
-        say(format!("{}: {parts}", path.display()));
+    if let Some(parts) = found.as_ref().and_then(etcd::not_imported) {
+        eprint_line(format!("{}: {parts}", path.display()));
     }
     Ok(dir)
 }
 
 fn open_any(path: &Path, skip_hash_check: bool) -> Result<(Dir, Option<ImportSummary>)> {
     if path.is_dir() {
-        return Ok((dir_of(path, foreign::of_directory(path)?), None));
+        return Ok((dir_of(path, foreign::from_directory(path)?), None));
     }
-    let file = source::open_whole(path)?;
-    source::check_unpacked(path, &file)?;
-    let (file, found) = foreign::of_file(path, file, skip_hash_check)?;
+    let file = source::open_seekable(path)?;
+    source::check_uncompressed(path, &file)?;
+    let (file, found) = foreign::from_file(path, file, skip_hash_check)?;
     Ok((dir_of(path, file), found))
 }
 
@@ -230,7 +230,7 @@ fn describe(dir: &Dir, path: &Path) -> Result<Description> {
 }
 
 /// Formats the summary of a snapshot as text or JSON.
-fn shown(path: &Path, about: &Description, format: Format) -> String {
+fn summary(path: &Path, about: &Description, format: Format) -> String {
     let Description { meta, keys, live_bytes, revision, oldest, level, state_hash, bytes } = about;
     let cluster: String = meta.cluster.iter().map(|byte| format!("{byte:02x}")).collect();
     match format {
@@ -255,7 +255,7 @@ fn shown(path: &Path, about: &Description, format: Format) -> String {
 }
 
 /// Default for `--skip-revisions`: more than three hours of writes at 90,000 per second.
-pub(crate) const SKIPPED_USUALLY: u64 = 1_000_000_000;
+pub(crate) const SKIP_REVISIONS_DEFAULT: u64 = 1_000_000_000;
 /// Maximum number of download attempts. Each attempt gets a new snapshot, so it cannot resume the
 /// previous one.
 const TRIES_MAX: u32 = 3;

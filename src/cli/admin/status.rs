@@ -41,7 +41,7 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
     let mut before = Facts::default();
     loop {
         let waits = args.check && !args.watch;
-        let (facts, judgement) = ask(client, waits, &before).await;
+        let (facts, evaluation) = query(client, waits, &before).await;
         let fails = args.check || facts.members.iter().all(|seen| seen.report.is_err());
         // The problem that fails the command is printed only once, on standard error.
         let ends = fails && signals.is_none();
@@ -49,14 +49,15 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
             // Move the cursor home and clear the screen, to redraw the table in place.
             io::stdout().write_all(b"\x1b[H\x1b[2J")?;
         }
-        let problem = judgement.problem().filter(|_| ends);
+        let problem = evaluation.problem().filter(|_| ends);
         // Omit the "healthy" line from piped output: scripts treat any finding as a problem.
         let is_shown = |it: &&Finding| output.terminal || it.name != Name::Healthy.as_str();
-        let lines = judgement.findings.iter().filter(is_shown).flat_map(|finding| {
+        let lines = evaluation.findings.iter().filter(is_shown).flat_map(|finding| {
             let text = Some(finding.text.clone()).filter(|_| problem != Some(finding));
-            text.into_iter().chain(more(finding))
+            text.into_iter().chain(details(finding))
         });
-        output.line(|| text(&facts, lines, terminal_width()), || json_nodes(&facts, &judgement))?;
+        output
+            .line(|| text(&facts, lines, terminal_width()), || json_nodes(&facts, &evaluation))?;
         before = facts;
         let over = match &mut signals {
             Some(signals) => tokio::select! {
@@ -66,21 +67,22 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
             None => true,
         };
         if over {
-            return if fails { health::check(&judgement) } else { Ok(()) };
+            return if fails { health::check(&evaluation) } else { Ok(()) };
         }
     }
 }
 
 /// Queries and evaluates all nodes. If `waits` is set, polls until a pending election has finished.
-async fn ask(client: &Client, waits: bool, before: &Facts) -> (Facts, Evaluation) {
+async fn query(client: &Client, waits: bool, before: &Facts) -> (Facts, Evaluation) {
     let deadline = Instant::now() + client.timeout();
     loop {
-        let mut facts = health::look(client).await;
+        let mut facts = health::collect(client).await;
         facts.remember(before);
-        let judgement = evaluate(&facts);
-        let is_over = judgement.takes_writes || !judgement.can_elect || Instant::now() >= deadline;
+        let evaluation = evaluate(&facts);
+        let is_over =
+            evaluation.takes_writes || !evaluation.can_elect || Instant::now() >= deadline;
         if is_over || !waits {
-            return (facts, judgement);
+            return (facts, evaluation);
         }
         tokio::time::sleep(ELECTION_POLL).await;
     }
@@ -106,10 +108,12 @@ const COLUMNS: [Column; 13] = [
 ];
 
 /// Returns the detail lines of a finding: its reasons and the suggested next step.
-fn more(finding: &Finding) -> impl Iterator<Item = String> {
+fn details(finding: &Finding) -> impl Iterator<Item = String> {
     let page = &finding.page;
     let next = match (&finding.command, &finding.place) {
-        (Some(command), Some(place)) => Some(format!("next: {command} ({place}; docs/{page})")),
+        (Some(command), Some(location)) => {
+            Some(format!("next: {command} ({location}; docs/{page})"))
+        }
         _ if finding.severity == Severity::Good => None,
         _ => Some(format!("more: docs/{page}")),
     };
@@ -123,7 +127,7 @@ fn text(facts: &Facts, more: impl Iterator<Item = String>, width: Option<u16>) -
         let Some(status) = node.status() else { return vec![name, "unreachable".to_owned()] };
         vec![
             name,
-            part(node.member.kind, status.role).to_owned(),
+            role_label(node.member.kind, status.role).to_owned(),
             status.term.to_string(),
             status.commit_index.to_string(),
             status.applied_index.to_string(),
@@ -143,20 +147,20 @@ fn text(facts: &Facts, more: impl Iterator<Item = String>, width: Option<u16>) -
     lines.join("\n")
 }
 
-fn moment(since_1970_s: u64) -> String {
+fn rfc3339(since_1970_s: u64) -> String {
     // Clamp the untrusted value, because RFC 3339 cannot represent years after 9999.
     let seconds = since_1970_s.min(253_402_300_799);
-    let moment = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
-    humantime::format_rfc3339_seconds(moment).to_string()
+    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+    humantime::format_rfc3339_seconds(time).to_string()
 }
 
 /// Returns the status of all nodes as JSON.
 pub(crate) async fn json(client: &Client) -> Json {
-    let facts = health::look(client).await;
+    let facts = health::collect(client).await;
     json_nodes(&facts, &evaluate(&facts))
 }
 
-fn json_nodes(facts: &Facts, judgement: &Evaluation) -> Json {
+fn json_nodes(facts: &Facts, evaluation: &Evaluation) -> Json {
     let nodes = facts.members.iter().map(|node| {
         let mut json = match &node.report {
             Ok(report) => json_status(&report.status),
@@ -173,12 +177,12 @@ fn json_nodes(facts: &Facts, judgement: &Evaluation) -> Json {
         json
     });
     json!({
-        "takes_writes": judgement.takes_writes,
+        "takes_writes": evaluation.takes_writes,
         // Null while writes are blocked, because the disk state is then unknown.
-        "disks_have_room": judgement.takes_writes.then_some(judgement.has_disk_space),
-        "problem": judgement.problem().map(|problem| &problem.text),
-        "writes": judgement.writes,
-        "findings": judgement.findings,
+        "disks_have_room": evaluation.takes_writes.then_some(evaluation.has_disk_space),
+        "problem": evaluation.problem().map(|problem| &problem.text),
+        "writes": evaluation.writes,
+        "findings": evaluation.findings,
         "nodes": nodes.collect::<Vec<_>>(),
     })
 }
@@ -201,7 +205,7 @@ fn json_status(status: &Status) -> Json {
     let certificates = status.certificates.iter().map(|certificate| {
         json!({
             "name": certificate.name,
-            "valid_until": moment(certificate.not_after_s),
+            "valid_until": rfc3339(certificate.not_after_s),
             "days_left": certificate.days_left,
         })
     });
@@ -210,7 +214,7 @@ fn json_status(status: &Status) -> Json {
 }
 
 /// The ROLE column of a node. A learner is shown as such instead of by its Raft role.
-fn part(kind: MemberKind, name: RoleName) -> &'static str {
+fn role_label(kind: MemberKind, name: RoleName) -> &'static str {
     match (kind, name) {
         (_, RoleName::Repairing) => role(name),
         (MemberKind::Learner, _) => member::kind(kind),

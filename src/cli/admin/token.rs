@@ -5,7 +5,7 @@ use clap::Subcommand;
 use serde_json::json;
 
 use super::cert::role_parser;
-use crate::cli::tools::{Output, Result, say};
+use crate::cli::tools::{Output, Result, eprint_line};
 use crate::client::Client;
 use crate::pki::Role;
 use crate::proto::inspect::{Inspect, Pass};
@@ -46,7 +46,7 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
             json!({"command": line, "address": address, "token": token, "minutes": minutes})
         },
     )?;
-    say(format_args!(
+    eprint_line(format_args!(
         "Run this command on the other machine. The token is single-use and expires in {minutes} \
          minutes."
     ));

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cli::tools::{Failure, Output, Result, say};
+use crate::cli::tools::{Failure, Output, Result, eprint_line};
 use crate::client::Client;
 
 /// Prints the link and, if `opens` is set, opens it in a browser.
@@ -23,7 +23,7 @@ pub(crate) async fn run(opens: bool, client: &Client, output: &Output) -> Result
     )?;
     if pass.is_remote {
         let port = pass.url.rsplit_once(':').map_or("", |(_, port)| port);
-        say(format_args!(
+        eprint_line(format_args!(
             "The page is reachable only from the node's own machine. From another machine, first \
              run: ssh -N -L {port}:127.0.0.1:{port} HOST"
         ));
@@ -44,8 +44,8 @@ async fn open(link: &str) -> Result {
         return Err(Failure::refused("xdg-open found no browser: open the link manually"));
     }
     // Give the browser time to read the temporary file before it is deleted.
-    tokio::time::sleep(READING_TIME).await;
+    tokio::time::sleep(BROWSER_DELAY).await;
     Ok(())
 }
 
-const READING_TIME: Duration = Duration::from_secs(5);
+const BROWSER_DELAY: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use serde_json::json;
 
 use super::scan::print_rows;
 use crate::cli::tools::{
-    Failure, Output, Result, confirm, json_bytes, json_value, keys, print_bytes, print_line,
-    push_field, say, terminal_text,
+    Failure, Output, Result, confirm, eprint_line, json_bytes, json_value, keys, print_bytes,
+    print_line, push_field, terminal_text,
 };
 use crate::client::{Client, Deleted, Error, Removed, ScanMode, ScanRequest, Value, prefix};
 
@@ -47,20 +47,20 @@ async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Outpu
     let is_one = names.len() == 1;
     let (mut removed, mut missing) = (0, false);
     for key in names.into_iter().map(OsString::into_vec) {
-        let gone = remove(&key, prev, client).await.map_err(|error| {
+        let deleted = remove(&key, prev, client).await.map_err(|error| {
             let done =
                 format!("{} removed, then del {} failed", keys(removed), terminal_text(&key));
             Failure::after(removed, done, error)
         })?;
-        removed += gone.count;
-        if gone.count == 0 {
+        removed += deleted.count;
+        if deleted.count == 0 {
             missing = true;
             // For a single key, the shell prints "not found" itself.
             if !(is_one && output.in_shell) {
-                say(format_args!("not found: {}", terminal_text(&key)));
+                eprint_line(format_args!("not found: {}", terminal_text(&key)));
             }
         }
-        print(&key, gone, (is_one, prev), output)?;
+        print(&key, deleted, (is_one, prev), output)?;
     }
     if missing { Err(Failure::NotFound) } else { Ok(()) }
 }
@@ -73,8 +73,8 @@ async fn remove(key: &[u8], prev: bool, client: &Client) -> Result<Removed, Erro
     Ok(Removed { revision, count: existed.into(), previous: Vec::new() })
 }
 
-fn print(key: &[u8], gone: Removed, (is_one, prev): (bool, bool), output: &Output) -> Result {
-    let Removed { revision, count, previous } = gone;
+fn print(key: &[u8], deleted: Removed, (is_one, prev): (bool, bool), output: &Output) -> Result {
+    let Removed { revision, count, previous } = deleted;
     if output.is_json() {
         let mut json = json!({"key": json_bytes(key), "revision": revision, "existed": count > 0});
         if prev {
@@ -108,7 +108,7 @@ async fn with_prefix(
         let count = client.scan(count).await?.finish().await?.rows;
         // If the count is 0 there is no prompt, so do not delete: a key may have just been created.
         let action = || format!("delete {} with prefix '{}'", keys(count), terminal_text(&from));
-        if count == 0 || !confirm::ask(&action()).await? {
+        if count == 0 || !confirm::prompt(&action()).await? {
             return output.line(|| format!("{} removed", keys(0_u64)), || json!({"keys": 0}));
         }
     }

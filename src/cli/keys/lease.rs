@@ -10,8 +10,8 @@ use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
 use crate::cli::tools::{
-    Column, Failure, Output, Result, confirm, counted, json_bytes, keys, next_result, print_bytes,
-    push_field, say, table, terminal_width,
+    Column, Failure, Output, Result, confirm, counted, eprint_line, json_bytes, keys, next_result,
+    print_bytes, push_field, table, terminal_width,
 };
 use crate::client::{Client, Error, LeaseId, LeaseInfo};
 use crate::config::{LEASE_TIME, WAIT_OR_NONE};
@@ -28,7 +28,7 @@ pub(crate) enum LeaseCommand {
     /// Keep a lease alive until Ctrl-C
     Keep {
         /// Lease ID
-        #[arg(value_name = "ID", value_parser = id)]
+        #[arg(value_name = "ID", value_parser = parse_id)]
         id: LeaseId,
         /// Send a single keep-alive and exit
         #[arg(long)]
@@ -37,7 +37,7 @@ pub(crate) enum LeaseCommand {
     /// Show a lease's remaining TTL and its number of keys
     Show {
         /// Lease ID
-        #[arg(value_name = "ID", value_parser = id)]
+        #[arg(value_name = "ID", value_parser = parse_id)]
         id: LeaseId,
         /// List the keys attached to the lease
         #[arg(long)]
@@ -48,7 +48,7 @@ pub(crate) enum LeaseCommand {
     /// Revoke a lease and delete its keys, or revoke all unused leases
     Revoke {
         /// Lease ID
-        #[arg(value_name = "ID", value_parser = id, required_unless_present = "unused")]
+        #[arg(value_name = "ID", value_parser = parse_id, required_unless_present = "unused")]
         id: Option<LeaseId>,
         /// Revoke all leases that have no keys and have had no keep-alive for this long
         #[arg(long, value_name = "TIME", value_parser = WAIT_OR_NONE, conflicts_with = "id")]
@@ -67,7 +67,7 @@ impl LeaseCommand {
 }
 
 /// Parses a hexadecimal lease ID.
-pub(crate) fn id(text: &str) -> Result<LeaseId, String> {
+pub(crate) fn parse_id(text: &str) -> Result<LeaseId, String> {
     let id = u64::from_str_radix(text, 16).ok().map(LeaseId).filter(|id| id.is_some());
     id.ok_or_else(|| "expected a lease ID as shown by `quicraft lease list`".to_owned())
 }
@@ -88,7 +88,7 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
             if !once {
                 loop {
                     tokio::time::sleep(ttl / 3).await;
-                    ttl = keep(client, id, ttl).await?;
+                    ttl = renew(client, id, ttl).await?;
                 }
             }
         }
@@ -122,13 +122,13 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
 }
 
 /// Renews a lease, retrying while the cluster is unavailable: the lease may survive the outage.
-async fn keep(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> {
+async fn renew(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> {
     loop {
         match client.leases().keep(id).await {
             Ok(ttl) => return Ok(ttl),
             Err(Error::LeaseUnknown) => return Err(Error::LeaseUnknown.into()),
             Err(error) if error.is_retryable() => {
-                say(format_args!("{error}; retrying"));
+                eprint_line(format_args!("{error}; retrying"));
                 tokio::time::sleep(ttl / 10).await;
             }
             Err(error) => return Err(error.into()),
@@ -139,35 +139,35 @@ async fn keep(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> {
 /// Revokes the leases that have no keys and have had no keep-alive for `time`.
 async fn revoke_unused(time: Duration, yes: bool, client: &Client, output: &Output) -> Result {
     let is_unused = |lease: &LeaseInfo| {
-        let silent_ms = (lease.ttl_s * 1000).saturating_sub(lease.left_ms);
-        lease.keys == 0 && u128::from(silent_ms) >= time.as_millis()
+        let idle_ms = (lease.ttl_s * 1000).saturating_sub(lease.left_ms);
+        lease.keys == 0 && u128::from(idle_ms) >= time.as_millis()
     };
     let mut found = client.leases().list().await?;
     found.retain(is_unused);
     let all = counted(found.len() as u64, "lease");
-    if !(yes || found.is_empty() || confirm::ask(&format!("revoke {all} without keys")).await?) {
+    if !(yes || found.is_empty() || confirm::prompt(&format!("revoke {all} without keys")).await?) {
         found.clear();
     }
-    let (mut ending, mut ended) = (JoinSet::new(), 0);
+    let (mut revocations, mut revoked) = (JoinSet::new(), 0);
     loop {
-        while ending.len() < ENDINGS_MAX
+        while revocations.len() < REVOCATIONS_MAX
             && let Some(LeaseInfo { id, .. }) = found.pop()
         {
             let client = client.clone();
-            ending.spawn(async move { client.leases().revoke_unused(id).await });
+            revocations.spawn(async move { client.leases().revoke_unused(id).await });
         }
-        match next_result(&mut ending).await {
+        match next_result(&mut revocations).await {
             None => break,
-            Some(Ok(has_ended)) => ended += u64::from(has_ended),
+            Some(Ok(is_revoked)) => revoked += u64::from(is_revoked),
             // The lease expired in the meantime.
             Some(Err(Error::LeaseUnknown)) => {}
             Some(Err(error)) => {
-                let done = format!("{} revoked before an error", counted(ended, "lease"));
-                return Err(Failure::after(ended, done, error));
+                let done = format!("{} revoked before an error", counted(revoked, "lease"));
+                return Err(Failure::after(revoked, done, error));
             }
         }
     }
-    output.line(|| format!("{} revoked", counted(ended, "lease")), || json!({"leases": ended}))
+    output.line(|| format!("{} revoked", counted(revoked, "lease")), || json!({"leases": revoked}))
 }
 
 /// Formats a lease's remaining time and its TTL.
@@ -204,7 +204,7 @@ fn list(leases: &[LeaseInfo], output: &Output) -> Result {
 }
 
 /// Maximum number of concurrent revocations.
-const ENDINGS_MAX: usize = 256;
+const REVOCATIONS_MAX: usize = 256;
 
 /// Formats a duration with only its two largest units.
 fn time_text(time: Duration) -> String {
@@ -225,11 +225,11 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_in_the_names_of_locks() {
-        assert_eq!(id("694d7ebf2f1c0e05"), Ok(LeaseId(0x694d_7ebf_2f1c_0e05)));
-        assert_eq!(id("a").unwrap().to_string(), "a");
+    fn lease_ids_are_hexadecimal() {
+        assert_eq!(parse_id("694d7ebf2f1c0e05"), Ok(LeaseId(0x694d_7ebf_2f1c_0e05)));
+        assert_eq!(parse_id("a").unwrap().to_string(), "a");
         for text in ["", "0", "-1", "g", "10000000000000000"] {
-            assert!(id(text).is_err(), "{text}");
+            assert!(parse_id(text).is_err(), "{text}");
         }
     }
 }

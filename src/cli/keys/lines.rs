@@ -72,8 +72,8 @@ impl ImportArgs {
             return Ok(());
         }
         // Do not open the file yet: opening and closing a pipe would lose its writer's data.
-        let about = fs::metadata(&self.file);
-        about.map(drop).map_err(Failure::io("read", &self.file))
+        let metadata = fs::metadata(&self.file);
+        metadata.map(drop).map_err(Failure::io("read", &self.file))
     }
 
     fn lines(&self, stdin: bool) -> Result<source::Lines> {
@@ -98,7 +98,7 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
     let mut stream = client.scan(request).await?;
     let mut leased = args.leased;
     let written = write_rows(&mut stream, target.writer()?, |line, row| {
-        if leased.leaves_out(row.lease.is_some()) {
+        if leased.skips(row.lease.is_some()) {
             return;
         }
         let mut json = json!({"key": json_bytes(&row.key), "value": json_bytes(&row.value)});
@@ -109,7 +109,7 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
         line.push(b'\n');
     });
     written.await.map_err(|failure| target.failure(failure))?;
-    leased.tell();
+    leased.report();
     let end = stream.finish().await?;
     let (left_out, rows) = (leased.left_out, end.rows - leased.left_out);
     let is_stdout = target.is_stdout();
@@ -118,8 +118,8 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
         return Ok(());
     }
     let json = || json!({"keys": rows, "revision": end.revision, "left_out": left_out});
-    let told = output.line(|| format!("{} at revision {}", keys(rows), end.revision), json);
-    told.map_err(Failure::after_change)
+    let printed = output.line(|| format!("{} at revision {}", keys(rows), end.revision), json);
+    printed.map_err(Failure::after_change)
 }
 
 /// Runs `quicraft import`. A failure reports the first line that was not written and how many were.
@@ -143,12 +143,12 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
             continue;
         }
         match parse(line) {
-            Ok(line) if leased.leaves_out(line.has_lease) => {}
+            Ok(line) if leased.skips(line.has_lease) => {}
             Ok(_) if args.dry_run => checked += 1,
             Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
             Err(reason) => {
-                break Some(match foreign::cure(line) {
-                    Some(cure) => format!("{reason}; {cure}"),
+                break Some(match foreign::conversion_hint(line) {
+                    Some(hint) => format!("{reason}; {hint}"),
                     None => reason,
                 });
             }
@@ -158,7 +158,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
         }
     };
     writes.drain(0).await;
-    leased.tell();
+    leased.report();
     let done = writes.done;
     // A failed write takes precedence, because it comes from a line before the invalid one.
     let (line, before, cause) = match (writes.failed, bad) {
@@ -173,12 +173,12 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
             return output.line(|| format!("{} written", keys(done)), json);
         }
     };
-    let place = format!("{} line {line}", args.file.display());
-    Err(stopped(place, cause, before, done - before))
+    let location = format!("{} line {line}", args.file.display());
+    Err(stopped(location, cause, before, done - before))
 }
 
 /// Builds the failure of an import, given the number of lines written before and after `location`.
-fn stopped(place: String, cause: Failure, before: u64, after: u64) -> Failure {
+fn stopped(location: String, cause: Failure, before: u64, after: u64) -> Failure {
     let written = match (before, after) {
         (0, 0) => "no other lines were imported".to_owned(),
         (before, 0) => format!("all earlier lines were imported ({before})"),
@@ -186,26 +186,26 @@ fn stopped(place: String, cause: Failure, before: u64, after: u64) -> Failure {
             format!("all earlier lines were imported ({before}), and {after} of the later lines")
         }
     };
-    let failure = Failure::At { place, cause: Box::new(cause), rest: written };
+    let failure = Failure::At { location, cause: Box::new(cause), rest: written };
     if before + after == 0 { failure } else { Failure::Partial(failure.to_string()) }
 }
 
 /// The in-flight writes of an import. No two of them are for the same key.
 struct Writes<'a> {
     client: &'a Client,
-    running: JoinSet<(Begun, Result<u64, Error>)>,
+    running: JoinSet<(PendingWrite, Result<u64, Error>)>,
     /// Total size of the keys and values in flight.
     bytes: usize,
     keys: HashSet<Vec<u8>>,
-    begun: u64,
+    started: u64,
     done: u64,
     /// The earliest failed write. Once none is in flight, all writes before it have succeeded.
-    failed: Option<(Begun, Error)>,
+    failed: Option<(PendingWrite, Error)>,
 }
 
 /// An in-flight write: its line number, the number of writes started before it, and its size.
 #[derive(Clone, Copy)]
-struct Begun {
+struct PendingWrite {
     line: u64,
     before: u64,
     bytes: usize,
@@ -214,7 +214,7 @@ struct Begun {
 impl Writes<'_> {
     fn new(client: &Client) -> Writes<'_> {
         let (running, keys) = (JoinSet::new(), HashSet::new());
-        Writes { client, running, bytes: 0, keys, begun: 0, done: 0, failed: None }
+        Writes { client, running, bytes: 0, keys, started: 0, done: 0, failed: None }
     }
 
     /// Starts the write for one line, after any earlier write to the same key has completed.
@@ -232,11 +232,11 @@ impl Writes<'_> {
             return;
         }
         self.keys.insert(key.clone());
-        let begun = Begun { line, before: self.begun, bytes };
-        self.begun += 1;
+        let pending = PendingWrite { line, before: self.started, bytes };
+        self.started += 1;
         self.bytes += bytes;
         let client = self.client.clone();
-        self.running.spawn(async move { (begun, client.put(key, value).await) });
+        self.running.spawn(async move { (pending, client.put(key, value).await) });
     }
 
     /// Collects completed writes, waiting until at most `count` are in flight.
@@ -246,17 +246,17 @@ impl Writes<'_> {
                 true => self.running.join_next().await,
                 false => self.running.try_join_next(),
             };
-            let (begun, written) = match joined {
+            let (pending, written) = match joined {
                 Some(Ok(written)) => written,
                 Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
                 None => break,
             };
-            self.bytes -= begun.bytes;
+            self.bytes -= pending.bytes;
             match written {
                 Ok(_) => self.done += 1,
                 Err(error) => {
-                    if self.failed.as_ref().is_none_or(|(first, _)| begun.before < first.before) {
-                        self.failed = Some((begun, error));
+                    if self.failed.as_ref().is_none_or(|(first, _)| pending.before < first.before) {
+                        self.failed = Some((pending, error));
                     }
                 }
             }
@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_what_an_export_writes_and_nothing_else() {
+    fn import_accepts_exported_lines_and_rejects_invalid_ones() {
         for (key, value) in [(&b"a"[..], &b"1"[..]), (b"\xff\0", b""), ("ü\n".as_bytes(), b"\xfe")]
         {
             let line = json!({"key": json_bytes(key), "value": json_bytes(value)}).to_string();
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_that_stops_says_what_is_written() {
+    fn a_failed_import_reports_what_was_written() {
         let stop = |cause, before, after| {
             let failure = stopped("f line 9".into(), cause, before, after);
             (failure.code(), failure.to_string())

@@ -7,25 +7,25 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::cli::tools::{Result, say, terminal_text};
+use crate::cli::tools::{Result, eprint_line, terminal_text};
 use crate::client::{Client, Status};
 
 /// Waits briefly for the node to apply its Raft log, and warns about entries that stay unapplied.
 pub(crate) async fn catch_up(client: &Client) -> Result {
     let mut status = client.local_status().await?;
-    let (wanted, begun) = (status.last_log_index, Instant::now());
-    while is_busy(&status, wanted) && begun.elapsed() < PATIENCE.min(client.timeout()) {
-        sleep(PAUSE).await;
+    let (wanted, started) = (status.last_log_index, Instant::now());
+    while is_applying(&status, wanted) && started.elapsed() < TIMEOUT.min(client.timeout()) {
+        sleep(POLL_INTERVAL).await;
         status = client.local_status().await?;
     }
     if let Some(text) = missing(&status, wanted) {
-        say(text);
+        eprint_line(text);
     }
     Ok(())
 }
 
 /// Whether the node can still be expected to apply more entries up to the index `wanted`.
-fn is_busy(status: &Status, wanted: u64) -> bool {
+fn is_applying(status: &Status, wanted: u64) -> bool {
     let known = if status.leader.is_some() { wanted } else { wanted.min(status.commit_index) };
     status.applied_index < known
 }
@@ -35,7 +35,7 @@ fn missing(status: &Status, wanted: u64) -> Option<String> {
     let count = wanted.checked_sub(status.applied_index).filter(|&count| count > 0)?;
     let name = terminal_text(status.name.as_bytes());
     let entries = if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") };
-    Some(match is_busy(status, wanted) {
+    Some(match is_applying(status, wanted) {
         true => format!(
             "{name} is lagging: the result omits {entries} not yet applied; run the command again"
         ),
@@ -48,19 +48,19 @@ fn missing(status: &Status, wanted: u64) -> Option<String> {
 }
 
 /// How long to wait for the node to apply pending entries, which normally takes far less.
-const PATIENCE: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn what_is_left_out_is_told_with_the_next_command() {
+    fn unapplied_entries_are_reported_with_a_hint() {
         let of = |leader, applied_index, commit_index, wanted| {
             let name = "n3".to_owned();
             let status = Status { name, leader, applied_index, commit_index, ..Status::default() };
-            (is_busy(&status, wanted), missing(&status, wanted))
+            (is_applying(&status, wanted), missing(&status, wanted))
         };
         assert_eq!(of(None, 7, 7, 7), (false, None));
         assert_eq!(of(Some(1), 9, 9, 7), (false, None), "later entries were applied");

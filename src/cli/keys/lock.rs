@@ -21,8 +21,8 @@ use tokio::time::sleep;
 
 use super::scan::json_row;
 use crate::cli::tools::{
-    ClientFlags, Failure, Output, Result, Running, Signals, json_bytes, print_bytes, push_field,
-    say, terminal_text,
+    ChildCommand, ClientFlags, Failure, Output, Result, Signals, eprint_line, json_bytes,
+    print_bytes, push_field, terminal_text,
 };
 use crate::client::{Client, Error, Lock};
 use crate::config::LEASE_TIME;
@@ -38,7 +38,7 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     now: bool,
     #[command(flatten)]
-    under: UnderArgs,
+    under: HoldArgs,
 }
 
 /// Arguments of `quicraft elect`.
@@ -54,11 +54,11 @@ pub(crate) struct ElectArgs {
     #[arg(long, conflicts_with_all = ["value", "command"])]
     observe: bool,
     #[command(flatten)]
-    under: UnderArgs,
+    under: HoldArgs,
 }
 
 #[derive(Clone, Debug, Args)]
-struct UnderArgs {
+struct HoldArgs {
     /// Lease TTL: how long the lock stays held if this process dies or loses its connection
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = LEASE_TIME)]
     #[arg(allow_hyphen_values = true)]
@@ -73,7 +73,7 @@ pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         // A lock is an election whose value identifies the holder.
         let (name, value) = (&args.lock, holder::this_process());
-        lead(name, value.as_bytes(), args.now, &args.under, client, output).await
+        campaign(name, value.as_bytes(), args.now, &args.under, client, output).await
     })
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
 pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| match &args.value {
         Some(value) => {
-            lead(&args.election, value.as_bytes(), false, &args.under, client, output).await
+            campaign(&args.election, value.as_bytes(), false, &args.under, client, output).await
         }
         None => observe(&args.election, client, output).await,
     })
@@ -89,11 +89,11 @@ pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
 
 /// Campaigns for leadership, holds it, and then resigns. While waiting, reports the current holder.
 /// If `now` is set, fails instead of waiting.
-fn lead<'a>(
+fn campaign<'a>(
     name: &'a OsString,
     value: &'a [u8],
     now: bool,
-    under: &'a UnderArgs,
+    under: &'a HoldArgs,
     client: &'a Client,
     output: &'a Output,
 ) -> LocalBoxed<'a, Result<u8>> {
@@ -101,23 +101,23 @@ fn lead<'a>(
         let client = client.with_lock_ttl(under.ttl);
         let mut signals = Signals::new()?;
         let bytes = name.as_bytes();
-        let taken = async {
+        let acquired = async {
             match now {
                 true => client.try_elect(bytes, value).await,
                 false => client.elect(bytes, value).await.map(Some),
             }
         };
-        let taken = tokio::select! {
-            taken = taken => taken?,
+        let acquired = tokio::select! {
+            acquired = acquired => acquired?,
             () = signals.next() => return Err(Failure::interrupted()),
-            never = holder::tell(&client, bytes) => match never {},
+            never = holder::report(&client, bytes) => match never {},
         };
-        let Some(lock) = taken else {
+        let Some(lock) = acquired else {
             return Err(Failure::new(8, holder::refusal(&client, bytes).await));
         };
         let done = hold(&lock, (name, under), &mut signals, output).await;
         if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
-            say(format_args!(
+            eprint_line(format_args!(
                 "cannot release the lock, so it stays held until its TTL expires: {error}"
             ));
         }
@@ -131,7 +131,7 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
         let leader = match leaders.next().await {
             Ok(leader) => leader,
             Err(error) if error.is_retryable() => {
-                say(format_args!("{error}; retrying"));
+                eprint_line(format_args!("{error}; retrying"));
                 continue;
             }
             Err(error) => return Err(error.into()),
@@ -149,13 +149,16 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
 /// Holds the lock until the user's command exits or, without a command, until a signal arrives.
 async fn hold(
     lock: &Lock,
-    (name, under): (&OsString, &UnderArgs),
+    (name, under): (&OsString, &HoldArgs),
     signals: &mut Signals,
     output: &Output,
 ) -> Result<u8> {
     let revision = lock.fencing_revision();
     if !under.command.is_empty() {
-        say(format_args!("{}: fencing revision {revision}", terminal_text(name.as_bytes())));
+        eprint_line(format_args!(
+            "{}: fencing revision {revision}",
+            terminal_text(name.as_bytes())
+        ));
         return run(lock, (name, under), signals).await;
     }
     let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
@@ -170,7 +173,7 @@ async fn hold(
 /// of the command's exit code.
 async fn run(
     lock: &Lock,
-    (name, under): (&OsString, &UnderArgs),
+    (name, under): (&OsString, &HoldArgs),
     signals: &mut Signals,
 ) -> Result<u8> {
     let variables = [
@@ -178,26 +181,26 @@ async fn run(
         ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),
         ("LOCK_REVISION", Some(lock.fencing_revision().to_string().into())),
     ];
-    let running = Running::start_under_lock(&under.command, &variables)?;
-    let (ended, lost) = (running.ended(), lock.lost());
+    let running = ChildCommand::start_under_lock(&under.command, &variables)?;
+    let (ended, lost) = (running.exited(), lock.lost());
     tokio::pin!(ended, lost);
-    let mut is_told_to_end = false;
+    let mut is_terminating = false;
     let reason = loop {
-        running.lock_lasts(lock.safe_until());
+        running.set_deadline(lock.safe_until());
         tokio::select! {
             biased;
             () = &mut lost => break Error::Lost.into(),
-            () = &mut ended, if !is_told_to_end => match lock.is_held() {
-                true => return Ok(running.code()?),
+            () = &mut ended, if !is_terminating => match lock.is_held() {
+                true => return Ok(running.exit_code()?),
                 false => break Error::Lost.into(),
             },
-            () = running.gone(), if is_told_to_end => break Failure::new(9, STOPPED),
-            () = nearly_lost(lock, under.ttl / GRACE), if !is_told_to_end => {
-                say("cannot renew the lock: stopping the command before the lock expires");
+            () = running.all_exited(), if is_terminating => break Failure::new(9, STOPPED),
+            () = nearly_lost(lock, under.ttl / GRACE_DIVISOR), if !is_terminating => {
+                eprint_line("cannot renew the lock: stopping the command before the lock expires");
                 running.signal(Signal::TERM);
-                is_told_to_end = true;
+                is_terminating = true;
             }
-            signal = signals.which() => running.pass_on(signal),
+            signal = signals.recv() => running.forward(signal),
             () = sleep(under.ttl / RENEWALS) => {}
         }
     };
@@ -218,6 +221,6 @@ async fn nearly_lost(lock: &Lock, grace: Duration) {
 
 const STOPPED: &str = "the command was stopped because the lock was about to expire";
 /// The command receives SIGTERM when 1/`GRACE` of the lock's TTL remains.
-const GRACE: u32 = 5;
+const GRACE_DIVISOR: u32 = 5;
 /// How many times per TTL the watchdog process is sent the lock's current deadline.
 const RENEWALS: u32 = 8;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
-use super::lease::id;
+use super::lease::parse_id;
 use crate::cli::tools::{Output, Result, json_value, print_line, read_value};
 use crate::client::{Client, LeaseId, Write};
 use crate::config::{LEASE_TIME, REVISION};
@@ -38,7 +38,7 @@ pub(crate) struct PutArgs {
     #[arg(conflicts_with = "lease")]
     ttl: Option<Duration>,
     /// Attach the key to an existing lease; the key is deleted when the lease expires
-    #[arg(long, value_name = "ID", value_parser = id)]
+    #[arg(long, value_name = "ID", value_parser = parse_id)]
     lease: Option<LeaseId>,
     /// Print the previous value instead of the revision
     #[arg(long)]

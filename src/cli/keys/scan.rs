@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_is_one_line_whatever_is_in_it() {
+    fn a_row_is_always_one_line() {
         assert_eq!(written(ScanMode::Rows, Format::Text), b"a\\n\t\xff\\t\n");
         assert_eq!(written(ScanMode::Keys, Format::Text), b"a\\n\n");
         let json = String::from_utf8(written(ScanMode::Rows, Format::Json)).unwrap();
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_terminal_is_spared_long_values() {
+    fn long_values_are_truncated_only_on_a_terminal() {
         let row = Row { value: vec![b'v'; 300].into(), ..row() };
         let mut line = Vec::new();
         write_row(

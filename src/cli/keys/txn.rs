@@ -15,7 +15,9 @@ use serde_json::{Value as Json, json};
 
 pub(crate) use self::script::Script;
 use super::scan::{json_row, write_row};
-use crate::cli::tools::{Failure, Output, Result, keys, print_bytes, print_line, say, source};
+use crate::cli::tools::{
+    Failure, Output, Result, eprint_line, keys, print_bytes, print_line, source,
+};
 use crate::client::{Action, Client, Row, ScanMode, StepResult, Txn};
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
@@ -36,19 +38,19 @@ pub(crate) struct TxnArgs {
 impl TxnArgs {
     /// Checks that the input file can be read, before connecting to the cluster.
     pub(crate) fn check(&self) -> Result {
-        match self.is_typed() {
+        match self.is_stdin() {
             true => Ok(()),
             false => source::open(&self.file).map(drop).map_err(Failure::io("read", &self.file)),
         }
     }
 
     /// Whether the transaction comes from standard input or the shell rather than from a file.
-    pub(crate) fn is_typed(&self) -> bool {
+    pub(crate) fn is_stdin(&self) -> bool {
         source::is_stdin(&self.file)
     }
 
     /// Attaches a transaction that was entered in the shell.
-    pub(crate) fn typed(self, txn: Txn) -> TxnArgs {
+    pub(crate) fn with_txn(self, txn: Txn) -> TxnArgs {
         TxnArgs { typed: Some(txn), ..self }
     }
 }
@@ -71,13 +73,15 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
         });
         print_line(output.json(&json))?;
     } else {
-        let (case, steps) = case_of(&txn, done.succeeded);
+        let (case, steps) = branch_of(&txn, done.succeeded);
         let mut lines = format!("{case}\t{}\n", done.revision).into_bytes();
         write_results(&mut lines, steps, results, output);
         print_bytes(&lines)?;
     }
     if results.is_none() {
-        say("the transaction was applied, but its results are too large or no longer available");
+        eprint_line(
+            "the transaction was applied, but its results are too large or no longer available",
+        );
     }
     if done.succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
 }
@@ -85,7 +89,9 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
 fn read(path: &Path) -> Result<Txn> {
     let is_stdin = source::is_stdin(path);
     if is_stdin && io::stdin().is_terminal() {
-        say("enter lines such as `if missing a`, `then`, `put a 1`, and press Ctrl-D to send");
+        eprint_line(
+            "enter lines such as `if missing a`, `then`, `put a 1`, and press Ctrl-D to send",
+        );
     }
     let mut text = Vec::new();
     let limit = TEXT_BYTES_MAX + 1;
@@ -108,7 +114,7 @@ fn read(path: &Path) -> Result<Txn> {
 }
 
 /// Returns the name and the operations of the branch that was taken.
-fn case_of(txn: &Txn, succeeded: bool) -> (&'static str, &[Action]) {
+fn branch_of(txn: &Txn, succeeded: bool) -> (&'static str, &[Action]) {
     match succeeded {
         true if txn.is_conditional() => ("then", &txn.then),
         true => ("done", &txn.then),
@@ -129,7 +135,7 @@ fn write_results(
         };
         match (step, result) {
             (Action::Txn(txn), StepResult::Txn { succeeded, results }) => {
-                let (case, steps) = case_of(txn, *succeeded);
+                let (case, steps) = branch_of(txn, *succeeded);
                 lines.extend_from_slice(format!("{case}\n").as_bytes());
                 write_results(lines, steps, Some(results), output);
             }

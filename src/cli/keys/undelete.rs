@@ -10,7 +10,9 @@ use std::os::unix::ffi::OsStringExt;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::tools::{Failure, Leased, Moment, Output, Result, confirm, keys, terminal_text};
+use crate::cli::tools::{
+    Failure, HistoryPoint, Leased, Output, Result, confirm, keys, terminal_text,
+};
 use crate::client::{Client, Error, Row, ScanMode, ScanRequest, ScanStream, StepResult, Txn, key};
 
 /// Arguments of `quicraft undelete`.
@@ -20,8 +22,8 @@ pub(crate) struct UndeleteArgs {
     #[arg(long, value_name = "PREFIX")]
     prefix: OsString,
     /// Point to restore from: a revision, a timestamp (2026-01-31T12:00:00Z) or an age (10m)
-    #[arg(long, value_name = "TIME|REVISION", value_parser = Moment::parse)]
-    at: Moment,
+    #[arg(long, value_name = "TIME|REVISION", value_parser = HistoryPoint::parse)]
+    at: HistoryPoint,
     /// Restore the keys without asking for confirmation
     #[arg(long)]
     yes: bool,
@@ -33,7 +35,7 @@ pub(crate) struct UndeleteArgs {
 pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
     let revision = args.at.revision(client).await?;
     let prefix = args.prefix.into_vec();
-    let find = async |mode| Missing::find(client, &prefix, revision, (mode, args.leased)).await;
+    let find = async |mode| DeletedKeys::find(client, &prefix, revision, (mode, args.leased)).await;
     let report = |written: u64, Leased { left_out, .. }| {
         let json = || json!({"keys": written, "of_revision": revision, "left_out": left_out});
         output.line(|| format!("{} restored from revision {revision}", keys(written)), json)
@@ -41,23 +43,23 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
     if !args.yes {
         let mut missing = find(ScanMode::Keys).await?;
         let count = missing.count().await?;
-        missing.leased.tell();
+        missing.leased.report();
         let (all, prefix) = (keys(count), terminal_text(&prefix));
         let action = || format!("restore {all} with prefix '{prefix}' from revision {revision}");
-        if count == 0 || !confirm::ask(&action()).await? {
+        if count == 0 || !confirm::prompt(&action()).await? {
             return report(0, missing.leased);
         }
     }
     let mut missing = find(ScanMode::Rows).await?;
     let written = write(client, &mut missing).await?;
     if args.yes {
-        missing.leased.tell();
+        missing.leased.report();
     }
     report(written, missing.leased)
 }
 
 /// Restores the deleted keys page by page, and returns how many were written.
-async fn write(client: &Client, missing: &mut Missing) -> Result<u64> {
+async fn write(client: &Client, missing: &mut DeletedKeys) -> Result<u64> {
     let mut written = 0;
     let stopped = |written, error| {
         Failure::after(written, format_args!("{} restored before an error", keys(written)), error)
@@ -96,36 +98,36 @@ async fn restore(client: &Client, page: &[Row]) -> Result<u64, Error> {
 }
 
 /// Yields the rows of an old revision whose keys no longer exist, by merging two sorted scans.
-struct Missing {
+struct DeletedKeys {
     old: ScanStream,
     now: ScanStream,
     /// The next row from the scan of the latest revision.
-    present: Option<Row>,
+    current: Option<Row>,
     leased: Leased,
 }
 
-impl Missing {
+impl DeletedKeys {
     async fn find(
         client: &Client,
         prefix: &[u8],
         revision: u64,
         (mode, leased): (ScanMode, Leased),
-    ) -> Result<Missing, Error> {
+    ) -> Result<DeletedKeys, Error> {
         let range = ScanRequest::prefix(prefix);
         let old = ScanRequest { revision: Some(revision), mode, ..range.clone() };
         let old = client.scan(old).await?;
         let mut now = client.scan(ScanRequest { mode: ScanMode::Keys, ..range }).await?;
-        let present = now.next().await?;
-        Ok(Missing { old, now, present, leased })
+        let current = now.next().await?;
+        Ok(DeletedKeys { old, now, current, leased })
     }
 
     async fn next(&mut self) -> Result<Option<Row>, Error> {
         while let Some(row) = self.old.next().await? {
-            while self.present.as_ref().is_some_and(|present| present.key < row.key) {
-                self.present = self.now.next().await?;
+            while self.current.as_ref().is_some_and(|current| current.key < row.key) {
+                self.current = self.now.next().await?;
             }
-            let is_missing = self.present.as_ref().is_none_or(|present| present.key != row.key);
-            if is_missing && !self.leased.leaves_out(row.lease.is_some()) {
+            let is_missing = self.current.as_ref().is_none_or(|current| current.key != row.key);
+            if is_missing && !self.leased.skips(row.lease.is_some()) {
                 return Ok(Some(row));
             }
         }

@@ -28,7 +28,8 @@ use tokio::time::sleep;
 
 use super::scan::{json_row, named_keys, push_value};
 use crate::cli::tools::{
-    Failure, Output, Result, Running, Signals, Writer, json_bytes, json_value, push_field, say,
+    ChildCommand, Failure, Output, Result, Signals, Writer, eprint_line, json_bytes, json_value,
+    push_field,
 };
 use crate::client::{Change, Client, Error, Value, Watch, WatchStream};
 use crate::config::REVISION;
@@ -72,7 +73,7 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
     let watch = if args.prev { watch.previous() } else { watch };
     let watch = args.rev.into_iter().fold(watch, Watch::since);
     let mut changes = tokio::select! {
-        begun = watch.start() => begun?,
+        started = watch.start() => started?,
         () = signals.next() => return Ok(()),
     };
     if args.command.is_empty() {
@@ -83,8 +84,8 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
             change = changes.next() => change,
             () = signals.next() => return Ok(()),
         };
-        if let Some(change) = heard(change)?
-            && !react(&args.command, &change, &mut signals).await
+        if let Some(change) = warn_if_compacted(change)?
+            && !run_command(&args.command, &change, &mut signals).await
         {
             return Ok(());
         }
@@ -92,11 +93,11 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
 }
 
 /// Returns the change. For a compaction error, prints a warning and returns `None`.
-fn heard(change: Result<Change, Error>) -> Result<Option<Change>> {
+fn warn_if_compacted(change: Result<Change, Error>) -> Result<Option<Change>> {
     match change {
         Ok(change) => Ok(Some(change)),
         Err(Error::Compacted { oldest }) => {
-            say(format_args!(
+            eprint_line(format_args!(
                 "revisions before {oldest} were compacted; resynchronizing from the current state"
             ));
             Ok(None)
@@ -112,7 +113,7 @@ async fn print(
     output: &Output,
 ) -> Result {
     let mut writer = Writer::start(|| Ok(io::stdout()))?;
-    let mut gone = pin!(reader_is_gone());
+    let mut gone = pin!(stdout_closed());
     let mut line = Vec::new();
     loop {
         let change = tokio::select! {
@@ -123,13 +124,13 @@ async fn print(
                 writer.flush().await?;
                 tokio::select! {
                     change = changes.next() => change,
-                    ended = writer.ended() => return Ok(ended?),
+                    ended = writer.closed() => return Ok(ended?),
                     () = &mut gone => return Ok(()),
                     () = signals.next() => break,
                 }
             }
         };
-        if let Some(change) = heard(change)? {
+        if let Some(change) = warn_if_compacted(change)? {
             line.clear();
             write_change(&mut line, &change, prev, output);
             writer.write(&line).await?;
@@ -143,7 +144,7 @@ async fn print(
 }
 
 /// Completes when the reader closes standard output, which is detectable only for a pipe.
-async fn reader_is_gone() {
+async fn stdout_closed() {
     // This only polls for readiness and never writes, so the pipe can stay in blocking mode.
     let stdout =
         io::stdout().as_fd().try_clone_to_owned().and_then(Sender::from_owned_fd_unchecked);
@@ -188,47 +189,47 @@ fn kind(change: &Change) -> &'static str {
 
 /// Runs the user's command for one change. A failure is only reported. Returns `false` if a signal
 /// arrived in the meantime.
-async fn react(command: &[OsString], change: &Change, signals: &mut Signals) -> bool {
-    let report = |reason: &str| say(format_args!("revision {}: {reason}", change.revision));
+async fn run_command(command: &[OsString], change: &Change, signals: &mut Signals) -> bool {
+    let report = |reason: &str| eprint_line(format_args!("revision {}: {reason}", change.revision));
     let running = tokio::select! {
         running = start(command, change, report) => running,
         () = signals.next() => return false,
     };
-    let mut ended = pin!(running.ended());
-    let mut goes_on = true;
+    let mut ended = pin!(running.exited());
+    let mut keep_watching = true;
     loop {
         tokio::select! {
             () = &mut ended => break,
-            signal = signals.which() => {
-                goes_on = false;
-                running.pass_on(signal);
+            signal = signals.recv() => {
+                keep_watching = false;
+                running.forward(signal);
             }
         }
     }
-    match running.code() {
+    match running.exit_code() {
         Ok(0) => {}
         Ok(code) => report(&format!("the command exited with code {code}")),
         Err(error) => report(&error.to_string()),
     }
-    goes_on
+    keep_watching
 }
 
 /// Starts the user's command, retrying with backoff until it succeeds. A start can fail temporarily
 /// while the executable is being replaced or memory is low.
-async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> Running {
+async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> ChildCommand {
     let input = change.now.as_ref().map_or(&[][..], |row| &row.value);
-    let (mut pause, mut told) = (PAUSE_MIN, String::new());
+    let (mut pause, mut reported) = (PAUSE_MIN, String::new());
     loop {
-        let started = file_of(input)
+        let started = memfd_with(input)
             .map_err(Failure::from)
-            .and_then(|input| Running::start(command, &variables(change), input.into()));
+            .and_then(|input| ChildCommand::start(command, &variables(change), input.into()));
         let reason = match started {
             Ok(running) => return running,
             Err(failure) => failure.to_string(),
         };
-        if reason != told {
+        if reason != reported {
             report(&format!("{reason}; retrying"));
-            told = reason;
+            reported = reason;
         }
         sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
@@ -236,14 +237,14 @@ async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> 
 }
 
 /// Returns an in-memory file that contains `bytes`, positioned at its start.
-fn file_of(bytes: &[u8]) -> io::Result<File> {
+fn memfd_with(bytes: &[u8]) -> io::Result<File> {
     let make = |flags| memfd_create("quicraft-watch", MemfdFlags::CLOEXEC | flags);
     // Some kernels require `MFD_NOEXEC_SEAL`; older ones reject it as unknown.
-    let made = match make(MemfdFlags::NOEXEC_SEAL) {
+    let created = match make(MemfdFlags::NOEXEC_SEAL) {
         Err(Errno::INVAL) => make(MemfdFlags::empty()),
-        made => made,
+        created => created,
     };
-    let mut file = File::from(made?);
+    let mut file = File::from(created?);
     file.write_all(bytes)?;
     file.rewind()?;
     Ok(file)
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_one_line_whatever_is_in_it() {
+    fn a_change_is_always_one_line() {
         let written = |change: &Change, format| {
             let mut line = Vec::new();
             write_change(
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_no_variable_can_have_are_left_out() {
+    fn values_with_nul_bytes_are_omitted_from_the_environment() {
         let found = |change: &Change, name| {
             let variables = variables(change);
             variables.into_iter().find(|variable| variable.0 == name).unwrap().1

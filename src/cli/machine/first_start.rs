@@ -9,9 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use crate::cli::admin::login::{ask, token};
+use crate::cli::admin::login::{parse_token, request_certificate};
 use crate::cli::admin::token::node_line;
-use crate::cli::tools::{Failure, NodeKeys, Result, client_file, print_line, say, write_text};
+use crate::cli::tools::{
+    Failure, NodeFlags, Result, client_file, eprint_line, print_line, write_text,
+};
 use crate::config::Config;
 use crate::disk::OsDisk;
 use crate::enrollment::Request;
@@ -29,9 +31,9 @@ const LOG_TARGET: &str = "quicraft::cli::machine::first_start";
 
 /// Bootstraps a single-node cluster and returns `true`, or returns `false` if the configuration
 /// file already exists. Fails if the directories belong to another node.
-pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
-    let (file, is_there) = keys.file();
-    if is_there {
+pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
+    let (file, exists) = keys.file();
+    if exists {
         return check_host(keys, host).map(|()| false);
     }
     let host = host.ok_or_else(|| {
@@ -42,10 +44,10 @@ pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
     let given = keys.load_without_file()?;
     let host_name = host_name().filter(|_| !given.is_given("name"));
     let name = host_name.unwrap_or_else(|| given.settings.name.clone());
-    let text = first_config(&given, &name, host, FOUNDER)?;
+    let text = first_config(&given, &name, host, BOOTSTRAP_ID)?;
     let settings = Config::parse(&file, &text)?.settings;
     check_new(&settings)?;
-    make_certificates(&settings, host)?;
+    create_certificates(&settings, host)?;
     match server::init(&settings) {
         Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
         Err(error) => return Err(error.into()),
@@ -53,7 +55,7 @@ pub(crate) fn found(keys: &NodeKeys, host: Option<&str>) -> Result<bool> {
     let endpoints: Vec<_> = settings.members.iter().map(|own| own.client_address.clone()).collect();
     client_file::write(&settings.certs, &endpoints)?;
     write_text(&file, &text)?;
-    say(format_args!(
+    eprint_line(format_args!(
         "Bootstrapped a new cluster. The nodes do not need {}: move it to a safe place.",
         settings.certs.join("ca.key").display()
     ));
@@ -84,7 +86,7 @@ fn check_new(settings: &Settings) -> Result {
 }
 
 /// Rejects a `--host` that differs from the node's address in the configuration file.
-fn check_host(keys: &NodeKeys, host: Option<&str>) -> Result {
+fn check_host(keys: &NodeFlags, host: Option<&str>) -> Result {
     let (Some(host), settings) = (host, keys.clone().load()?.settings) else { return Ok(()) };
     let own = settings.members.iter().find(|member| member.name == settings.name);
     let known = own.and_then(|own| own.peer_address.rsplit_once(':')).map(|(host, _)| host);
@@ -99,7 +101,7 @@ fn check_host(keys: &NodeKeys, host: Option<&str>) -> Result {
 }
 
 /// Creates the CA, the intermediate CA, this node's certificate and an admin client certificate.
-fn make_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
+fn create_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
     let Settings { certs, name, certificate_life, .. } = settings;
     if !has_signer(certs) {
         let key = certs.join("ca.key");
@@ -134,32 +136,32 @@ fn make_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
 /// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
 /// node already has one.
 pub(crate) async fn enroll(
-    keys: &NodeKeys,
+    keys: &NodeFlags,
     host: Option<&str>,
     via: &str,
     text: &str,
 ) -> Result<bool> {
-    let (file, is_there) = keys.file();
-    let given = if is_there { keys.clone().load()? } else { keys.load_without_file()? };
+    let (file, exists) = keys.file();
+    let given = if exists { keys.clone().load()? } else { keys.load_without_file()? };
     let Settings { certs, name, .. } = &given.settings;
-    if is_there && certs.join(format!("{name}.crt")).exists() {
+    if exists && certs.join(format!("{name}.crt")).exists() {
         return check_host(keys, host).map(|()| false);
     }
-    let token = token(text, JoinKind::Node)?;
-    let host = host.map_or_else(|| own_address(via), |host| Ok(host.to_owned()))?;
+    let token = parse_token(text, JoinKind::Node)?;
+    let host = host.map_or_else(|| local_address(via), |host| Ok(host.to_owned()))?;
     // Validate the addresses first, because the token is single-use.
-    first_config(&given, name, &host, JOINER)?;
+    first_config(&given, name, &host, JOINER_ID)?;
     let key = NewKey::load_or_generate(certs)?;
     let request = Request {
-        name: (is_there || given.is_given("name")).then(|| name.clone()),
+        name: (exists || given.is_given("name")).then(|| name.clone()),
         host_name: host_name(),
         hosts: certificate_hosts(&host),
         ..Request::new(&token, key.public.clone())
     };
-    let files = ask(via, &token, (&request, &key)).await?.files;
+    let files = request_certificate(via, &token, (&request, &key)).await?.files;
     files.write(certs, &key)?;
-    if !is_there {
-        write_text(&file, &first_config(&given, &files.name, &host, JOINER)?)?;
+    if !exists {
+        write_text(&file, &first_config(&given, &files.name, &host, JOINER_ID)?)?;
     }
     key.remove();
     Ok(true)
@@ -167,15 +169,15 @@ pub(crate) async fn enroll(
 
 /// Returns this machine's short host name, if it is a valid node name.
 fn host_name() -> Option<String> {
-    let whole = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-    let name = whole.trim().split('.').next()?.to_ascii_lowercase();
+    let full_name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    let name = full_name.trim().split('.').next()?.to_ascii_lowercase();
     (check_name(&name).is_ok() && name != "localhost").then_some(name)
 }
 
 /// Waits until this node is a member, then prints the join command for the next machine.
-pub(crate) async fn tell_next(overview: Arc<Overview>) {
+pub(crate) async fn print_join_command(overview: Arc<Overview>) {
     loop {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let is_running = overview.activity().phase() == Phase::Running;
         let Some(service) = overview.service().filter(|_| is_running) else { continue };
         let (members, leader, _) = service.members();
@@ -194,12 +196,14 @@ pub(crate) async fn tell_next(overview: Arc<Overview>) {
             Err(_) => continue,
         };
         // Print on another thread, because standard output may block.
-        let told = task::spawn_blocking(move || {
-            say("To add a node, run this command on its machine within 1 hour (`quicraft token \
-                 node` creates another token):");
+        let printed = task::spawn_blocking(move || {
+            eprint_line(
+                "To add a node, run this command on its machine within 1 hour (`quicraft token \
+                 node` creates another token):",
+            );
             print_line(node_line(&pass))
         });
-        return drop(told.await);
+        return drop(printed.await);
     }
 }
 
@@ -208,7 +212,7 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
     let Settings { client_listen, peer_listen, data, .. } = &config.settings;
     let listen = |key: &str, usual: &SocketAddr| match config.is_given(key) {
         true => *usual,
-        false => SocketAddr::new(everywhere(host), usual.port()),
+        false => SocketAddr::new(listen_ip(host), usual.port()),
     };
     let (client, peer) =
         (listen("client_listen", client_listen), listen("peer_listen", peer_listen));
@@ -245,7 +249,7 @@ pub(super) fn with_port(host: &str, port: u16) -> String {
 
 /// Returns the listen IP for a node reachable at `host`: the wildcard address of the same family,
 /// or `host` itself if it is a loopback address, so that several nodes can share one machine.
-pub(super) fn everywhere(host: &str) -> IpAddr {
+pub(super) fn listen_ip(host: &str) -> IpAddr {
     if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
         return ip;
     }
@@ -264,7 +268,7 @@ pub(super) fn certificate_hosts(host: &str) -> Vec<String> {
 }
 
 /// Returns the local IP address that this machine uses to reach `via`.
-fn own_address(via: &str) -> Result<String> {
+fn local_address(via: &str) -> Result<String> {
     let bad = |error: io::Error| {
         Failure::usage(format!(
             "no route to {via}: {error}. Specify this machine's address with --host"
@@ -286,8 +290,8 @@ fn own_address(via: &str) -> Result<String> {
 pub(super) const CLUSTER_NAME: &str = "quicraft";
 /// The member ID in the configuration of a node that bootstraps a cluster. A joining node gets its
 /// real ID from the cluster, and must use a different placeholder so that it never bootstraps.
-const FOUNDER: u64 = 1;
-const JOINER: u64 = 2;
+const BOOTSTRAP_ID: u64 = 1;
+const JOINER_ID: u64 = 2;
 /// The endpoint list for clients, stored in the certificate directory.
 const CLIENT_FILE: &str = "client.toml";
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use crate::cli::tools::{EXIT_NO_PLACE, Failure, Result};
+use crate::cli::tools::{EXIT_DATA_REJECTED, Failure, Result};
 use crate::client::{Client, Error as ClientError, Manage, Options};
 use crate::disk::OsDisk;
 use crate::node;
@@ -42,7 +42,7 @@ pub(crate) fn join(
              first with `quicraft export`",
                 settings.data.display()
             );
-            return Err(Failure::new(EXIT_NO_PLACE, text));
+            return Err(Failure::new(EXIT_DATA_REJECTED, text));
         }
         let Some(node) = server::prepare_join(settings, rejoins, is_foreign)? else {
             info!(
@@ -66,10 +66,11 @@ pub(crate) fn join(
                     )));
                 }
             }
-            try_addresses(settings, own, &endpoints).await?;
+            check_addresses(settings, own, &endpoints).await?;
         }
-        let give_up = Instant::now() + PATIENCE;
-        let admitted = ask_until(options(settings, endpoints), &node.request, Some(give_up)).await;
+        let deadline = Instant::now() + JOIN_TIMEOUT;
+        let admitted =
+            request_join(options(settings, endpoints), &node.request, Some(deadline)).await;
         let admitted = admitted.map_err(refused)?;
         let id = admitted.id;
         server::init_joined(settings, &node, admitted)?;
@@ -89,7 +90,7 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
     if !holds_data || endpoints.is_empty() {
         return Ok(false);
     }
-    let Ok(client) = look(settings, endpoints.to_vec()).await else { return Ok(false) };
+    let Ok(client) = probe(settings, endpoints.to_vec()).await else { return Ok(false) };
     let mark = client.cluster_mark();
     client.close().await;
     Ok(server::is_foreign(settings, &mark)?)
@@ -97,23 +98,23 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
 
 /// Listens on this node's advertised addresses and has the leader dial them. Retries for a while,
 /// because a new DNS name may not resolve immediately.
-async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) -> Result {
-    let waiting = JoinListener::open(settings).await?;
-    let question = Inspect::DialBack {
+async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]) -> Result {
+    let listener = JoinListener::open(settings).await?;
+    let request = Inspect::DialBack {
         name: own.name.clone(),
         peer_address: own.peer_address.clone(),
         client_address: own.client_address.clone(),
-        nonce: waiting.nonce,
+        nonce: listener.nonce,
     };
     let mut reported = None;
-    let mut give_up = None;
+    let mut deadline = None;
     let tried = loop {
-        let (options, patience) =
-            (options(settings, endpoints.to_vec()), Instant::now() + PATIENCE);
-        let asked = repeat(options, Some(patience), async |client: &Client| {
-            client.dial_back(&question).await
+        let (options, retry_deadline) =
+            (options(settings, endpoints.to_vec()), Instant::now() + JOIN_TIMEOUT);
+        let result = retry_until(options, Some(retry_deadline), async |client: &Client| {
+            client.dial_back(&request).await
         });
-        let findings = match asked.await {
+        let findings = match result.await {
             Ok(findings) => findings,
             // The leader runs an older version that does not support dial-back.
             Err(ClientError::Invalid { .. }) => break Ok(()),
@@ -134,7 +135,7 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
             }
             break Ok(());
         };
-        if Instant::now() >= *give_up.get_or_insert_with(|| Instant::now() + REACH_PATIENCE) {
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + DIAL_BACK_TIMEOUT) {
             let text = format!(
                 "cannot join: the leader cannot reach this node at {unreached}. Nothing was \
                  changed. Correct `peer` in this node's [[members]] entry, or allow UDP traffic \
@@ -149,24 +150,24 @@ async fn try_addresses(settings: &Settings, own: &Member, endpoints: &[String]) 
             );
             reported = Some(unreached);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    waiting.close().await;
+    listener.close().await;
     tried
 }
 
 /// Checks with the other members that this member is not already running elsewhere, for example
 /// from a copy of its data directory. If no member responds, the node may start.
-pub(crate) async fn check_single(settings: &Settings) -> Result {
+pub(crate) async fn check_not_running(settings: &Settings) -> Result {
     let Some((id, others)) = server::local_member(settings)? else { return Ok(()) };
     // If the ports are taken on this machine, binding them reports a clearer error later.
     if others.is_empty() || !server::has_free_ports(settings) {
         return Ok(());
     }
-    let Ok(client) = look(settings, others).await else { return Ok(()) };
-    let place = client.reachable_address(id).await;
+    let Ok(client) = probe(settings, others).await else { return Ok(()) };
+    let running_at = client.reachable_address(id).await;
     client.close().await;
-    place.map_or(Ok(()), |at| {
+    running_at.map_or(Ok(()), |at| {
         Err(Failure::refused(format!(
             "{} is already running at {at}, and a member must run only once: stop the other \
              process first. A copy of a data directory is not a new node; a new node needs its \
@@ -178,7 +179,7 @@ pub(crate) async fn check_single(settings: &Settings) -> Result {
 
 /// Checks that the configured members do not already form a running cluster. Bootstrapping a second
 /// one would split the clients' writes between two clusters.
-pub(crate) fn may_found(settings: &Settings) -> LocalBoxed<'_, Result> {
+pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
     Box::pin(async move {
         if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
             // The node already has data, so nothing will be bootstrapped.
@@ -189,17 +190,17 @@ pub(crate) fn may_found(settings: &Settings) -> LocalBoxed<'_, Result> {
         if others.is_empty() {
             return Ok(());
         }
-        let client = match look(settings, others).await {
+        let client = match probe(settings, others).await {
             Ok(client) => client,
             Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
             Err(_) => return Ok(()),
         };
         let (members, leader) = (client.members(), client.leader());
-        let is_founded = leader.is_some() || client.cluster_mark().bootstrap != 0;
+        let is_formed = leader.is_some() || client.cluster_mark().bootstrap != 0;
         client.close().await;
         let others = members.iter().filter(|member| member.name != settings.name);
         match others.max_by_key(|member| leader == Some(member.id)) {
-            Some(member) if is_founded => {
+            Some(member) if is_formed => {
                 let at = &member.client_address;
                 let is_member = members.iter().any(|member| member.name == settings.name);
                 let next = match is_member {
@@ -248,7 +249,7 @@ pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
         match server::init(settings) {
             // An earlier join is unfinished, and that cluster may return soon, so do not bootstrap.
             Err(server::Error::Joining(_)) => return join(settings, None, true).await,
-            made => made?,
+            result => result?,
         }
         info!(
             target: LOG_TARGET,
@@ -279,22 +280,22 @@ pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Resu
 
 /// Stops a bootstrapping node if the other nodes have formed the cluster without it. Polling is
 /// needed because nodes with a different initial member list do not notify it.
-pub(crate) async fn watch_founder(settings: Settings, overview: Arc<Overview>) {
-    let mut are_founded = false;
+pub(crate) async fn watch_bootstrap(settings: Settings, overview: Arc<Overview>) {
+    let mut is_formed = false;
     loop {
-        tokio::time::sleep(LATE_LOOK).await;
+        tokio::time::sleep(BOOTSTRAP_POLL).await;
         // A node that is repairing its data does not know the membership.
         let is_running = overview.activity().phase() == Phase::Running;
         let Some(service) = overview.service().filter(|_| is_running) else { continue };
         if !service.membership.is_bootstrapping() {
             return;
         }
-        if are_founded {
+        if is_formed {
             return service.membership.missed_bootstrap();
         }
         drop(service);
         // Wait one more round: this node may have just voted for that leader and hear from it soon.
-        are_founded = has_leader(&settings).await;
+        is_formed = has_leader(&settings).await;
     }
 }
 
@@ -311,13 +312,13 @@ async fn has_leader(settings: &Settings) -> bool {
 }
 
 /// Returns the callback that rejoins a node after data loss. It retries without a deadline.
-pub(crate) fn ask(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> JoinFuture {
+pub(crate) fn rejoin_callback(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> JoinFuture {
     let settings = settings.clone();
-    move |question, endpoints| {
+    move |request, endpoints| {
         let options = options(&settings, endpoints);
         Box::pin(async move {
-            let asked = ask_until(options, &question, None).await;
-            asked.map_err(|error| error.to_string())
+            let result = request_join(options, &request, None).await;
+            result.map_err(|error| error.to_string())
         })
     }
 }
@@ -329,8 +330,8 @@ fn others(settings: &Settings) -> Vec<String> {
 }
 
 /// Connects with a short timeout, to find out whether a cluster is running at `endpoints`.
-async fn look(settings: &Settings, endpoints: Vec<String>) -> Result<Client, ClientError> {
-    Client::connect(Options { timeout: LOOK_TIMEOUT, ..options(settings, endpoints) }).await
+async fn probe(settings: &Settings, endpoints: Vec<String>) -> Result<Client, ClientError> {
+    Client::connect(Options { timeout: PROBE_TIMEOUT, ..options(settings, endpoints) }).await
 }
 
 fn options(settings: &Settings, endpoints: Vec<String>) -> Options {
@@ -338,19 +339,19 @@ fn options(settings: &Settings, endpoints: Vec<String>) -> Options {
         endpoints,
         certs: settings.certs.clone(),
         name: settings.name.clone(),
-        timeout: ASK_TIMEOUT,
+        timeout: REQUEST_TIMEOUT,
     }
 }
 
 /// Requests a membership change, retrying until it succeeds, fails permanently, or times out.
-async fn ask_until(
+async fn request_join(
     options: Options,
-    question: &Manage,
-    give_up: Option<Instant>,
+    request: &Manage,
+    deadline: Option<Instant>,
 ) -> Result<JoinResponse, ClientError> {
     // Retrying is safe, because the join request is idempotent.
-    repeat(options, give_up, async |client: &Client| {
-        let id = client.manage(question).await?;
+    retry_until(options, deadline, async |client: &Client| {
+        let id = client.manage(request).await?;
         let members = client.members().into_iter().map(|member| KnownMember {
             name: member.name,
             peer: member.peer_address,
@@ -362,22 +363,24 @@ async fn ask_until(
 }
 
 /// Retries a request on a new connection until it succeeds, fails permanently, or times out.
-async fn repeat<T>(
+async fn retry_until<T>(
     options: Options,
-    give_up: Option<Instant>,
-    ask: impl AsyncFn(&Client) -> Result<T, ClientError>,
+    deadline: Option<Instant>,
+    send: impl AsyncFn(&Client) -> Result<T, ClientError>,
 ) -> Result<T, ClientError> {
     let mut reported = None;
     loop {
-        let asked = async {
+        let result = async {
             let client = Client::connect(options.clone()).await?;
-            let answer = ask(&client).await;
+            let response = send(&client).await;
             client.close().await;
-            answer
+            response
         };
-        match asked.await {
-            Ok(answer) => return Ok(answer),
-            Err(error) if is_final(&error) || give_up.is_some_and(|at| Instant::now() >= at) => {
+        match result.await {
+            Ok(response) => return Ok(response),
+            Err(error)
+                if is_permanent(&error) || deadline.is_some_and(|at| Instant::now() >= at) =>
+            {
                 return Err(error);
             }
             Err(error) => {
@@ -388,23 +391,23 @@ async fn repeat<T>(
                 }
             }
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-fn is_final(error: &ClientError) -> bool {
+fn is_permanent(error: &ClientError) -> bool {
     !matches!(
         error,
         ClientError::Unknown | ClientError::Timeout { .. } | ClientError::Unreachable { .. }
     )
 }
 
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to retry while the leader cannot reach this node's peer address.
-const REACH_PATIENCE: Duration = Duration::from_secs(10);
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for checking whether the other nodes are running a cluster.
-const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-const PAUSE: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a bootstrapping node checks whether the other nodes have formed a cluster.
-const LATE_LOOK: Duration = Duration::from_secs(3);
+const BOOTSTRAP_POLL: Duration = Duration::from_secs(3);

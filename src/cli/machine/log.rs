@@ -24,13 +24,13 @@ pub(crate) enum LogCommand {
     /// Print all WAL records, including corrupt ones
     Dump {
         #[command(flatten)]
-        which: Which,
+        which: LogArgs,
         /// Also print the values in the entries
         #[arg(long)]
         bodies: bool,
     },
     /// Verify the WAL's checksums; exits with code 1 if it is corrupt
-    Verify(Which),
+    Verify(LogArgs),
     /// Recover data that no other node has: export all keys, or truncate a corrupt WAL
     ///
     /// With --keys, exports all keys for `quicraft import` into a new cluster, and marks values
@@ -40,7 +40,7 @@ pub(crate) enum LogCommand {
     /// acknowledged writes. With neither flag, only reports what would be lost.
     Salvage {
         #[command(flatten)]
-        which: Which,
+        which: LogArgs,
         /// Export all keys to this file, or - for standard output
         #[arg(long, value_name = "FILE|-", conflicts_with = "yes")]
         keys: Option<PathBuf>,
@@ -55,7 +55,7 @@ pub(crate) enum LogCommand {
 
 /// Arguments shared by the `quicraft log` subcommands.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct Which {
+pub(crate) struct LogArgs {
     /// Data directory of the node, such as data/n1
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -85,7 +85,7 @@ pub(crate) fn run(command: &LogCommand) -> Result {
 }
 
 /// A read-only disk, for subcommands that must not modify the data directory.
-fn reading() -> Arc<dyn Disk> {
+fn read_only_disk() -> Arc<dyn Disk> {
     Arc::new(ReadDisk::default())
 }
 
@@ -186,14 +186,14 @@ fn no_data(dir: &Path) -> String {
 
 /// Returns the text that `quicraft log verify` prints for a data directory.
 pub(crate) fn verdict(data: &Path) -> String {
-    match wal::verify(&reading(), &data.join("wal")) {
+    match wal::verify(&read_only_disk(), &data.join("wal")) {
         Ok(report) => report_text(&report),
         Err(error) => error.to_string(),
     }
 }
 
 fn verify(log: &Path, output: &Output) -> Result {
-    let report = wal::verify(&reading(), log).map_err(Failure::refused)?;
+    let report = wal::verify(&read_only_disk(), log).map_err(Failure::refused)?;
     output.line(|| report_text(&report), || report_json(&report))?;
     if report.corruptions.is_empty() { Ok(()) } else { Err(Failure::NotFound) }
 }
@@ -240,14 +240,14 @@ fn report_json(report: &Report) -> Json {
 
 /// Truncates a corrupt WAL at its first lost entry. Without `yes`, only reports what would be lost.
 fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
-    let report = wal::verify(&reading(), log).map_err(Failure::refused)?;
+    let report = wal::verify(&read_only_disk(), log).map_err(Failure::refused)?;
     if report.corruptions.is_empty() {
         return output.line(
             || "the WAL is intact: there is nothing to salvage".to_owned(),
             || json!({"whole": true}),
         );
     }
-    let snapshots = node::snapshots_dir(&reading(), data);
+    let snapshots = node::snapshots_dir(&read_only_disk(), data);
     let covered = snapshots.newest_intact().map_err(Failure::refused)?;
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;

@@ -20,11 +20,11 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
-use self::notify::Notifier;
+use self::notify::SystemdNotifier;
 use super::{first_start, join, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::tools::{
-    Failure, Format, NodeKeys, Output, Result, environment, print_line, say, stderr,
+    Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
 };
 use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
@@ -54,7 +54,7 @@ const LOG_TARGET: &str = "quicraft::cli::machine::node";
 #[derive(Args, Clone, Debug)]
 pub(crate) struct NodeArgs {
     #[command(flatten)]
-    keys: NodeKeys,
+    keys: NodeFlags,
     /// Initialize the data directory of a new cluster's initial member, then exit
     #[arg(long)]
     init: bool,
@@ -109,11 +109,11 @@ pub(crate) struct NodeArgs {
 pub(crate) fn run(args: NodeArgs) -> ExitCode {
     let ended = serve(args);
     let code = ended.as_ref().err().map_or(0, Failure::code);
-    stop::end_soon(move || process::exit(code.into()));
-    let is_told = ended.as_ref().is_err_and(|error| diagnostics::log_exit(error));
+    stop::exit_after_timeout(move || process::exit(code.into()));
+    let is_logged = ended.as_ref().is_err_and(|error| diagnostics::log_exit(error));
     diagnostics::finish();
     if let Err(error) = ended
-        && !is_told
+        && !is_logged
     {
         stderr::error(&error);
     }
@@ -125,7 +125,7 @@ pub(crate) fn run(args: NodeArgs) -> ExitCode {
 const PORT_TRIES: u32 = 1200;
 const PORT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of in-process restarts for repair. Beyond that, the disk is presumed faulty.
-const LIVES_MAX: usize = 10;
+const RESTARTS_MAX: usize = 10;
 
 /// File descriptors that a node needs: for sockets, the runtime, WAL, snapshots and certificates.
 const FILES_MIN: usize = 32;
@@ -135,12 +135,12 @@ fn serve(args: NodeArgs) -> Result {
     // Ignore the error: systems without this file show the right name anyway.
     let _ = std::fs::write("/proc/self/comm", "quicraft");
     environment::check_files(FILES_MIN).map_err(Failure::usage)?;
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(no_runtime)?;
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(runtime_failure)?;
     // Install the handler early, so that SIGHUP never kills the process. Once the node is running,
     // SIGHUP reloads its certificates.
     let _hangups = {
         let _context = runtime.enter();
-        signal(SignalKind::hangup()).map_err(no_runtime)?
+        signal(SignalKind::hangup()).map_err(runtime_failure)?
     };
     let is_start = !(args.check || args.print_config || args.report.is_some());
     let host = args.host.as_deref();
@@ -149,41 +149,41 @@ fn serve(args: NodeArgs) -> Result {
         (Some(via), Some(token)) => {
             runtime.block_on(first_start::enroll(&args.keys, host, via, token))?
         }
-        _ => args.new && first_start::found(&args.keys, host)?,
+        _ => args.new && first_start::bootstrap(&args.keys, host)?,
     };
     let config = args.keys.clone().load()?;
     if args.print_config {
         return print(&config.to_toml());
     }
-    let is_made = !(args.init || args.rejoin || args.join.is_some() || args.init_or_join);
+    let needs_data = !(args.init || args.rejoin || args.join.is_some() || args.init_or_join);
     if args.check {
-        return check(&config, is_made);
+        return check(&config, needs_data);
     }
     if let Some(file) = args.report {
-        return report(&config, is_made, file);
+        return report(&config, needs_data, file);
     }
     if args.init {
-        runtime.block_on(join::may_found(&config.settings))?;
+        runtime.block_on(join::check_bootstrap(&config.settings))?;
         return Ok(server::init(&config.settings)?);
     }
-    end_at_panics();
+    abort_on_panic();
     diagnostics::start(about(&config), config.log_format, config.log_level);
-    install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(no_runtime)?;
-    let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(no_runtime)?;
+    install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
+    let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
     config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
-    let ended = run_lives(&runtime, (&config, is_first), &args, shutdown);
+    let ended = run_with_restarts(&runtime, (&config, is_first), &args, shutdown);
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
     ended
 }
 
-fn no_runtime(error: io::Error) -> Failure {
+fn runtime_failure(error: io::Error) -> Failure {
     Failure::new(1, format!("cannot start the runtime: {error}"))
 }
 
 /// Exit code 1 for an address that may be assigned later, because systemd does not restart on 2.
-fn no_port(error: io::Error) -> Failure {
+fn bind_failure(error: io::Error) -> Failure {
     Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
 }
 
@@ -194,7 +194,7 @@ fn about(config: &Config) -> diagnostics::NodeInfo {
 
 /// Bootstraps or joins as the flags request, then checks that this member is not already running
 /// elsewhere.
-fn make_data<'a>(
+fn prepare_data<'a>(
     settings: &'a Settings,
     args: &'a NodeArgs,
     overview: &'a Overview,
@@ -207,12 +207,12 @@ fn make_data<'a>(
             overview.activity().enter(Phase::Joining);
             join::join(settings, args.join.clone(), args.rejoin).await?;
         }
-        join::check_single(settings).await
+        join::check_not_running(settings).await
     })
 }
 
 /// Joins the cluster if requested, then runs the node, restarting it after each repair.
-fn run_lives(
+fn run_with_restarts(
     runtime: &Runtime,
     (config, is_first): (&Config, bool),
     args: &NodeArgs,
@@ -221,54 +221,55 @@ fn run_lives(
     runtime.block_on(async {
         let mut shutdown = std::pin::pin!(shutdown);
         // Bind the ports before joining, so that health probes get a response meanwhile.
-        let overview = Arc::new(Overview::new(start::own(args.stop_on_stdin_eof)));
-        let _notifier = Notifier::start(&overview).unwrap_or_else(|error| {
+        let overview = Arc::new(Overview::new(start::current(args.stop_on_stdin_eof)));
+        let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
             warn!(target: LOG_TARGET, "cannot send status notifications to systemd: {error}");
             None
         });
-        let doors =
-            api::Frontends::bind(&config.settings, Arc::clone(&overview)).map_err(no_port)?;
+        let frontends =
+            api::Frontends::bind(&config.settings, Arc::clone(&overview)).map_err(bind_failure)?;
         tokio::select! {
-            made = make_data(&config.settings, args, &overview) => made?,
+            prepared = prepare_data(&config.settings, args, &overview) => prepared?,
             () = &mut shutdown => return Ok(()),
         }
         if is_first {
-            task::spawn(first_start::tell_next(Arc::clone(&overview)));
+            task::spawn(first_start::print_join_command(Arc::clone(&overview)));
         }
         if args.init_or_join {
-            task::spawn(join::watch_founder(config.settings.clone(), Arc::clone(&overview)));
+            task::spawn(join::watch_bootstrap(config.settings.clone(), Arc::clone(&overview)));
         }
-        let ask = join::ask(&config.settings);
-        let (mut lives, mut patience) = (0, PORT_TRIES);
-        while lives < LIVES_MAX {
+        let rejoin = join::rejoin_callback(&config.settings);
+        let (mut restarts, mut port_tries) = (0, PORT_TRIES);
+        while restarts < RESTARTS_MAX {
             let mut open = None;
-            let open_doors =
-                |service, endpoint, keyring| open = Some(doors.open(service, endpoint, keyring));
+            let open_frontends = |service, endpoint, keyring| {
+                open = Some(frontends.open(service, endpoint, keyring))
+            };
             let node = (&config.settings, &*overview);
-            let ended = server::run(node, open_doors, &mut shutdown, &ask).await;
+            let ended = server::run(node, open_frontends, &mut shutdown, &rejoin).await;
             drop(open);
             // Do not restart during a shutdown. The next start will repair the data.
             let is_stopping = overview.activity().phase() == Phase::Stopping;
-            let may_join = args.init_or_join && lives == 0 && !is_stopping;
+            let may_join = args.init_or_join && restarts == 0 && !is_stopping;
             match ended {
                 Ok(Ended::Stopped) => return Ok(()),
                 Ok(Ended::Restart | Ended::WithSnapshot) if is_stopping => return Ok(()),
-                Ok(Ended::WithSnapshot) => (lives, patience) = (lives.max(1), PORT_TRIES),
-                Ok(Ended::Restart) => (lives, patience) = (lives + 1, PORT_TRIES),
-                Err(error) if error.is_port_in_use() && lives > 0 && patience > 0 => {
-                    patience -= 1;
+                Ok(Ended::WithSnapshot) => (restarts, port_tries) = (restarts.max(1), PORT_TRIES),
+                Ok(Ended::Restart) => (restarts, port_tries) = (restarts + 1, PORT_TRIES),
+                Err(error) if error.is_port_in_use() && restarts > 0 && port_tries > 0 => {
+                    port_tries -= 1;
                     tokio::select! {
                         () = tokio::time::sleep(PORT_PAUSE) => {}
                         () = &mut shutdown => return Ok(()),
                     }
                 }
-                Err(error) if may_join && has_no_place(&error) => {
+                Err(error) if may_join && can_rejoin(&error) => {
                     overview.activity().enter(Phase::Joining);
                     tokio::select! {
                         joined = join::join_late(&config.settings, error) => joined?,
                         () = &mut shutdown => return Ok(()),
                     }
-                    lives += 1;
+                    restarts += 1;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -276,7 +277,7 @@ fn run_lives(
         Err(Failure::new(
             1,
             format!(
-                "the data was corrupted {LIVES_MAX} times in a row while the node was running: \
+                "the data was corrupted {RESTARTS_MAX} times in a row while the node was running: \
                  check the disk"
             ),
         ))
@@ -285,7 +286,7 @@ fn run_lives(
 
 /// Whether `--init-or-join` can recover from this error by joining again: the other nodes rejected
 /// this one, or an interrupted start left an empty WAL.
-fn has_no_place(error: &server::Error) -> bool {
+fn can_rejoin(error: &server::Error) -> bool {
     matches!(
         error,
         server::Error::Superseded { .. }
@@ -296,19 +297,19 @@ fn has_no_place(error: &server::Error) -> bool {
 
 /// Implements `--check`: prints the result of each startup check. `needs_data` says whether the
 /// data directory must already exist.
-fn check(config: &Config, is_made: bool) -> Result {
-    config.warnings.iter().for_each(|warning| say(format_args!("warning: {warning}")));
-    let mut is_fit = true;
-    for found in server::check(&config.settings, is_made) {
+fn check(config: &Config, needs_data: bool) -> Result {
+    config.warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
+    let mut is_ok = true;
+    for found in server::check(&config.settings, needs_data) {
         match found {
             Ok(good) => print(&format!("ok: {good}"))?,
             Err(error) => {
-                is_fit = false;
+                is_ok = false;
                 stderr::error(&error);
             }
         }
     }
-    if is_fit {
+    if is_ok {
         Ok(())
     } else {
         Err(Failure::usage("the node cannot start until these errors are fixed"))
@@ -316,11 +317,11 @@ fn check(config: &Config, is_made: bool) -> Result {
 }
 
 /// Implements `--report`: writes a diagnostics bundle that includes the startup check results.
-fn report(config: &Config, is_made: bool, file: PathBuf) -> Result {
+fn report(config: &Config, needs_data: bool, file: PathBuf) -> Result {
     let about = about(config);
     let archive = Archive::open(about.name.clone(), Some(file), false)?;
     let warnings = config.warnings.iter().map(|warning| format!("warning: {warning}\n"));
-    let checks = server::check(&config.settings, is_made).into_iter().map(|found| match found {
+    let checks = server::check(&config.settings, needs_data).into_iter().map(|found| match found {
         Ok(good) => format!("ok: {good}\n"),
         Err(error) => format!("error: {error}\n"),
     });
@@ -344,15 +345,15 @@ fn print(text: &str) -> Result {
 
 /// Makes a panic in any thread or task abort the process. Otherwise the node could keep running
 /// without its WAL writer, peer links or listeners, and would never be restarted.
-fn end_at_panics() {
+fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        stop::end_soon(|| {
+        stop::exit_after_timeout(|| {
             process::abort();
         });
-        let is_told = diagnostics::log_panic(panic);
+        let is_logged = diagnostics::log_panic(panic);
         diagnostics::finish();
-        if !is_told {
+        if !is_logged {
             report(panic);
         }
         process::abort();

@@ -12,8 +12,8 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use super::first_start::{CLUSTER_NAME, certificate_hosts, everywhere, with_port};
-use crate::cli::tools::{Failure, Result, client_file, print_line, say, write_text};
+use super::first_start::{CLUSTER_NAME, certificate_hosts, listen_ip, with_port};
+use crate::cli::tools::{Failure, Result, client_file, eprint_line, print_line, write_text};
 use crate::config::Config;
 use crate::disk;
 use crate::pki::{Authority, Identity, Role, Terms};
@@ -25,7 +25,7 @@ use crate::server::Member;
 pub(crate) struct PlanArgs {
     /// Name of each node, and the address at which the other nodes reach it
     #[arg(required = true, value_name = "NAME=HOST")]
-    nodes: Vec<Place>,
+    nodes: Vec<NodeHost>,
     /// Output directory; must be empty or not exist
     #[arg(short, long, value_name = "DIR", default_value = "cluster")]
     output: PathBuf,
@@ -33,15 +33,15 @@ pub(crate) struct PlanArgs {
 
 /// A `NAME=HOST` argument: a node and the address of its machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Place {
+struct NodeHost {
     name: String,
     host: String,
 }
 
-impl FromStr for Place {
+impl FromStr for NodeHost {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Place, String> {
+    fn from_str(text: &str) -> Result<NodeHost, String> {
         let (name, host) = text.split_once('=').ok_or("expected NAME=HOST, such as n1=10.0.0.1")?;
         if !is_name(name) || ["ca", "client"].contains(&name) {
             return Err(format!(
@@ -51,7 +51,7 @@ impl FromStr for Place {
         }
         let host = host.trim_matches(['[', ']']);
         check_address(&with_port(host, PEER_PORT)).map_err(|why| why.to_string())?;
-        Ok(Place { name: name.to_owned(), host: host.to_owned() })
+        Ok(NodeHost { name: name.to_owned(), host: host.to_owned() })
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
     check(nodes, output)?;
     let members: Vec<Member> = (1..)
         .zip(nodes)
-        .map(|(id, Place { name, host })| Member {
+        .map(|(id, NodeHost { name, host })| Member {
             id,
             name: name.clone(),
             peer_address: with_port(host, PEER_PORT),
@@ -69,21 +69,21 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
         })
         .collect();
     let config = Config::load(None, |_| None, &[], None)?;
-    let office = output.join("ca");
-    let authority = Authority::create(&office, CLUSTER_NAME)?;
+    let ca_dir = output.join("ca");
+    let authority = Authority::create(&ca_dir, CLUSTER_NAME)?;
     authority.create_signer()?;
     // Issue each certificate directly in its final directory, using a copy of the intermediate CA.
-    let hand_out = |owner: &Identity, hosts: &[String]| -> Result<PathBuf> {
+    let issue_for = |owner: &Identity, hosts: &[String]| -> Result<PathBuf> {
         let certs = output.join(owner.name()).join("certs");
         fs::create_dir_all(&certs).map_err(Failure::io("create", &certs))?;
-        ["ca.crt"].iter().chain(&SIGNER).try_for_each(|file| copy(&office, &certs, file))?;
+        ["ca.crt"].iter().chain(&SIGNER).try_for_each(|file| copy(&ca_dir, &certs, file))?;
         let terms = Terms::now(config.settings.certificate_life, true);
         Authority::load_signer(&certs)?.issue(owner, hosts, terms, false)?;
         Ok(certs)
     };
-    for Place { name, host } in nodes {
-        hand_out(&Identity::node(authority.cluster(), name), &certificate_hosts(host))?;
-        let listen = |port| SocketAddr::new(everywhere(host), port).to_string();
+    for NodeHost { name, host } in nodes {
+        issue_for(&Identity::node(authority.cluster(), name), &certificate_hosts(host))?;
+        let listen = |port| SocketAddr::new(listen_ip(host), port).to_string();
         let keys = [
             ("name", name.clone()),
             ("data", "data".to_owned()),
@@ -92,25 +92,28 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
         ];
         write_text(&output.join(name).join("node.toml"), &config.initial_file(&keys, &members))?;
     }
-    let certs = hand_out(&Identity::client(authority.cluster(), "client", Role::Admin), &[])?;
-    for path in [&office, &certs].iter().flat_map(|dir| SIGNER.map(|file| dir.join(file))) {
+    let certs = issue_for(&Identity::client(authority.cluster(), "client", Role::Admin), &[])?;
+    for path in [&ca_dir, &certs].iter().flat_map(|dir| SIGNER.map(|file| dir.join(file))) {
         fs::remove_file(&path).map_err(Failure::io("remove", &path))?;
     }
     let endpoints: Vec<_> = members.iter().map(|member| member.client_address.clone()).collect();
     client_file::write(&certs, &endpoints)?;
-    for Place { name, host } in nodes {
-        let folder = output.join(name);
-        say(format_args!(
+    for NodeHost { name, host } in nodes {
+        let node_dir = output.join(name);
+        eprint_line(format_args!(
             "Copy {} to {host}, and run `quicraft node --init-or-join` in it.",
-            folder.display()
+            node_dir.display()
         ));
     }
-    say(format_args!("The nodes do not need {}: move it to a safe place.", office.display()));
+    eprint_line(format_args!(
+        "The nodes do not need {}: move it to a safe place.",
+        ca_dir.display()
+    ));
     print_line(output.display()).map_err(Failure::after_change)
 }
 
-fn check(nodes: &[Place], output: &Path) -> Result {
-    for of in [|place: &Place| place.name.clone(), |place: &Place| place.host.clone()] {
+fn check(nodes: &[NodeHost], output: &Path) -> Result {
+    for of in [|node: &NodeHost| node.name.clone(), |node: &NodeHost| node.host.clone()] {
         let mut seen = BTreeSet::new();
         if let Some(twice) = nodes.iter().map(of).find(|it| !seen.insert(it.clone())) {
             return Err(Failure::usage(format!("{twice} is listed twice")));
@@ -146,33 +149,33 @@ mod tests {
     }
 
     #[test]
-    fn each_folder_has_all_that_its_machine_needs_and_no_key_of_another_one() {
+    fn each_directory_has_its_nodes_files_and_no_other_key() {
         let dir = tempfile::tempdir().unwrap();
         plan(dir.path(), &["n1=10.0.0.1", "n2=db.example", "n3=2001:db8::3"]).unwrap();
         let plan = dir.path().join("plan");
         for (name, listen) in [("n1", "0.0.0.0:7101"), ("n2", "0.0.0.0:7101"), ("n3", "[::]:7101")]
         {
-            let folder = plan.join(name);
-            let text = fs::read_to_string(folder.join("node.toml")).unwrap();
-            let config = Config::parse(&folder.join("node.toml"), &text).unwrap();
+            let node_dir = plan.join(name);
+            let text = fs::read_to_string(node_dir.join("node.toml")).unwrap();
+            let config = Config::parse(&node_dir.join("node.toml"), &text).unwrap();
             assert_eq!(config.settings.peer_listen.to_string(), listen);
             assert_eq!(config.settings.members[2].client_address, "[2001:db8::3]:7001");
-            Credentials::load(&folder.join("certs"), name).unwrap();
-            assert_eq!(fs::read_dir(folder.join("certs")).unwrap().count(), 5);
+            Credentials::load(&node_dir.join("certs"), name).unwrap();
+            assert_eq!(fs::read_dir(node_dir.join("certs")).unwrap().count(), 5);
         }
         Credentials::load(&plan.join("client/certs"), "client").unwrap();
         assert_eq!(fs::read_dir(plan.join("ca")).unwrap().count(), 2, "ca.crt and ca.key");
     }
 
     #[test]
-    fn a_mistake_writes_nothing() {
+    fn invalid_arguments_write_nothing() {
         for (text, why) in [
             ("n1", "NAME=HOST"),
             ("N1=10.0.0.1", "invalid node name"),
             ("ca=10.0.0.1", "invalid node name"),
             ("n1=0.0.0.0", "every"),
         ] {
-            let error = text.parse::<Place>().unwrap_err();
+            let error = text.parse::<NodeHost>().unwrap_err();
             assert!(error.contains(why), "{text}: {error}");
         }
         let dir = tempfile::tempdir().unwrap();

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::info;
 
-use crate::cli::tools::{SAME_WISH, say};
+use crate::cli::tools::{SIGNAL_DEBOUNCE, eprint_line};
 use crate::diagnostics;
 
 /// The released log target, which differs from the module path.
@@ -38,7 +38,7 @@ pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()
     thread::Builder::new().name("signals".to_owned()).spawn(listen)?;
     Ok(async move {
         match stopped.await {
-            Ok(hear) => drop(hear.send(())),
+            Ok(ack) => drop(ack.send(())),
             Err(_) => pending().await,
         }
     })
@@ -59,16 +59,16 @@ async fn listen(
     };
     let why = tokio::select! {
         why = next() => why,
-        () = stdin_end(), if on_stdin_end => "its supervisor exited",
+        () = stdin_closed(), if on_stdin_end => "its supervisor exited",
     };
     // Log before notifying the node, so that this line precedes the node's final one.
     info!(target: LOG_TARGET, "stopping after {why}");
-    let (hear, heard) = oneshot::channel();
+    let (ack, acked) = oneshot::channel();
     // Ignore the error: the node may be exiting on its own.
-    let _ = stop.send(hear);
-    if timeout(HEARING, heard).await.is_err() {
+    let _ = stop.send(ack);
+    if timeout(ACK_TIMEOUT, acked).await.is_err() {
         info!(target: LOG_TARGET, "stopped before startup had completed");
-        end_soon(|| process::exit(0));
+        exit_after_timeout(|| process::exit(0));
         diagnostics::finish();
         process::exit(0);
     }
@@ -77,27 +77,27 @@ async fn listen(
             next().await;
         }
     };
-    let _ = timeout(SAME_WISH, rest).await;
+    let _ = timeout(SIGNAL_DEBOUNCE, rest).await;
     next().await;
-    end_soon(|| process::exit(1));
+    exit_after_timeout(|| process::exit(1));
     diagnostics::finish();
-    say("error: a second signal aborted the graceful shutdown");
+    eprint_line("error: a second signal aborted the graceful shutdown");
     process::exit(1);
 }
 
 /// Calls `end` to terminate the process if it is still running after [`EXIT_TIMEOUT`]. Writing the
 /// final log lines can block forever if nothing reads standard error.
-pub(crate) fn end_soon(end: impl FnOnce() + Send + 'static) {
+pub(crate) fn exit_after_timeout(end: impl FnOnce() + Send + 'static) {
     // If the thread cannot be spawned, the process exits once standard error is read again.
     let _ = thread::Builder::new().spawn(move || {
-        thread::sleep(END_PATIENCE);
+        thread::sleep(EXIT_TIMEOUT);
         end();
     });
 }
 
 /// Completes when standard input reaches end-of-file. The reading thread is detached and blocks
 /// until then.
-async fn stdin_end() {
+async fn stdin_closed() {
     let (ended, end) = oneshot::channel::<()>();
     thread::spawn(move || {
         let mut buffer = [0; 256];
@@ -109,6 +109,6 @@ async fn stdin_end() {
 
 /// How long to wait for the node to acknowledge a shutdown request. A running node does so within
 /// one event-loop iteration, so a node that does not is still starting.
-const HEARING: Duration = Duration::from_secs(1);
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an exiting process may spend writing its final log lines.
-const END_PATIENCE: Duration = Duration::from_secs(3);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -23,8 +23,8 @@ impl Commands {
                 flags.map(|flag| format!("--{flag}")).collect()
             }
         };
-        let begun = choices.iter().filter(|choice| choice.starts_with(word));
-        (start, begun.map(|choice| format!("{choice} ")).collect())
+        let matching = choices.iter().filter(|choice| choice.starts_with(word));
+        (start, matching.map(|choice| format!("{choice} ")).collect())
     }
 }
 

@@ -9,20 +9,20 @@ use crate::client::Error;
 pub(crate) fn client_text(error: &Error) -> String {
     match error {
         Error::Unreachable { tried } if !tried.is_empty() => {
-            let is_here = |(address, _): &(String, String)| {
+            let is_loopback = |(address, _): &(String, String)| {
                 let host = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
                 let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
                 host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
             };
-            let hint = if tried.iter().all(is_here) {
+            let hint = if tried.iter().all(is_loopback) {
                 "is the cluster running? If it runs on other machines, set --endpoints or edit \
                  client.toml"
             } else {
                 "is the cluster running, and are these addresses correct? (--endpoints, \
                  client.toml)"
             };
-            let nothing = tried.iter().all(|(_, cause)| cause == "nothing is listening");
-            match nothing {
+            let none_listening = tried.iter().all(|(_, cause)| cause == "nothing is listening");
+            match none_listening {
                 true => {
                     let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
                     format!("Nothing is listening at {}: {hint}", all.join(", "))
@@ -43,11 +43,11 @@ pub(crate) fn client_text(error: &Error) -> String {
         ),
         Error::BeforeHistory { oldest, ago } => {
             // Round up to a whole second, so that the printed time is valid as an argument.
-            let begins = SystemTime::now() - *ago + Duration::from_millis(999);
+            let oldest_time = SystemTime::now() - *ago + Duration::from_millis(999);
             format!(
                 "that time is before the start of the history: the oldest available time is {} \
                  ({} ago), at revision {oldest}",
-                humantime::format_rfc3339_seconds(begins),
+                humantime::format_rfc3339_seconds(oldest_time),
                 humantime::format_duration(Duration::from_secs(ago.as_secs())),
             )
         }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_that_is_not_running_gets_advice() {
+    fn an_unreachable_cluster_gets_a_hint() {
         for (address, advice) in [
             (
                 "127.0.0.1:7001",

@@ -43,13 +43,13 @@ pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
 }
 
 /// Updates `client.toml` to the current members, unless the file has been edited by hand.
-pub(super) fn follow(certs: &Path, members: &[MemberInfo]) {
+pub(super) fn refresh(certs: &Path, members: &[MemberInfo]) {
     let Ok(old) = fs::read_to_string(certs.join(NAME)) else { return };
     let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
-    let present: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
-    if old == text(&known.endpoints) && present != known.endpoints && !present.is_empty() {
+    let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
+    if old == text(&known.endpoints) && current != known.endpoints && !current.is_empty() {
         // Ignore the error: the old list may still work, and the next command retries.
-        let _ = write(certs, &present);
+        let _ = write(certs, &current);
     }
 }
 
@@ -64,7 +64,7 @@ mod tests {
     use crate::client::MemberKind;
 
     #[test]
-    fn the_file_gives_endpoints_and_errors_name_its_line() {
+    fn endpoints_are_read_and_errors_include_the_line() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(NAME);
         assert_eq!(read(dir.path()).unwrap(), ["127.0.0.1:7001"]);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_follows_the_members_until_a_person_writes_it() {
+    fn the_file_tracks_the_members_until_it_is_edited() {
         let dir = tempfile::tempdir().unwrap();
         let member = |id: u64, address: &str| MemberInfo {
             id,
@@ -86,14 +86,14 @@ mod tests {
             kind: MemberKind::Voter,
         };
         write(dir.path(), &["a:1".to_owned()]).unwrap();
-        follow(dir.path(), &[member(1, "a:1"), member(2, "b:1")]);
+        refresh(dir.path(), &[member(1, "a:1"), member(2, "b:1")]);
         let text = fs::read_to_string(dir.path().join(NAME)).unwrap();
         assert!(
             text.ends_with("\nendpoints = [\"a:1\", \"b:1\"]\n"),
             "the format must stay readable by older versions: {text}"
         );
         fs::write(dir.path().join(NAME), "endpoints = [\"balancer:1\"]\n").unwrap();
-        follow(dir.path(), &[member(1, "a:1")]);
+        refresh(dir.path(), &[member(1, "a:1")]);
         assert_eq!(read(dir.path()).unwrap(), ["balancer:1"]);
     }
 }

@@ -28,31 +28,31 @@ use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use self::guard::Guard;
+use self::guard::Watchdog;
 use self::processes::send;
 use self::terminal::Terminal;
 use super::failure::{Failure, Result};
-use super::signals::Caught;
-use super::stderr::say;
+use super::signals::ReceivedSignal;
+use super::stderr::eprint_line;
 
 /// A user's command running as a child process.
-pub(crate) struct Running {
+pub(crate) struct ChildCommand {
     child: Child,
     pid: Pid,
     /// The watchdog process, if the command runs under a lock.
-    guard: Option<Guard>,
+    watchdog: Option<Watchdog>,
     terminal: Option<Terminal>,
 }
 
-impl Running {
+impl ChildCommand {
     /// Starts a command with `variables` set in its environment. A variable whose value is `None`
     /// is unset.
     pub(crate) fn start(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
         input: Stdio,
-    ) -> Result<Running> {
-        let terminal = Terminal::of_job();
+    ) -> Result<ChildCommand> {
+        let terminal = Terminal::save();
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdin(input);
         for (name, value) in variables {
@@ -65,7 +65,7 @@ impl Running {
             Failure::usage(format!("cannot start {}: {error}", words[0].to_string_lossy()))
         })?;
         let pid = Pid::from_child(&child);
-        Ok(Running { child, pid, guard: None, terminal })
+        Ok(ChildCommand { child, pid, watchdog: None, terminal })
     }
 
     /// Starts a command under a lock. All descendants of this process, including daemonized ones,
@@ -73,13 +73,13 @@ impl Running {
     pub(crate) fn start_under_lock(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
-    ) -> Result<Running> {
+    ) -> Result<ChildCommand> {
         // Become a subreaper, so that daemonized descendants stay in our process tree.
         let _ = set_child_subreaper(Some(getpid()));
-        let mut running = Running::start(words, variables, Stdio::inherit())?;
-        match Guard::start(running.pid) {
-            Ok(guard) => running.guard = Some(guard),
-            Err(error) => say(format_args!(
+        let mut running = ChildCommand::start(words, variables, Stdio::inherit())?;
+        match Watchdog::start(running.pid) {
+            Ok(watchdog) => running.watchdog = Some(watchdog),
+            Err(error) => eprint_line(format_args!(
                 "cannot start the watchdog process, so the command will keep running if this \
                  process is killed: {error}"
             )),
@@ -88,15 +88,15 @@ impl Running {
     }
 
     /// Notifies the watchdog process that the lock is guaranteed to be held until `until`.
-    pub(crate) fn lock_lasts(&self, until: Instant) {
-        if let Some(guard) = &self.guard {
-            guard.lock_lasts(until);
+    pub(crate) fn set_deadline(&self, until: Instant) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.set_deadline(until);
         }
     }
 
     /// Completes when the command exits. The child is not reaped, so its PID cannot be reused and
     /// later signals cannot hit an unrelated process.
-    pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn exited(&self) -> impl Future<Output = ()> + use<> {
         let pid = self.pid;
         let (end, ended) = oneshot::channel::<()>();
         // A detached thread, so that this process can exit even if the command cannot be killed.
@@ -108,16 +108,16 @@ impl Running {
     }
 
     /// Completes when the command and all its descendants have exited.
-    pub(crate) async fn gone(&self) {
+    pub(crate) async fn all_exited(&self) {
         while !self.processes().is_empty() {
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Forwards a received signal to the command, unless the terminal has already sent it to the
     /// whole process group.
-    pub(crate) fn pass_on(&self, caught: Caught) {
-        if !caught.is_of_system || !terminal::has_job() {
+    pub(crate) fn forward(&self, caught: ReceivedSignal) {
+        if !caught.is_from_kernel || !terminal::is_foreground() {
             self.signal(caught.signal);
         }
     }
@@ -130,40 +130,42 @@ impl Running {
     /// Kills the command and all its descendants, and waits for them to exit. Processes that cannot
     /// be killed are reported on standard error.
     pub(crate) async fn kill(self) {
-        let begun = Instant::now();
-        let mut left = self.processes();
-        while !left.is_empty() && begun.elapsed() < KILL_PATIENCE {
-            send(&left, Signal::KILL);
-            sleep(LOOK_EVERY).await;
-            left = self.processes();
+        let started = Instant::now();
+        let mut remaining = self.processes();
+        while !remaining.is_empty() && started.elapsed() < KILL_TIMEOUT {
+            send(&remaining, Signal::KILL);
+            sleep(POLL_INTERVAL).await;
+            remaining = self.processes();
         }
-        for pid in left {
+        for pid in remaining {
             let why = kill_process(pid, Signal::KILL)
                 .map_or_else(|error| error.to_string(), |()| "it has not exited yet".to_owned());
             let name = processes::name(pid);
-            say(format_args!("cannot kill process {pid} ({name}), which is still running: {why}"));
+            eprint_line(format_args!(
+                "cannot kill process {pid} ({name}), which is still running: {why}"
+            ));
         }
-        processes::forget();
+        processes::reap_all();
         if let Some(terminal) = &self.terminal {
-            terminal.take_back();
+            terminal.restore();
         }
     }
 
     /// Reaps the command after it has exited, and returns its exit code.
-    pub(crate) fn code(mut self) -> io::Result<u8> {
+    pub(crate) fn exit_code(mut self) -> io::Result<u8> {
         let status = self.child.wait()?;
         if let (Some(_), Some(terminal)) = (status.signal(), &self.terminal) {
-            terminal.take_back();
+            terminal.restore();
         }
         let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
         Ok(u8::try_from(code).unwrap_or(u8::MAX))
     }
 
     fn processes(&self) -> Vec<Pid> {
-        match &self.guard {
-            Some(guard) => {
+        match &self.watchdog {
+            Some(watchdog) => {
                 let mut all = processes::tree(&[getpid(), self.pid]);
-                all.retain(|&pid| pid != getpid() && pid != guard.pid);
+                all.retain(|&pid| pid != getpid() && pid != watchdog.pid);
                 all
             }
             None => processes::tree(&[self.pid]),
@@ -171,6 +173,6 @@ impl Running {
     }
 }
 
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for killed processes, which can be blocked on disk or network I/O.
-const KILL_PATIENCE: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);

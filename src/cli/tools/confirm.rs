@@ -10,7 +10,7 @@ use crate::task;
 
 /// Asks the user to confirm an action such as `delete 2 keys`. Without a terminal, fails with a
 /// message that suggests `--yes`.
-pub(crate) async fn ask(action: &str) -> Result<bool> {
+pub(crate) async fn prompt(action: &str) -> Result<bool> {
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(Failure::usage(format!("add --yes to {action}")));
     }
@@ -18,14 +18,14 @@ pub(crate) async fn ask(action: &str) -> Result<bool> {
     // Poll instead of blocking: in the shell, Ctrl-C cancels the prompt, and a thread left blocked
     // in a read would consume the shell's next lines.
     while !has_line()? {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     // Read on another thread, so that the connection stays alive.
-    let answer = task::spawn_blocking(|| {
+    let input = task::spawn_blocking(|| {
         let mut line = String::new();
         io::stdin().lock().read_line(&mut line).map(|_| line)
     });
-    let line = answer.await.ok().and_then(Result::ok).unwrap_or_default();
+    let line = input.await.ok().and_then(Result::ok).unwrap_or_default();
     Ok(["y", "yes"].contains(&line.trim().to_lowercase().as_str()))
 }
 
@@ -37,4 +37,4 @@ fn has_line() -> io::Result<bool> {
 }
 
 /// How often to poll the terminal for input; short enough to be unnoticeable.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -29,13 +29,15 @@ pub(crate) fn check_variables(
             if value.to_str().is_none() {
                 return Err(format!("environment variable {name} is not valid UTF-8"));
             }
-        } else if !is_of_service(&name, &value.to_string_lossy()) {
-            let word = |known: &&String| {
+        } else if !is_kubernetes_variable(&name, &value.to_string_lossy()) {
+            let similarity = |known: &&String| {
                 strsim::jaro_winkler(&known[PREFIX.len()..], &name[PREFIX.len()..])
             };
-            let nearest = known.iter().max_by(|a, b| word(a).total_cmp(&word(b)));
+            let nearest = known.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b)));
             let hint = match nearest {
-                Some(nearest) if word(&nearest) >= ALIKE => format!("did you mean {nearest}?"),
+                Some(nearest) if similarity(&nearest) >= SIMILARITY_MIN => {
+                    format!("did you mean {nearest}?")
+                }
                 Some(_) | None => {
                     "`quicraft node --help` lists the variables that a node reads".to_owned()
                 }
@@ -57,7 +59,7 @@ fn collect(command: &Command, known: &mut BTreeSet<String>) {
 
 /// Whether this is one of the variables that Kubernetes injects into every container for a service
 /// whose name starts with `quicraft`.
-fn is_of_service(name: &str, value: &str) -> bool {
+fn is_kubernetes_variable(name: &str, value: &str) -> bool {
     let is_port = || {
         let rest = name.rsplit_once("_PORT_").map(|(_, rest)| rest);
         rest.is_some_and(|rest| rest.starts_with(|first: char| first.is_ascii_digit()))
@@ -85,7 +87,7 @@ pub(crate) fn check_files(count: usize) -> Result<(), String> {
 
 const PREFIX: &str = "QUICRAFT_";
 /// Minimum Jaro-Winkler similarity for a "did you mean" hint, as clap uses for flags.
-const ALIKE: f64 = 0.7;
+const SIMILARITY_MIN: f64 = 0.7;
 
 #[cfg(test)]
 mod tests {
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_nobody_reads_gets_a_word_with_the_nearest_name() {
+    fn an_unknown_variable_gets_a_warning_with_the_nearest_name() {
         for (name, nearest) in [
             ("QUICRAFT_DATADIR", "QUICRAFT_DATA?"),
             ("QUICRAFT_ENDPOINT", "QUICRAFT_ENDPOINTS?"),
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_is_no_text_is_refused() {
+    fn a_variable_that_is_not_utf8_is_rejected() {
         for name in ["QUICRAFT_DATA", "QUICRAFT_ENDPOINTS", "QUICRAFT_CERTS"] {
             let message = check(name, b"\xff").unwrap_err();
             assert!(

@@ -107,13 +107,13 @@ pub(crate) fn add_to(definition: clap::Command) -> clap::Command {
 fn add(command: clap::Command, path: &str) -> clap::Command {
     command.mut_subcommands(|subcommand| {
         let path = format!("{path} {}", subcommand.get_name());
-        let lines: Vec<_> = EXAMPLES.iter().filter(|line| is_of(line, &path)).copied().collect();
+        let lines: Vec<_> = EXAMPLES.iter().filter(|line| invokes(line, &path)).copied().collect();
         add(subcommand, &path).after_help(format!("Examples:\n  {}", lines.join("\n  ")))
     })
 }
 
 /// Whether the example `line` invokes the command `path`, such as `quicraft cert node`.
-fn is_of(line: &str, path: &str) -> bool {
+fn invokes(line: &str, path: &str) -> bool {
     let rest = line.split_once(path).map(|(_, rest)| rest);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
 }

@@ -39,11 +39,14 @@ pub const EXIT_CODES: [(u8, &str); 15] = [
     (EXIT_DISK, "`node`: the disk failed"),
     (75, "`node`: a memory-mapped file was truncated while in use"),
     (
-        EXIT_NO_PLACE,
+        EXIT_DATA_REJECTED,
         "`node`: must not be restarted with this data directory, because its data has diverged \
          from the cluster's, or the member was removed or replaced",
     ),
-    (EXIT_NEWER, "`node`: the data directory or the cluster requires a newer version of Quicraft"),
+    (
+        EXIT_NEEDS_UPGRADE,
+        "`node`: the data directory or the cluster requires a newer version of Quicraft",
+    ),
     (130, "interrupted by Ctrl-C or another signal"),
 ];
 
@@ -78,12 +81,12 @@ pub(crate) enum Failure {
     Output(io::Error),
     /// The change was applied, but printing its result failed.
     #[error("the change succeeded, but the output could not be written: {0}")]
-    Untold(io::Error),
+    OutputAfterChange(io::Error),
     /// A failure at a specific line of a script or input file.
-    #[error("{place}: {cause}; {rest}")]
+    #[error("{location}: {cause}; {rest}")]
     At {
         /// Where the failure occurred, such as `line 7`.
-        place: String,
+        location: String,
         /// The underlying failure, which determines the exit code.
         cause: Box<Failure>,
         /// What happened to the other lines.
@@ -109,7 +112,7 @@ impl Failure {
     }
 
     /// Exit code 3: no node is reachable, or there is no quorum.
-    pub(crate) fn down(text: impl Display) -> Failure {
+    pub(crate) fn unavailable(text: impl Display) -> Failure {
         Failure::new(3, text)
     }
 
@@ -139,23 +142,23 @@ impl Failure {
 
     /// A data directory could not be initialized. The node is not running yet, so the cause is
     /// either invalid input (exit code 2) or existing data (exit code 4).
-    pub(crate) fn unmade(error: &server::Error) -> Failure {
-        let is_given = server_code(error) == 2 || matches!(error, server::Error::Credentials(_));
-        Failure::new(if is_given { 2 } else { 4 }, error)
+    pub(crate) fn init_failed(error: &server::Error) -> Failure {
+        let is_usage = server_code(error) == 2 || matches!(error, server::Error::Credentials(_));
+        Failure::new(if is_usage { 2 } else { 4 }, error)
     }
 
     /// Marks an output error as having occurred after a change was applied (exit code 6). Other
     /// failures are returned unchanged.
     pub(crate) fn after_change(self) -> Failure {
         match self {
-            Failure::Output(error) => Failure::Untold(error),
+            Failure::Output(error) => Failure::OutputAfterChange(error),
             other => other,
         }
     }
 
     /// Adds the cluster-wide diagnosis `problem` to the failure. In a timeout, it replaces the
     /// error of the last node tried.
-    pub(crate) fn because(self, problem: &str) -> Failure {
+    pub(crate) fn with_diagnosis(self, problem: &str) -> Failure {
         let explained = |error| match error {
             Error::Timeout { may_have_happened, .. } => {
                 Error::Timeout { may_have_happened, last: Some(problem.to_owned()) }
@@ -165,8 +168,8 @@ impl Failure {
         match self {
             Failure::Client(error) => Failure::Client(explained(error)),
             Failure::Rows { rows, error } => Failure::Rows { rows, error: explained(error) },
-            Failure::At { place, cause, rest } => {
-                Failure::At { place, cause: Box::new(cause.because(problem)), rest }
+            Failure::At { location, cause, rest } => {
+                Failure::At { location, cause: Box::new(cause.with_diagnosis(problem)), rest }
             }
             Failure::Partial(text) => Failure::Partial(format!("{text}; {problem}")),
             other => other,
@@ -181,7 +184,7 @@ impl Failure {
             Failure::Output(_) => 2,
             Failure::Client(error) | Failure::Rows { error, .. } => client_code(error),
             Failure::At { cause, .. } => cause.code(),
-            Failure::Untold(_) => 6,
+            Failure::OutputAfterChange(_) => 6,
             Failure::Partial(_) => 7,
             Failure::ConditionFailed => 8,
             Failure::Other { code, .. } => *code,
@@ -231,7 +234,7 @@ impl From<server::Error> for Failure {
 }
 
 /// Formats a clap error as a single line.
-pub(crate) fn line_of(error: &clap::Error) -> String {
+pub(crate) fn one_line(error: &clap::Error) -> String {
     // Keep the first paragraph: the error, and possibly a list that continues it.
     let text = error.to_string();
     let lines = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
@@ -244,7 +247,7 @@ fn server_code(error: &server::Error) -> u8 {
     use server::Error as Server;
     match error {
         _ if error.is_port_in_use() => 2,
-        _ if error.needs_newer() => EXIT_NEWER,
+        _ if error.needs_newer() => EXIT_NEEDS_UPGRADE,
         // A transient error: the service manager should restart the node.
         Server::Credentials(error) if error.may_pass() => 1,
         Server::Credentials(_)
@@ -264,7 +267,7 @@ fn server_code(error: &server::Error) -> u8 {
         Server::Diverged { .. }
         | Server::Contradicted { .. }
         | Server::Superseded { .. }
-        | Server::Removed { .. } => EXIT_NO_PLACE,
+        | Server::Removed { .. } => EXIT_DATA_REJECTED,
         _ => 1,
     }
 }
@@ -273,9 +276,9 @@ fn server_code(error: &server::Error) -> u8 {
 const EXIT_DISK: u8 = 74;
 /// The data directory can no longer be used in this cluster: it has diverged, the member is bound
 /// to another directory, or the member was removed (`EX_PROTOCOL` in sysexits.h).
-pub(crate) const EXIT_NO_PLACE: u8 = 76;
+pub(crate) const EXIT_DATA_REJECTED: u8 = 76;
 /// The data directory or the cluster requires a newer version of Quicraft.
-const EXIT_NEWER: u8 = 77;
+const EXIT_NEEDS_UPGRADE: u8 = 77;
 
 fn client_code(error: &Error) -> u8 {
     match error {
@@ -318,7 +321,7 @@ mod tests {
     use crate::proto::greeting::VERSIONS;
 
     #[test]
-    fn each_exit_code_is_in_the_book() {
+    fn each_exit_code_is_documented() {
         let book = include_str!("../../../docs/exit-codes.md");
         let rows: Vec<&str> = book.lines().filter(|line| line.starts_with("| ")).skip(1).collect();
         assert_eq!(rows.len(), EXIT_CODES.len());
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_are_those_of_the_table() {
+    fn errors_map_to_the_documented_exit_codes() {
         let late = |may_have_happened| Error::Timeout { may_have_happened, last: None };
         for (error, code) in [
             (Error::Unknown, 5),
@@ -358,23 +361,23 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_takes_no_writes_is_the_cause_and_the_code_stays() {
+    fn a_diagnosis_changes_the_message_but_not_the_exit_code() {
         let problem = "no quorum: 2 of 3 voters are down (n1, n2); writes are blocked";
         let late = |may_have_happened| {
             let last = Some("a:1: gone".to_owned());
-            Failure::Client(Error::Timeout { may_have_happened, last }).because(problem)
+            Failure::Client(Error::Timeout { may_have_happened, last }).with_diagnosis(problem)
         };
         assert_eq!(late(false).to_string(), format!("no answer in time: {problem}"));
         assert_eq!((late(false).code(), late(true).code()), (3, 5));
         assert!(
             late(true).to_string().ends_with("blocked; the write may or may not have happened")
         );
-        let partial = Failure::Partial("3 keys were removed".to_owned()).because(problem);
+        let partial = Failure::Partial("3 keys were removed".to_owned()).with_diagnosis(problem);
         assert_eq!(partial.to_string(), format!("3 keys were removed; {problem}"));
     }
 
     #[test]
-    fn a_scan_that_cannot_go_on_says_how_far_it_came() {
+    fn a_failed_scan_reports_its_row_count() {
         let text = |rows, error| Failure::Rows { rows, error }.to_string();
         let gone = text(7, Error::Compacted { oldest: 9 });
         assert!(gone.starts_with("scan failed after 7 rows: its revision"), "{gone}");

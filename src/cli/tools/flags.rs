@@ -75,8 +75,8 @@ impl ClientFlags {
             let builder = Builder::from(self.options()?);
             let builder = if pinned { builder.pinned() } else { builder };
             let client = builder.connect().await?;
-            if self.given().next().is_none() {
-                client_file::follow(&self.certs, &client.members());
+            if self.explicit_endpoints().next().is_none() {
+                client_file::refresh(&self.certs, &client.members());
             }
             Ok(client)
         })
@@ -98,14 +98,14 @@ impl ClientFlags {
     /// which would create a new CA that the cluster does not trust.
     fn check_certs(&self) -> Result {
         let (dir, name) = (self.certs.display(), &self.name);
-        let lacks = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
-        if lacks("ca.crt") {
+        let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
+        if is_missing("ca.crt") {
             return Err(Failure::usage(format!(
                 "{dir}/ca.crt not found: specify the cluster's certificate directory with --certs \
                  or QUICRAFT_CERTS"
             )));
         }
-        if lacks(&format!("{name}.crt")) {
+        if is_missing(&format!("{name}.crt")) {
             return Err(Failure::usage(format!(
                 "{dir}/{name}.crt not found: select another client with --name, or another \
                  directory with --certs"
@@ -115,12 +115,12 @@ impl ClientFlags {
     }
 
     /// The endpoints given on the command line or in the environment.
-    fn given(&self) -> impl Iterator<Item = &str> {
+    fn explicit_endpoints(&self) -> impl Iterator<Item = &str> {
         self.endpoints.iter().map(|one| one.trim()).filter(|one| !one.is_empty())
     }
 
     fn endpoints(&self) -> Result<Vec<String>> {
-        let given: Vec<String> = self.given().map(str::to_owned).collect();
+        let given: Vec<String> = self.explicit_endpoints().map(str::to_owned).collect();
         if given.is_empty() { client_file::read(&self.certs) } else { Ok(given) }
     }
 }
@@ -131,9 +131,9 @@ pub(crate) fn add_to(command: Command, flags: &Command) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|command| add_to(command, flags));
     }
-    let own: Vec<char> = command.get_arguments().filter_map(Arg::get_short).collect();
+    let taken: Vec<char> = command.get_arguments().filter_map(Arg::get_short).collect();
     let free = |flag: &Arg| match flag.get_short() {
-        Some(letter) if own.contains(&letter) => flag.clone().short(None::<char>),
+        Some(letter) if taken.contains(&letter) => flag.clone().short(None::<char>),
         _ => flag.clone(),
     };
     command.args(flags.get_arguments().map(free))
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_directory_is_named_with_the_flag_for_the_right_one() {
+    fn a_missing_certificate_error_suggests_the_right_flag() {
         let dir = tempfile::tempdir().unwrap();
         let flags = ClientFlags {
             endpoints: vec!["a:1".into()],

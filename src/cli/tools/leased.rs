@@ -6,7 +6,7 @@
 use clap::Args;
 
 use super::output::keys;
-use super::stderr::say;
+use super::stderr::eprint_line;
 
 /// The `--leased` flag, and a count of the keys skipped without it.
 #[derive(Clone, Copy, Debug, Default, Args)]
@@ -21,17 +21,19 @@ pub(crate) struct Leased {
 
 impl Leased {
     /// Returns whether to skip a key, and counts it if so.
-    pub(crate) fn leaves_out(&mut self, has_lease: bool) -> bool {
-        let leaves_out = has_lease && !self.are_wanted;
-        self.left_out += u64::from(leaves_out);
-        leaves_out
+    pub(crate) fn skips(&mut self, has_lease: bool) -> bool {
+        let skips = has_lease && !self.are_wanted;
+        self.left_out += u64::from(skips);
+        skips
     }
 
     /// Prints the number of skipped keys on standard error, unless it is zero.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn report(&self) {
         if self.left_out > 0 {
             let left_out = keys(self.left_out);
-            say(format_args!("skipped {left_out} with a lease (use --leased to include them)"));
+            eprint_line(format_args!(
+                "skipped {left_out} with a lease (use --leased to include them)"
+            ));
         }
     }
 }

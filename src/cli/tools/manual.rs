@@ -23,19 +23,19 @@ fn without_help(command: Command) -> Command {
     command.disable_help_subcommand(true).mut_subcommands(without_help)
 }
 
-fn write_pages(command: &Command, above: Option<&str>, dir: &Path) -> io::Result<()> {
+fn write_pages(command: &Command, parent: Option<&str>, dir: &Path) -> io::Result<()> {
     let man = Man::new(command.clone())
         .source(concat!("Quicraft ", env!("CARGO_PKG_VERSION")))
         .manual("Quicraft Manual");
     let file = man.get_filename();
-    fs::write(dir.join(&file), page(command, &man, above)?)?;
+    fs::write(dir.join(&file), page(command, &man, parent)?)?;
     let name = file.trim_end_matches(".1");
-    let mut below = command.get_subcommands().filter(|command| !command.is_hide_set());
-    below.try_for_each(|command| write_pages(command, Some(name), dir))
+    let mut subcommands = command.get_subcommands().filter(|command| !command.is_hide_set());
+    subcommands.try_for_each(|command| write_pages(command, Some(name), dir))
 }
 
 /// Renders one man page. `parent` is the name of the parent command's page.
-fn page(command: &Command, man: &Man, above: Option<&str>) -> io::Result<Vec<u8>> {
+fn page(command: &Command, man: &Man, parent: Option<&str>) -> io::Result<Vec<u8>> {
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
@@ -48,10 +48,10 @@ fn page(command: &Command, man: &Man, above: Option<&str>) -> io::Result<Vec<u8>
         man.render_subcommands_section(&mut page)?;
     }
     let mut rest = Roff::new();
-    match above {
-        Some(above) => {
+    match parent {
+        Some(parent) => {
             examples(command, &mut rest);
-            rest.control("SH", ["SEE ALSO"]).text([bold(above), roman("(1)")]);
+            rest.control("SH", ["SEE ALSO"]).text([bold(parent), roman("(1)")]);
         }
         None => {
             exit_codes(&mut rest);

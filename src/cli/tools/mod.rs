@@ -26,20 +26,20 @@ pub(super) mod usage_error;
 mod value;
 mod writer;
 
-pub(super) use self::command::Running;
-pub(super) use self::failure::{EXIT_NO_PLACE, Failure, Result, line_of};
+pub(super) use self::command::ChildCommand;
+pub(super) use self::failure::{EXIT_DATA_REJECTED, Failure, Result, one_line};
 pub(super) use self::flags::ClientFlags;
 pub(super) use self::leased::Leased;
-pub(super) use self::node_flags::NodeKeys;
+pub(super) use self::node_flags::NodeFlags;
 pub(super) use self::output::{
     Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
     print_line, push_field, terminal_text,
 };
-pub(super) use self::signals::{SAME_WISH, Signals};
-pub(super) use self::stderr::say;
+pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals};
+pub(super) use self::stderr::eprint_line;
 pub(super) use self::table::{Column, table, terminal_width, wrap};
 pub(super) use self::target::{Target, write_text};
 pub(super) use self::tasks::{next_result, runtime};
-pub(super) use self::timestamp::Moment;
+pub(super) use self::timestamp::HistoryPoint;
 pub(super) use self::value::read_value;
 pub(super) use self::writer::{Writer, write_rows};

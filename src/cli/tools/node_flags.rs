@@ -10,7 +10,7 @@ use crate::config::{Config, Error, KEYS};
 
 /// The flags that select and override a node's configuration.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct NodeKeys {
+pub(crate) struct NodeFlags {
     /// Configuration file [default: node.toml, if it exists]
     #[arg(long, value_name = "FILE", env = "QUICRAFT_CONFIG")]
     config: Option<PathBuf>,
@@ -21,14 +21,14 @@ pub(crate) struct NodeKeys {
     keys: Keys,
 }
 
-impl NodeKeys {
+impl NodeFlags {
     /// Returns the path of the configuration file and whether it exists.
     pub(crate) fn file(&self) -> (PathBuf, bool) {
         let file = self.config.clone().unwrap_or_else(|| CONFIG_FILE.into());
         // Errors other than "not found" are reported when the file is read.
         let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
-        let is_there = !file.symlink_metadata().is_err_and(is_missing);
-        (file, is_there)
+        let exists = !file.symlink_metadata().is_err_and(is_missing);
+        (file, exists)
     }
 
     /// Builds the configuration from flags and environment variables only, for a first start that
@@ -39,8 +39,8 @@ impl NodeKeys {
 
     /// Loads the configuration from the file, environment variables and flags.
     pub(crate) fn load(self) -> Result<Config, Error> {
-        let (file, is_there) = self.file();
-        let file = Some(&*file).filter(|_| is_there || self.config.is_some());
+        let (file, exists) = self.file();
+        let file = Some(&*file).filter(|_| exists || self.config.is_some());
         let variable = |name: &str| std::env::var_os(name);
         let mut config = Config::load(file, variable, &self.keys.0, self.members_from.as_deref())?;
         if file.is_none() {

@@ -55,11 +55,11 @@ impl Output {
         text: impl FnOnce() -> String,
         json: impl FnOnce() -> Json,
     ) -> Result {
-        print_line(self.form(text, json))
+        print_line(self.render(text, json))
     }
 
     /// Renders one result as `text` or `json`, depending on the format.
-    pub(crate) fn form(
+    pub(crate) fn render(
         &self,
         text: impl FnOnce() -> String,
         json: impl FnOnce() -> Json,
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_is_never_commanded_by_data() {
+    fn control_sequences_are_escaped_on_a_terminal() {
         assert_eq!(terminal_text(b"\x1b[2J\x07\xfe\n"), r"\x1b[2J\x07\xfe\n");
         assert_eq!(terminal_text("é\u{9b}".as_bytes()), r"é\xc2\x9b");
         assert_eq!(terminal_text("a\u{202e}b".as_bytes()), r"a\xe2\x80\xaeb");

@@ -64,7 +64,7 @@ const OPEN_ESCAPE: &str = "the line ends with a backslash";
 
 /// Converts the leading command and subcommand names in `words` to lowercase, and returns how many
 /// there are.
-pub(crate) fn name_commands(words: &mut [OsString], definition: &clap::Command) -> usize {
+pub(crate) fn lowercase_commands(words: &mut [OsString], definition: &clap::Command) -> usize {
     let mut command = definition;
     for (count, word) in words.iter_mut().enumerate() {
         let name = word.to_ascii_lowercase();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn blanks_part_words_and_quotes_join_them() {
+    fn whitespace_splits_words_and_quotes_join_them() {
         assert_eq!(words("  put  a 'b c' "), [&b"put"[..], b"a", b"b c"]);
         assert_eq!(words("a'b'\"c\"d"), [b"abcd"]);
         assert_eq!(words("put k ''"), [&b"put"[..], b"k", b""]);
@@ -93,21 +93,21 @@ mod tests {
     }
 
     #[test]
-    fn escapes_name_bytes_inside_double_quotes_only() {
+    fn byte_escapes_work_only_inside_double_quotes() {
         assert_eq!(words(r#""a\n\x00\xfF\"\\""#), [b"a\n\x00\xff\"\\"]);
         assert_eq!(words(r"a\ b \n"), [&b"a b"[..], b"n"]);
         assert_eq!(words(r"'\n'"), [br"\n"]);
     }
 
     #[test]
-    fn a_comment_begins_where_a_word_could() {
+    fn a_comment_starts_only_at_a_word_boundary() {
         assert_eq!(words("get k # the key"), [&b"get"[..], b"k"]);
         assert_eq!(words("put k a#1 '#2' \\#3"), [&b"put"[..], b"k", b"a#1", b"#2", b"#3"]);
         assert!(words("# put 'a").is_empty());
     }
 
     #[test]
-    fn bytes_that_are_no_text_stay_as_they_are() {
+    fn invalid_utf8_is_preserved() {
         assert_eq!(
             split(b"\xff \"\xfe\\xfd\"").unwrap(),
             [&b"\xff"[..], b"\xfe\xfd"].map(|b| OsString::from_vec(b.to_vec()))
@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_line_is_split_or_refused(line in any::<Vec<u8>>()) {
+        fn splitting_never_panics(line in any::<Vec<u8>>()) {
             let _ = split(&line);
         }
 

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 /// A signal that this process has received.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Caught {
+pub(crate) struct ReceivedSignal {
     pub(crate) signal: Number,
     /// Whether the kernel sent the signal (as for Ctrl-C on a terminal) rather than a process.
-    pub(crate) is_of_system: bool,
+    pub(crate) is_from_kernel: bool,
 }
 
 /// Listeners for the termination signals. Once installed, the signals no longer kill the process.
@@ -33,36 +33,36 @@ impl Signals {
 
     /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
-        self.which().await;
+        self.recv().await;
     }
 
     /// Waits for the next signal, and returns it.
-    pub(crate) async fn which(&mut self) -> Caught {
+    pub(crate) async fn recv(&mut self) -> ReceivedSignal {
         let signal = poll_fn(|context| {
             let mut all = self.0.iter_mut();
-            let come = all.find_map(|(number, signal)| {
+            let received = all.find_map(|(number, signal)| {
                 signal.poll_recv(context).is_ready().then_some(*number)
             });
-            come.map_or(Poll::Pending, Poll::Ready)
+            received.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
-        Caught { signal, is_of_system: IS_OF_SYSTEM.load(Ordering::SeqCst) }
+        ReceivedSignal { signal, is_from_kernel: IS_FROM_KERNEL.load(Ordering::SeqCst) }
     }
 
     /// Discards the signals that arrive within [`SIGNAL_DEBOUNCE`], because a terminal and a
     /// supervisor may both send one for the same shutdown.
-    pub(crate) async fn settle(&mut self) {
+    pub(crate) async fn debounce(&mut self) {
         let all = async {
             loop {
                 self.next().await;
             }
         };
-        let _ = timeout(SAME_WISH, all).await;
+        let _ = timeout(SIGNAL_DEBOUNCE, all).await;
     }
 }
 
 /// Whether the most recent signal was sent by the kernel.
-static IS_OF_SYSTEM: AtomicBool = AtomicBool::new(false);
+static IS_FROM_KERNEL: AtomicBool = AtomicBool::new(false);
 
 fn listen(number: Number) -> io::Result<Signal> {
     let kind = SignalKind::from_raw(number.as_raw());
@@ -70,7 +70,7 @@ fn listen(number: Number) -> io::Result<Signal> {
     // SAFETY: the handler does no more than a store, which is async-signal-safe.
     unsafe {
         signal_hook_registry::register_sigaction(kind.as_raw_value(), |info| {
-            IS_OF_SYSTEM.store(info.si_code > 0, Ordering::SeqCst);
+            IS_FROM_KERNEL.store(info.si_code > 0, Ordering::SeqCst);
         })?;
     }
     signal(kind)
@@ -85,4 +85,4 @@ fn is_ignored(signal: Number) -> bool {
 }
 
 /// Signals that arrive within this interval are treated as a single shutdown request.
-pub(crate) const SAME_WISH: Duration = Duration::from_millis(500);
+pub(crate) const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);

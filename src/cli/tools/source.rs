@@ -24,15 +24,15 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Opens an input for random access. `-` means standard input.
-pub(crate) fn open_whole(path: &Path) -> Result<File> {
+pub(crate) fn open_seekable(path: &Path) -> Result<File> {
     let name = if is_stdin(path) { Path::new("/dev/stdin") } else { path };
     let read = || {
         let mut file = open(name)?;
-        let about = file.metadata()?.file_type();
-        if about.is_file() {
+        let file_type = file.metadata()?.file_type();
+        if file_type.is_file() {
             return Ok(file);
         }
-        if !about.is_fifo() {
+        if !file_type.is_fifo() {
             return Err(io::Error::other("not a regular file or a pipe"));
         }
         let mut copy = tempfile::tempfile()?;
@@ -45,19 +45,19 @@ pub(crate) fn open_whole(path: &Path) -> Result<File> {
 
 /// Rejects a compressed file, which would otherwise be reported as corrupt, with an error that
 /// suggests the command to decompress it.
-pub(crate) fn check_unpacked(path: &Path, file: &File) -> Result {
-    let mut begin = [0; 4];
-    if file.read_exact_at(&mut begin, 0).is_err() {
+pub(crate) fn check_uncompressed(path: &Path, file: &File) -> Result {
+    let mut header = [0; 4];
+    if file.read_exact_at(&mut header, 0).is_err() {
         return Ok(());
     }
-    let packed = [
+    let formats = [
         (&[0x1f, 0x8b][..], "gzip", "gunzip"),
         (&[0x28, 0xb5, 0x2f, 0xfd], "zstd", "unzstd"),
         (b"\xfd7zX", "xz", "unxz"),
         (b"BZh", "bzip2", "bunzip2"),
     ];
-    let packed = packed.into_iter().find(|(magic, ..)| begin.starts_with(magic));
-    packed.map_or(Ok(()), |(_, name, command)| {
+    let formats = formats.into_iter().find(|(magic, ..)| header.starts_with(magic));
+    formats.map_or(Ok(()), |(_, name, command)| {
         let path = path.display();
         Err(Failure::usage(format!(
             "{path} is compressed with {name}: decompress it with `{command}`"
@@ -139,9 +139,9 @@ mod tests {
     use super::*;
 
     /// A reader that returns one chunk per call, followed by an optional error.
-    struct Parts(Vec<&'static [u8]>, Option<io::ErrorKind>);
+    struct Chunks(Vec<&'static [u8]>, Option<io::ErrorKind>);
 
-    impl Read for Parts {
+    impl Read for Chunks {
         fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
             if self.0.is_empty() {
                 return self.1.take().map_or(Ok(0), |kind| Err(kind.into()));
@@ -152,7 +152,7 @@ mod tests {
         }
     }
 
-    async fn lines(parts: Parts) -> (Vec<String>, Option<io::ErrorKind>) {
+    async fn lines(parts: Chunks) -> (Vec<String>, Option<io::ErrorKind>) {
         let (mut lines, mut all) = (Lines::start(parts).unwrap(), Vec::new());
         loop {
             match lines.next().await {
@@ -164,20 +164,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_are_joined_from_the_pieces_that_they_come_in() {
-        let parts = Parts(vec![b"a", b"b\n\nc\r\n", b"d", b"e"], None);
+    async fn lines_are_reassembled_from_chunks() {
+        let parts = Chunks(vec![b"a", b"b\n\nc\r\n", b"d", b"e"], None);
         assert_eq!(lines(parts).await, (["ab", "", "c\r", "de"].map(String::from).to_vec(), None));
-        assert_eq!(lines(Parts(vec![b"a\n"], None)).await, (vec!["a".into()], None));
-        let broken = Parts(vec![b"a\nb"], Some(io::ErrorKind::TimedOut));
+        assert_eq!(lines(Chunks(vec![b"a\n"], None)).await, (vec!["a".into()], None));
+        let broken = Chunks(vec![b"a\nb"], Some(io::ErrorKind::TimedOut));
         assert_eq!(lines(broken).await, (vec!["a".into()], Some(io::ErrorKind::TimedOut)));
     }
 
     #[test]
-    fn a_compressed_file_is_named_as_such() {
+    fn a_compressed_file_is_detected() {
         let of = |bytes: &[u8]| {
             let mut file = tempfile::tempfile().unwrap();
             io::Write::write_all(&mut file, bytes).unwrap();
-            check_unpacked(Path::new("a.gz"), &file).map_err(|failure| failure.to_string())
+            check_uncompressed(Path::new("a.gz"), &file).map_err(|failure| failure.to_string())
         };
         let text = "a.gz is compressed with gzip: decompress it with `gunzip`".to_owned();
         assert_eq!(of(b"\x1f\x8b\x08\0\0"), Err(text));
@@ -185,10 +185,10 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_and_a_device_are_no_whole_files() {
-        let error = open_whole(Path::new("/")).unwrap_err().to_string();
+    fn directories_and_devices_are_rejected_as_seekable_input() {
+        let error = open_seekable(Path::new("/")).unwrap_err().to_string();
         assert!(error.starts_with("cannot read /: "), "{error}");
-        let error = open_whole(Path::new("/dev/zero")).unwrap_err().to_string();
+        let error = open_seekable(Path::new("/dev/zero")).unwrap_err().to_string();
         assert!(error.contains("not a regular file or a pipe"), "{error}");
     }
 }

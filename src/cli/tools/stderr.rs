@@ -13,14 +13,14 @@ use crate::{diagnostics, text};
 
 /// Prints a line on standard error. Unlike `eprintln!`, drops the line instead of panicking if the
 /// write fails.
-pub(crate) fn say(text: impl Display) {
+pub(crate) fn eprint_line(text: impl Display) {
     let _ = io::stderr().lock().write_all(format!("{text}\n").as_bytes());
 }
 
 /// Prints a command's error message, with a priority prefix if standard error goes to the journal.
 pub(crate) fn error(error: &dyn Display) {
     let priority = if diagnostics::is_journal() { "<3>" } else { "" };
-    say(format_args!("{priority}error: {}", text::line(&error.to_string())));
+    eprint_line(format_args!("{priority}error: {}", text::line(&error.to_string())));
 }
 
 /// Prints the client library's warnings on standard error. Used by all commands except `node`.

@@ -25,35 +25,35 @@ pub(crate) fn table(
     rows: &[Vec<String>],
     width: Option<u16>,
 ) -> String {
-    let mut kept: Vec<usize> = (0..columns.len()).collect();
+    let mut visible: Vec<usize> = (0..columns.len()).collect();
     loop {
-        let text = draw(columns, numbers, rows, &kept, None);
+        let text = render(columns, numbers, rows, &visible, None);
         let Some(width) = width.filter(|width| !fits(&text, *width)) else { return text };
-        let least = kept.iter().copied().max_by_key(|at| columns[*at].1);
+        let least = visible.iter().copied().max_by_key(|at| columns[*at].1);
         match least.filter(|at| columns[*at].1 > 0) {
-            Some(least) => kept.retain(|at| *at != least),
-            None => return draw(columns, numbers, rows, &kept, Some(width)),
+            Some(least) => visible.retain(|at| *at != least),
+            None => return render(columns, numbers, rows, &visible, Some(width)),
         }
     }
 }
 
-fn draw(
+fn render(
     columns: &[Column],
     numbers: usize,
     rows: &[Vec<String>],
-    kept: &[usize],
+    visible: &[usize],
     wrapped_at: Option<u16>,
 ) -> String {
     let mut table = plain(wrapped_at);
-    table.set_header(kept.iter().map(|at| columns[*at].0));
+    table.set_header(visible.iter().map(|at| columns[*at].0));
     for row in rows {
-        table.add_row(kept.iter().map(|at| row.get(*at).map_or("", String::as_str)));
+        table.add_row(visible.iter().map(|at| row.get(*at).map_or("", String::as_str)));
     }
     // No left padding for the first column; the other columns have a space on both sides.
     if let Some(first) = table.column_mut(0) {
         first.set_padding((0, 1));
     }
-    for (column, at) in table.column_iter_mut().zip(kept) {
+    for (column, at) in table.column_iter_mut().zip(visible) {
         if *at >= numbers {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -101,12 +101,12 @@ mod tests {
     }
 
     #[test]
-    fn the_least_important_columns_go_first() {
-        let whole = table(&COLUMNS, 2, &rows(), None);
-        assert!(whole.starts_with("NODE  ROLE"), "{whole}");
-        assert_eq!(words(&whole)[0], ["NODE", "ROLE", "TERM", "KEYS"]);
-        let width = whole.lines().map(str::len).max().unwrap() as u16;
-        assert_eq!(table(&COLUMNS, 2, &rows(), Some(width)), whole);
+    fn the_least_important_columns_are_dropped_first() {
+        let full = table(&COLUMNS, 2, &rows(), None);
+        assert!(full.starts_with("NODE  ROLE"), "{full}");
+        assert_eq!(words(&full)[0], ["NODE", "ROLE", "TERM", "KEYS"]);
+        let width = full.lines().map(str::len).max().unwrap() as u16;
+        assert_eq!(table(&COLUMNS, 2, &rows(), Some(width)), full);
         let narrow = table(&COLUMNS, 2, &rows(), Some(width - 1));
         assert_eq!(
             words(&narrow)[..2],

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use super::failure::{Failure, Result};
 use super::output::print_line;
-use super::stderr::say;
+use super::stderr::eprint_line;
 use super::writer::Writer;
 use crate::disk::{NewFile, PacedWriter, resolve_links, write_new};
 
@@ -21,11 +21,11 @@ use crate::disk::{NewFile, PacedWriter, resolve_links, write_new};
 pub(crate) struct Target {
     /// The path as given by the user.
     name: PathBuf,
-    place: Place,
+    dest: Destination,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Destination {
     Stdout,
     /// A device, pipe or already open file, which is written in place.
     Existing,
@@ -36,49 +36,50 @@ impl Target {
     /// Resolves `name` and checks that it can be written. Call this before doing any other work.
     /// Fails if the file exists, unless `overwrite` is set.
     pub(crate) fn open(name: &Path, overwrite: bool) -> Result<Target> {
-        let target = |place| Ok(Target { name: name.to_owned(), place });
+        let target = |dest| Ok(Target { name: name.to_owned(), dest });
         let shown = name.display();
         if is_stdout(name) {
-            return target(Place::Stdout);
+            return target(Destination::Stdout);
         }
-        let about = match fs::metadata(name) {
-            Ok(about) => Some(about.file_type()),
+        let file_type = match fs::metadata(name) {
+            Ok(file_type) => Some(file_type.file_type()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(cannot_write(name, &error)),
         };
-        let is_dir = about.is_some_and(|about| about.is_dir());
+        let is_dir = file_type.is_some_and(|file_type| file_type.is_dir());
         if is_dir || name.as_os_str().as_bytes().ends_with(b"/") {
             return Err(Failure::usage(format!("{shown} is a directory: specify a file name")));
         }
-        let Some(at) = resolve_links(name) else { return target(Place::Existing) };
-        let is_special = about.is_some_and(|about| !about.is_file());
+        let Some(at) = resolve_links(name) else { return target(Destination::Existing) };
+        let is_special = file_type.is_some_and(|file_type| !file_type.is_file());
         // A block device holds data like a regular file, so it also requires `overwrite`.
-        let keeps = about.is_some_and(|about| about.is_file() || about.is_block_device());
-        if keeps && !overwrite {
+        let holds_data =
+            file_type.is_some_and(|file_type| file_type.is_file() || file_type.is_block_device());
+        if holds_data && !overwrite {
             return Err(exists(name));
         }
         if is_special {
-            return target(Place::Existing);
+            return target(Destination::Existing);
         }
         let new =
             NewFile::create(at, 0o600, overwrite).map_err(|error| cannot_write(name, &error))?;
-        target(Place::New(new))
+        target(Destination::New(new))
     }
 
     /// Whether the destination is standard output, in which case nothing else may be printed there.
     pub(crate) fn is_stdout(&self) -> bool {
-        matches!(self.place, Place::Stdout)
+        matches!(self.dest, Destination::Stdout)
     }
 
     /// Returns a streaming writer. A new file becomes visible only with [`Target::publish`].
     pub(crate) fn writer(&self) -> io::Result<Writer> {
-        match &self.place {
-            Place::Stdout => Writer::start(|| Ok(io::stdout())),
-            Place::Existing => {
+        match &self.dest {
+            Destination::Stdout => Writer::start(|| Ok(io::stdout())),
+            Destination::Existing => {
                 let name = self.name.clone();
                 Writer::start(move || open_existing(&name))
             }
-            Place::New(new) => {
+            Destination::New(new) => {
                 let file = new.file().try_clone()?;
                 Writer::start(move || Ok(PacedWriter::new(file)))
             }
@@ -96,18 +97,18 @@ impl Target {
     /// Returns a staging file for data that must be complete before any of it reaches the
     /// destination: the unpublished new file itself, or an unnamed temporary file. Pass it to
     /// [`Target::publish_staged`] when it is complete.
-    pub(crate) fn whole(&self) -> Result<File> {
-        match &self.place {
-            Place::New(new) => new.file().try_clone(),
-            Place::Stdout | Place::Existing => tempfile::tempfile(),
+    pub(crate) fn staging_file(&self) -> Result<File> {
+        match &self.dest {
+            Destination::New(new) => new.file().try_clone(),
+            Destination::Stdout | Destination::Existing => tempfile::tempfile(),
         }
-        .map_err(|error| self.whole_failure(Failure::Output(error)))
+        .map_err(|error| self.staging_failure(Failure::Output(error)))
     }
 
     /// Adds the staging file's location to a write error.
-    pub(crate) fn whole_failure(&self, failure: Failure) -> Failure {
-        match (&self.place, failure) {
-            (Place::Stdout | Place::Existing, Failure::Output(error)) => {
+    pub(crate) fn staging_failure(&self, failure: Failure) -> Failure {
+        match (&self.dest, failure) {
+            (Destination::Stdout | Destination::Existing, Failure::Output(error)) => {
                 let dir = std::env::temp_dir();
                 Failure::usage(format!(
                     "cannot write a temporary file in {}: {error}; set TMPDIR to use another \
@@ -121,22 +122,22 @@ impl Target {
 
     /// Moves or copies the staging file to the destination, then prints `about`: on standard error
     /// if the data went to standard output, and on standard output otherwise.
-    pub(crate) fn publish_whole(self, whole: File, about: &str) -> Result {
+    pub(crate) fn publish_staged(self, staged: File, about: &str) -> Result {
         let is_stdout = self.is_stdout();
-        self.copy_whole(whole)?;
+        self.copy_staged(staged)?;
         if is_stdout {
-            say(about);
+            eprint_line(about);
             return Ok(());
         }
         print_line(about).map_err(Failure::after_change)
     }
 
-    fn copy_whole(self, mut whole: File) -> Result {
-        let copied = match &self.place {
-            Place::New(_) => return self.publish(),
-            Place::Stdout => copy(&mut whole, &mut io::stdout().lock()),
-            Place::Existing => {
-                open_existing(&self.name).and_then(|mut place| copy(&mut whole, &mut place))
+    fn copy_staged(self, mut staged: File) -> Result {
+        let copied = match &self.dest {
+            Destination::New(_) => return self.publish(),
+            Destination::Stdout => copy(&mut staged, &mut io::stdout().lock()),
+            Destination::Existing => {
+                open_existing(&self.name).and_then(|mut dest| copy(&mut staged, &mut dest))
             }
         };
         // Even a broken pipe is an error here, because a truncated file is useless.
@@ -146,7 +147,7 @@ impl Target {
     /// Makes a completed new file visible under its name. Fails if another process has created a
     /// file with that name in the meantime.
     pub(crate) fn publish(self) -> Result {
-        let Place::New(new) = self.place else { return Ok(()) };
+        let Destination::New(new) = self.dest else { return Ok(()) };
         new.publish().map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => exists(&self.name),
             _ => cannot_write(&self.name, &error),

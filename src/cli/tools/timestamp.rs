@@ -10,36 +10,37 @@ use crate::config::{REVISION, ValueFormat, parse_time};
 
 /// A point in the store's history, as given to `--at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum HistoryPoint {
     Revision(u64),
     Time(SystemTime),
     Ago(Duration),
 }
 
-impl Moment {
+impl HistoryPoint {
     /// Parses a revision, duration or timestamp. The error describes the accepted forms.
-    pub(crate) fn parse(text: &str) -> Result<Moment, String> {
+    pub(crate) fn parse(text: &str) -> Result<HistoryPoint, String> {
         if let Some(revision) = REVISION.read(text) {
-            return Ok(Moment::Revision(revision));
+            return Ok(HistoryPoint::Revision(revision));
         }
         if let Some(ago) = parse_time(text) {
-            return Ok(Moment::Ago(ago));
+            return Ok(HistoryPoint::Ago(ago));
         }
         let (time, zone) = split_zone(text);
         let time = humantime::parse_rfc3339_weak(time).map_err(|_| {
             "expected a revision, a timestamp such as 2026-01-31T12:00:00Z, or an age such as 10m"
         })?;
-        let Some(east) = zone else {
+        let Some(offset_minutes) = zone else {
             return Err(format!(
                 "the time zone is missing: {text}Z is UTC, and {text}+02:00 is two hours ahead of \
                  UTC"
             ));
         };
         // Convert to UTC by applying the zone's offset.
-        let ahead = Duration::from_secs(east.unsigned_abs() * 60);
-        let time = if east < 0 { time.checked_add(ahead) } else { time.checked_sub(ahead) };
+        let ahead = Duration::from_secs(offset_minutes.unsigned_abs() * 60);
+        let time =
+            if offset_minutes < 0 { time.checked_add(ahead) } else { time.checked_sub(ahead) };
         match time {
-            Some(time) if time <= SystemTime::now() => Ok(Moment::Time(time)),
+            Some(time) if time <= SystemTime::now() => Ok(HistoryPoint::Time(time)),
             _ => Err("the timestamp is in the future".to_owned()),
         }
     }
@@ -48,9 +49,9 @@ impl Moment {
     /// if that time has been compacted.
     pub(crate) async fn revision(self, client: &Client) -> Result<Revision, Error> {
         match self {
-            Moment::Revision(revision) => Ok(revision),
-            Moment::Time(time) => client.revision_at(time).await,
-            Moment::Ago(ago) => client.revision_ago(ago).await,
+            HistoryPoint::Revision(revision) => Ok(revision),
+            HistoryPoint::Time(time) => client.revision_at(time).await,
+            HistoryPoint::Ago(ago) => client.revision_ago(ago).await,
         }
     }
 }
@@ -82,9 +83,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_a_revision_a_time_or_a_while_ago() {
-        assert_eq!(Moment::parse("17"), Ok(Moment::Revision(17)));
-        assert_eq!(Moment::parse("10m"), Ok(Moment::Ago(Duration::from_secs(600))));
+    fn a_history_point_is_a_revision_a_timestamp_or_an_age() {
+        assert_eq!(HistoryPoint::parse("17"), Ok(HistoryPoint::Revision(17)));
+        assert_eq!(HistoryPoint::parse("10m"), Ok(HistoryPoint::Ago(Duration::from_secs(600))));
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(86_400);
         for text in [
             "1970-01-02T00:00:00Z",
@@ -93,7 +94,7 @@ mod tests {
             "1970-01-02 02:00:00 +0200",
             "1970-01-01T18:30:00.000-05:30",
         ] {
-            assert_eq!(Moment::parse(text), Ok(Moment::Time(time)), "{text}");
+            assert_eq!(HistoryPoint::parse(text), Ok(HistoryPoint::Time(time)), "{text}");
         }
         for (text, reason) in [
             ("", "such as 10m"),
@@ -104,7 +105,7 @@ mod tests {
             ("1970-01-02T00:00:00", "1970-01-02T00:00:00Z is UTC"),
             ("2999-01-01T00:00:00Z", "in the future"),
         ] {
-            let error = Moment::parse(text).unwrap_err();
+            let error = HistoryPoint::parse(text).unwrap_err();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }

@@ -60,8 +60,8 @@ mod tests {
     use crate::cli::definition;
 
     #[test]
-    fn hints_have_visible_names_and_the_usage_is_that_of_the_command() {
-        for (line, part, lie) in [
+    fn suggestions_omit_hidden_names_and_the_usage_is_complete() {
+        for (line, part, unwanted) in [
             ("cert clients", "'client'", "'list'"),
             (
                 "scan --perfix x",
@@ -77,7 +77,7 @@ mod tests {
                 std::iter::once("quicraft").chain(line.split(' ')).map(OsString::from).collect();
             let error = definition.clone().try_get_matches_from(&words).unwrap_err();
             let text = correct(error, &words, &definition).to_string();
-            assert!(text.contains(part) && !text.contains(lie), "{line}: {text}");
+            assert!(text.contains(part) && !text.contains(unwanted), "{line}: {text}");
         }
     }
 }

@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_character_says_where_the_value_is() {
+    fn the_first_character_selects_the_source() {
         for (text, value) in [("hello", "hello"), ("", ""), ("-5", "-5"), ("@@home", "@home")] {
             assert_eq!(read(text).unwrap(), value.as_bytes(), "{text}");
         }
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_whole_and_a_missing_one_is_named() {
+    fn a_file_is_read_and_a_missing_file_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("v");
         std::fs::write(&path, b"\x00\xff").unwrap();

@@ -30,11 +30,11 @@ impl Writer {
         let (end, ended) = oneshot::channel();
         thread::Builder::new().name("output".into()).spawn(move || {
             let write = || {
-                let mut place = open()?;
+                let mut dest = open()?;
                 while let Some(chunk) = waiting.blocking_recv() {
-                    place.write_all(&chunk)?;
+                    dest.write_all(&chunk)?;
                 }
-                place.flush()
+                dest.flush()
             };
             // Ignore the error: the task has dropped its `Writer`.
             let _ = end.send(write());
@@ -57,7 +57,7 @@ impl Writer {
     }
 
     /// Waits until the output thread stops, for example on a broken pipe. Cancel safe.
-    pub(crate) async fn ended(&mut self) -> io::Result<()> {
+    pub(crate) async fn closed(&mut self) -> io::Result<()> {
         outcome(&mut self.ended).await
     }
 

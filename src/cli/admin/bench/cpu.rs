@@ -14,7 +14,7 @@ use crate::client::MemberInfo;
 
 /// Samples CPU time. Holds the name and PID of each node that runs on this machine.
 #[derive(Debug)]
-pub(super) struct Processors {
+pub(super) struct CpuSampler {
     nodes: Vec<(String, u32)>,
 }
 
@@ -32,9 +32,9 @@ pub(super) struct Usage {
 /// CPU time summed over all cores: busy, idle (including I/O wait), and stolen by the hypervisor.
 pub(super) type Machine = [u64; 3];
 
-impl Processors {
+impl CpuSampler {
     /// Finds the local node processes by looking up the owners of the members' client ports.
-    pub(super) fn find(members: &[MemberInfo]) -> Processors {
+    pub(super) fn find(members: &[MemberInfo]) -> CpuSampler {
         let mut nodes = Vec::new();
         for member in members {
             let Ok(mut addresses) = member.client_address.to_socket_addrs() else { continue };
@@ -43,7 +43,7 @@ impl Processors {
                 nodes.push((member.name.clone(), pid));
             }
         }
-        Processors { nodes }
+        CpuSampler { nodes }
     }
 
     /// Returns the cumulative CPU times.
@@ -147,27 +147,27 @@ mod tests {
             client_address: address,
             kind: crate::client::MemberKind::Voter,
         };
-        let here = Processors::find(&[member(socket.local_addr().unwrap().to_string())]);
+        let here = CpuSampler::find(&[member(socket.local_addr().unwrap().to_string())]);
         assert_eq!(here.nodes, [("n1".to_owned(), std::process::id())]);
-        let elsewhere = Processors::find(&[member("192.0.2.1:7001".into()), member("no".into())]);
+        let elsewhere = CpuSampler::find(&[member("192.0.2.1:7001".into()), member("no".into())]);
         assert!(elsewhere.nodes.is_empty());
     }
 
     #[test]
     fn busy_time_shows() {
-        let processors = Processors { nodes: vec![("n1".into(), std::process::id())] };
-        let before = processors.sample();
-        let begun = std::time::Instant::now();
-        let mut used = processors.sample().since(&before);
-        while used.client < Some(50_000) && begun.elapsed().as_secs() < 20 {
-            used = processors.sample().since(&before);
+        let sampler = CpuSampler { nodes: vec![("n1".into(), std::process::id())] };
+        let before = sampler.sample();
+        let started = std::time::Instant::now();
+        let mut used = sampler.sample().since(&before);
+        while used.client < Some(50_000) && started.elapsed().as_secs() < 20 {
+            used = sampler.sample().since(&before);
         }
         assert!(used.client >= Some(50_000) && used.machine.unwrap()[0] > 0, "{used:?}");
         assert_eq!(used.nodes.len(), 1);
     }
 
     #[test]
-    fn a_line_about_a_port_names_its_inode() {
+    fn the_inode_is_parsed_from_a_socket_line() {
         let line = "  123: 0100007F:1B59 00000000:0000 07 00000000:00000000 00:00000000 \
                     00000000     \
                     0        0 4711 2 0000000000000000 0";

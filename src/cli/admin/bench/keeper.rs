@@ -7,13 +7,13 @@
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::keys::{Dice, Keys, PREFIX};
+use super::keys::{Keys, PREFIX, Rng};
 use super::progress;
 use crate::cli::tools::{Failure, Result, Signals, next_result, runtime};
 use crate::client::{Builder, Client, Error, ScanMode, ScanRequest};
 
 /// Setup and cleanup of a benchmark run, on a separate connection that is not measured.
-pub(super) struct Keeper {
+pub(super) struct Fixture {
     pub(super) runtime: Runtime,
     pub(super) client: Client,
     pub(super) signals: Signals,
@@ -22,25 +22,25 @@ pub(super) struct Keeper {
     pub(super) wrote: bool,
 }
 
-impl Keeper {
+impl Fixture {
     /// Connects to the cluster and installs signal handlers, so that cleanup can run after Ctrl-C.
-    pub(super) fn connect(builder: Builder, keys: Keys) -> Result<Keeper> {
+    pub(super) fn connect(builder: Builder, keys: Keys) -> Result<Fixture> {
         let runtime = runtime()?;
         let client = runtime.block_on(builder.connect())?;
         let signals = runtime.block_on(async { Signals::new() })?;
-        Ok(Keeper { runtime, client, signals, keys, wrote: false })
+        Ok(Fixture { runtime, client, signals, keys, wrote: false })
     }
 
     /// Writes all keys, unless they are left over from an earlier run.
-    pub(super) fn fill(&mut self, value_bytes: usize) -> Result {
-        let Keeper { runtime, client, signals, keys, wrote } = self;
+    pub(super) fn preload(&mut self, value_bytes: usize) -> Result {
+        let Fixture { runtime, client, signals, keys, wrote } = self;
         runtime.block_on(async {
             let filled = async {
-                if are_there(client, *keys, value_bytes).await? {
+                if is_loaded(client, *keys, value_bytes).await? {
                     return Ok(());
                 }
                 *wrote = true;
-                each(client, *keys, Some(value_bytes)).await
+                write_all(client, *keys, Some(value_bytes)).await
             };
             tokio::select! {
                 filled = filled => Ok(filled?),
@@ -50,12 +50,12 @@ impl Keeper {
     }
 
     /// Deletes the keys if this run wrote any, and closes the connection. Fails if keys are left.
-    pub(super) fn clear(mut self) -> Result {
+    pub(super) fn clean_up(mut self) -> Result {
         let (client, signals) = (&self.client, &mut self.signals);
         let cleared = self.runtime.block_on(async {
             let cleared = async {
                 if self.wrote {
-                    each(client, self.keys, None).await?;
+                    write_all(client, self.keys, None).await?;
                 }
                 client.close().await;
                 Ok::<_, Error>(())
@@ -74,7 +74,7 @@ impl Keeper {
     }
 }
 
-async fn are_there(client: &Client, keys: Keys, value_bytes: usize) -> Result<bool, Error> {
+async fn is_loaded(client: &Client, keys: Keys, value_bytes: usize) -> Result<bool, Error> {
     let first = client.get(keys.key(0)).await?;
     if first.is_none_or(|first| first.bytes.len() != value_bytes) {
         return Ok(false);
@@ -84,21 +84,21 @@ async fn are_there(client: &Client, keys: Keys, value_bytes: usize) -> Result<bo
 }
 
 /// Writes a value of `value_bytes` bytes to every key, or deletes every key if it is `None`.
-async fn each(client: &Client, keys: Keys, value_bytes: Option<usize>) -> Result<(), Error> {
+async fn write_all(client: &Client, keys: Keys, value_bytes: Option<usize>) -> Result<(), Error> {
     let message = if value_bytes.is_some() { "writing keys" } else { "removing keys" };
     let bar = progress(keys.count, message, "{msg} {wide_bar} {pos}/{len}");
     let mut tasks = JoinSet::new();
-    let tasks_max = BYTES_UNDER_WAY / value_bytes.unwrap_or(0).max(1) as u64;
+    let tasks_max = BYTES_IN_FLIGHT_MAX / value_bytes.unwrap_or(0).max(1) as u64;
     let writers = TASKS.min(tasks_max).max(1);
     for first in 0..writers {
         let (client, bar) = (client.clone(), bar.clone());
         tasks.spawn(async move {
-            let (mut dice, mut value) = (Dice::new(first), value_bytes.map(|bytes| vec![0; bytes]));
+            let (mut rng, mut value) = (Rng::new(first), value_bytes.map(|bytes| vec![0; bytes]));
             for number in (first..keys.count).step_by(writers as usize) {
                 let key = keys.key(number);
                 match &mut value {
                     Some(value) => {
-                        dice.fill(value);
+                        rng.fill(value);
                         client.put(key, &value).await?;
                     }
                     None => {
@@ -123,4 +123,4 @@ async fn each(client: &Client, keys: Keys, value_bytes: Option<usize>) -> Result
 /// Maximum number of concurrent writers during preload and cleanup.
 const TASKS: u64 = 256;
 /// Maximum total size of in-flight values, which reduces the concurrency for large values.
-const BYTES_UNDER_WAY: u64 = 1 << 30;
+const BYTES_IN_FLIGHT_MAX: u64 = 1 << 30;

@@ -19,8 +19,8 @@ impl Keys {
     /// Creates a key space of `count` keys of `bytes` bytes each. The error is a user-facing
     /// message.
     pub(super) fn new(count: u64, bytes: usize) -> Result<Keys, String> {
-        let room = bytes.saturating_sub(PREFIX.len());
-        let digits = room.min(DIGITS_MAX);
+        let available = bytes.saturating_sub(PREFIX.len());
+        let digits = available.min(DIGITS_MAX);
         if u128::from(count) > 1 << (4 * digits) {
             return Err(format!(
                 "--key-size is too small for {count} keys: {} bytes are used by \"{PREFIX}\", and \
@@ -28,7 +28,7 @@ impl Keys {
                 PREFIX.len()
             ));
         }
-        Ok(Keys { count, digits, filler: room - digits })
+        Ok(Keys { count, digits, filler: available - digits })
     }
 
     /// Returns the key for a key number.
@@ -47,27 +47,27 @@ impl Keys {
 
 /// Picks key numbers according to a distribution.
 #[derive(Clone, Debug)]
-pub(super) enum Pick {
+pub(super) enum KeyPicker {
     Uniform { count: u64 },
     Zipf { count: u64, zeta: f64, eta: f64 },
 }
 
-impl Pick {
+impl KeyPicker {
     /// YCSB's Zipfian generator (Gray et al., *Quickly Generating Billion-Record Synthetic
     /// Databases*, 1994).
-    pub(super) fn zipf(count: u64) -> Pick {
+    pub(super) fn zipf(count: u64) -> KeyPicker {
         let zeta: f64 = (1..=count).map(|rank| (rank as f64).powf(-THETA)).sum();
         let zeta_two = 1.0 + 0.5_f64.powf(THETA);
         let eta = (1.0 - (2.0 / count as f64).powf(1.0 - THETA)) / (1.0 - zeta_two / zeta);
-        Pick::Zipf { count, zeta, eta }
+        KeyPicker::Zipf { count, zeta, eta }
     }
 
     /// Picks the next key number.
-    pub(super) fn next(&self, dice: &mut Dice) -> u64 {
+    pub(super) fn next(&self, rng: &mut Rng) -> u64 {
         match *self {
-            Pick::Uniform { count } => dice.below(count),
-            Pick::Zipf { count, zeta, eta } => {
-                let u = dice.fraction();
+            KeyPicker::Uniform { count } => rng.below(count),
+            KeyPicker::Zipf { count, zeta, eta } => {
+                let u = rng.fraction();
                 let at = u * zeta;
                 if at < 1.0 {
                     return 0;
@@ -84,11 +84,11 @@ impl Pick {
 
 /// A seeded pseudo-random number generator (SplitMix64).
 #[derive(Clone, Debug)]
-pub(super) struct Dice(u64);
+pub(super) struct Rng(u64);
 
-impl Dice {
-    pub(super) fn new(seed: u64) -> Dice {
-        Dice(seed)
+impl Rng {
+    pub(super) fn new(seed: u64) -> Rng {
+        Rng(seed)
     }
 
     fn next(&mut self) -> u64 {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn too_short_keys_are_refused() {
+    fn too_short_keys_are_rejected() {
         assert!(Keys::new(16, 7).is_ok());
         assert!(Keys::new(17, 7).unwrap_err().contains("--key-size"));
         assert!(Keys::new(2, 3).is_err());
@@ -147,9 +147,9 @@ mod tests {
 
     #[test]
     fn zipf_prefers_the_first_keys_and_stays_in_range() {
-        let (pick, mut dice) = (Pick::zipf(1000), Dice::new(7));
+        let (pick, mut rng) = (KeyPicker::zipf(1000), Rng::new(7));
         let mut seen = [0_u32; 1000];
-        (0..100_000).for_each(|_| seen[pick.next(&mut dice) as usize] += 1);
+        (0..100_000).for_each(|_| seen[pick.next(&mut rng) as usize] += 1);
         // 1 / zeta(1000, 0.99) is 0.13.
         assert!((11_000..15_000).contains(&seen[0]), "{}", seen[0]);
         assert!(seen[0] > seen[1] && seen[1] > seen[20] && seen[20] > seen[900]);
@@ -157,8 +157,8 @@ mod tests {
 
     #[test]
     fn uniform_takes_every_key() {
-        let (pick, mut dice) = (Pick::Uniform { count: 100 }, Dice::new(7));
-        let seen: BTreeSet<_> = (0..2000).map(|_| pick.next(&mut dice)).collect();
+        let (pick, mut rng) = (KeyPicker::Uniform { count: 100 }, Rng::new(7));
+        let seen: BTreeSet<_> = (0..2000).map(|_| pick.next(&mut rng)).collect();
         assert_eq!(seen.len(), 100);
     }
 }

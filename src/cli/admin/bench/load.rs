@@ -15,8 +15,8 @@ use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
-use super::Work;
-use super::keys::{Dice, PREFIX};
+use super::Workload;
+use super::keys::{PREFIX, Rng};
 use super::plan::{ERROR_PAUSE, Plan};
 use super::tally::Tally;
 use crate::cli::tools::next_result;
@@ -34,15 +34,15 @@ pub(super) async fn run(
     let mut tasks = JoinSet::new();
     let numbers = (0..plan.args.clients).filter(|number| plan.args.thread_of(*number) == thread);
     for (number, client) in numbers.zip(connections.iter().cycle()) {
-        let one = One {
+        let worker = Worker {
             client: client.clone(),
             plan: Arc::clone(&plan),
-            dice: Dice::new(u64::from(number) << 32),
+            rng: Rng::new(u64::from(number) << 32),
             value: vec![0; plan.args.value_size],
             lease: None,
             number,
         };
-        tasks.spawn(one.run(Arc::clone(&tally)));
+        tasks.spawn(worker.run(Arc::clone(&tally)));
     }
     let all = async { while let Some(()) = next_result(&mut tasks).await {} };
     tokio::select! {
@@ -59,33 +59,33 @@ pub(super) async fn run(
 }
 
 /// A simulated client.
-struct One {
+struct Worker {
     client: Client,
     plan: Arc<Plan>,
-    dice: Dice,
+    rng: Rng,
     value: Vec<u8>,
     /// The client's lease in the `lease` workload, once granted.
     lease: Option<LeaseId>,
     number: u32,
 }
 
-impl One {
+impl Worker {
     async fn run(mut self, tally: Arc<Mutex<Tally>>) {
         sleep_until(self.plan.start.into()).await;
-        if let Some(place) = self.number.checked_sub(self.plan.active()) {
+        if let Some(index) = self.number.checked_sub(self.plan.active()) {
             let keys = match self.plan.args.work {
-                Work::WatchKeys => key(self.plan.watched(place.into())).into(),
+                Workload::WatchKeys => key(self.plan.watched_key(index.into())).into(),
                 _ => prefix(PREFIX),
             };
             return watch(&self.client, keys, &self.plan, &tally).await;
         }
-        for turn in 0.. {
-            let begun = match self.plan.args.rate {
-                Some(rate) => self.begin_at_rate(rate, turn).await,
+        for iteration in 0.. {
+            let started = match self.plan.args.rate {
+                Some(rate) => self.wait_until_due(rate, iteration).await,
                 None => Instant::now(),
             };
             // Check the clock too: a client that has fallen behind must not run past the end.
-            if begun.max(Instant::now()) >= self.plan.end {
+            if started.max(Instant::now()) >= self.plan.end {
                 return;
             }
             let result = self.operate().await;
@@ -94,7 +94,7 @@ impl One {
                 let mut tally = tally.lock();
                 match &result {
                     Ok(()) if self.plan.args.work.watches() => tally.writes += 1,
-                    Ok(()) => tally.success(now - begun),
+                    Ok(()) => tally.success(now - started),
                     Err(error) => tally.error(error),
                 }
             }
@@ -105,9 +105,9 @@ impl One {
     }
 
     /// Waits until the next operation is due, and returns the start time for measuring its latency.
-    async fn begin_at_rate(&self, rate: f64, turn: u64) -> Instant {
-        let place = turn as f64 * f64::from(self.plan.active()) + f64::from(self.number);
-        let due = self.plan.start + Duration::from_secs_f64(place / rate);
+    async fn wait_until_due(&self, rate: f64, iteration: u64) -> Instant {
+        let index = iteration as f64 * f64::from(self.plan.active()) + f64::from(self.number);
+        let due = self.plan.start + Duration::from_secs_f64(index / rate);
         if due <= Instant::now() || due >= self.plan.end {
             return due;
         }
@@ -117,16 +117,16 @@ impl One {
     }
 
     async fn operate(&mut self) -> Result<(), Error> {
-        let number = self.plan.pick.next(&mut self.dice);
+        let number = self.plan.pick.next(&mut self.rng);
         let name = self.plan.keys.key(number);
         let work = match self.plan.args.work {
-            Work::Mixed if self.dice.fraction() < self.plan.args.read_ratio => Work::Get,
-            Work::Mixed => Work::Put,
+            Workload::Mixed if self.rng.fraction() < self.plan.args.read_ratio => Workload::Get,
+            Workload::Mixed => Workload::Put,
             work => work,
         };
         match work {
-            Work::Get => self.client.get(&name).await.map(|_| ()),
-            Work::Scan => {
+            Workload::Get => self.client.get(&name).await.map(|_| ()),
+            Workload::Scan => {
                 let request = ScanRequest {
                     from: name.into_bytes(),
                     limit: self.plan.args.rows,
@@ -134,23 +134,24 @@ impl One {
                 };
                 self.client.scan(request).await?.finish().await.map(|_| ())
             }
-            Work::Put | Work::Mixed => {
-                self.dice.fill(&mut self.value);
+            Workload::Put | Workload::Mixed => {
+                self.rng.fill(&mut self.value);
                 self.client.put(&name, &self.value).await.map(|_| ())
             }
-            Work::Watch | Work::WatchKeys => {
-                self.dice.fill(&mut self.value);
-                let name = if work == Work::Watch { name } else { self.plan.watched(number) };
+            Workload::Watch | Workload::WatchKeys => {
+                self.rng.fill(&mut self.value);
+                let name =
+                    if work == Workload::Watch { name } else { self.plan.watched_key(number) };
                 let revision = self.client.put(&name, &self.value).await?;
-                self.plan.acknowledged.note(revision);
+                self.plan.acknowledged.record(revision);
                 Ok(())
             }
-            Work::Append => {
-                self.dice.fill(&mut self.value);
+            Workload::Append => {
+                self.rng.fill(&mut self.value);
                 self.client.append(&name, &self.value).await.map(|_| ())
             }
-            Work::Txn => {
-                self.dice.fill(&mut self.value);
+            Workload::Txn => {
+                self.rng.fill(&mut self.value);
                 let other = self.plan.keys.key((number + 1) % self.plan.keys.count);
                 let (name, other) = (key(name), key(other));
                 let txn = self.client.txn().when(name.exists());
@@ -158,18 +159,18 @@ impl One {
                 let txn = txn.then(name.put(&*self.value)).then(other.put(&*self.value));
                 txn.commit().await.map(|_| ())
             }
-            Work::Lease => self.keep().await,
-            Work::Lock => self.client.lock(name).await?.release().await,
+            Workload::Lease => self.renew_lease().await,
+            Workload::Lock => self.client.lock(name).await?.release().await,
         }
     }
 
     /// Renews the client's lease, or grants one if it has none.
-    async fn keep(&mut self) -> Result<(), Error> {
+    async fn renew_lease(&mut self) -> Result<(), Error> {
         let leases = self.client.leases();
         if let Some(lease) = self.lease {
             match leases.keep(lease).await {
                 Err(Error::LeaseUnknown) => {}
-                kept => return kept.map(|_| ()),
+                renewed => return renewed.map(|_| ()),
             }
         }
         self.lease = Some(leases.grant(LEASE_TTL).await?.0);

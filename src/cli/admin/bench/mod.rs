@@ -29,10 +29,10 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use self::cpu::Processors;
-use self::keeper::Keeper;
-use self::keys::{Keys, Pick};
-use self::plan::{Acknowledged, Plan};
+use self::cpu::CpuSampler;
+use self::keeper::Fixture;
+use self::keys::{KeyPicker, Keys};
+use self::plan::{AckTimes, Plan};
 use self::report::Report;
 use self::tally::Tally;
 use super::health;
@@ -45,7 +45,7 @@ use crate::proto::limits::KEY_BYTES_MAX;
 
 /// The benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Work {
+pub(crate) enum Workload {
     /// Write new values to keys
     Put,
     /// Read keys (linearizable)
@@ -69,19 +69,19 @@ pub(crate) enum Work {
     WatchKeys,
 }
 
-impl Work {
+impl Workload {
     /// Whether the workload leaves the benchmark keys unmodified.
     fn writes_no_key(self) -> bool {
-        matches!(self, Work::Get | Work::Scan | Work::Lease | Work::Lock)
+        matches!(self, Workload::Get | Workload::Scan | Workload::Lease | Workload::Lock)
     }
 
     /// Whether this is a watch workload, in which one client writes and all other clients watch.
     fn watches(self) -> bool {
-        matches!(self, Work::Watch | Work::WatchKeys)
+        matches!(self, Workload::Watch | Workload::WatchKeys)
     }
 
     fn needs_keys(self) -> bool {
-        !matches!(self, Work::Lease | Work::Lock)
+        !matches!(self, Workload::Lease | Workload::Lock)
     }
 }
 
@@ -99,7 +99,7 @@ pub(crate) enum Distribution {
 pub(crate) struct BenchArgs {
     /// Workload to run
     #[arg(value_enum)]
-    pub(crate) work: Work,
+    pub(crate) work: Workload,
     /// Number of concurrent clients, each with one operation in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = count(1_u32, 100_000))]
     pub(crate) clients: u32,
@@ -156,7 +156,7 @@ impl BenchArgs {
         if self.threads > self.conns {
             return Err(Failure::usage("--threads must not exceed --conns"));
         }
-        if self.work == Work::Txn && self.keys < 2 {
+        if self.work == Workload::Txn && self.keys < 2 {
             return Err(Failure::usage("the txn workload requires --keys 2 or more"));
         }
         if self.work.watches() && self.clients < 2 {
@@ -187,8 +187,8 @@ impl BenchArgs {
 
     fn plan(&self, keys: Keys, start: Instant) -> Plan {
         let pick = match self.distribution {
-            Distribution::Uniform => Pick::Uniform { count: self.keys },
-            Distribution::Zipf => Pick::zipf(self.keys),
+            Distribution::Uniform => KeyPicker::Uniform { count: self.keys },
+            Distribution::Zipf => KeyPicker::zipf(self.keys),
         };
         let measured_from = start + self.warmup;
         Plan {
@@ -198,7 +198,7 @@ impl BenchArgs {
             start,
             measured_from,
             end: measured_from + self.duration,
-            acknowledged: Acknowledged::new(start),
+            acknowledged: AckTimes::new(start),
         }
     }
 }
@@ -211,11 +211,11 @@ pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     let builder = Builder::from(flags.options()?);
     let builder = if args.pinned { builder.pinned() } else { builder };
     stderr::show_warnings();
-    let mut keeper = Keeper::connect(builder.clone(), keys)?;
-    let measured = measure(args, flags, builder, &mut keeper).map_err(|failure| {
-        keeper.runtime.block_on(health::explain(failure, &keeper.client, false))
+    let mut fixture = Fixture::connect(builder.clone(), keys)?;
+    let measured = measure(args, flags, builder, &mut fixture).map_err(|failure| {
+        fixture.runtime.block_on(health::explain(failure, &fixture.client, false))
     });
-    match if args.keep { Ok(()) } else { keeper.clear() } {
+    match if args.keep { Ok(()) } else { fixture.clean_up() } {
         Err(left) if measured.is_err() => {
             left.report();
             measured
@@ -224,31 +224,36 @@ pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     }
 }
 
-fn measure(args: &BenchArgs, flags: &ClientFlags, builder: Builder, keeper: &mut Keeper) -> Result {
-    let crews = connect(args, &builder)?;
+fn measure(
+    args: &BenchArgs,
+    flags: &ClientFlags,
+    builder: Builder,
+    fixture: &mut Fixture,
+) -> Result {
+    let threads = connect(args, &builder)?;
     if !args.no_load && args.work.needs_keys() {
-        keeper.fill(args.value_size)?;
+        fixture.preload(args.value_size)?;
     }
-    keeper.wrote |= !args.work.writes_no_key();
-    let processors = Processors::find(&keeper.client.members());
+    fixture.wrote |= !args.work.writes_no_key();
+    let sampler = CpuSampler::find(&fixture.client.members());
     // Start the schedule only now, after connecting and preloading.
-    let plan = Arc::new(args.plan(keeper.keys, Instant::now() + START_DELAY));
+    let plan = Arc::new(args.plan(fixture.keys, Instant::now() + START_DELAY));
     let (stop, stopped) = watch::channel(false);
-    let crews: Vec<_> = (0..)
-        .zip(crews)
+    let threads: Vec<_> = (0..)
+        .zip(threads)
         .map(|(thread, (runtime, connections))| {
             let load = load::run(thread, connections, Arc::clone(&plan), stopped.clone());
             thread::spawn(move || runtime.block_on(load))
         })
         .collect();
-    let watched = keeper.runtime.block_on(watch_run(&plan, &processors, &mut keeper.signals));
+    let measurement = fixture.runtime.block_on(watch_run(&plan, &sampler, &mut fixture.signals));
     stop.send_replace(true);
     let mut tally = Tally::default();
-    for crew in crews {
-        tally.add(&crew.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+    for handle in threads {
+        tally.add(&handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     }
     // Interrupted during the warm-up, so there is nothing to report.
-    let Some(Watched { usage, measured, interrupted }) = watched else {
+    let Some(Measurement { usage, measured, interrupted }) = measurement else {
         return Err(Failure::interrupted());
     };
     let report = Report { args, tally: &tally, seconds: measured.as_secs_f64(), usage: &usage };
@@ -258,7 +263,7 @@ fn measure(args: &BenchArgs, flags: &ClientFlags, builder: Builder, keeper: &mut
         _ if interrupted => Err(Failure::interrupted()),
         _ if tally.operations() > 0 => Ok(()),
         Some(error) => Err(Failure::Client(error.clone())),
-        None => Err(Failure::down("no operation completed in time")),
+        None => Err(Failure::unavailable("no operation completed in time")),
     }
 }
 
@@ -281,7 +286,7 @@ fn connect(args: &BenchArgs, builder: &Builder) -> Result<Vec<(Runtime, Vec<Clie
 }
 
 /// The CPU usage and duration of the measurement phase, and whether a signal cut it short.
-struct Watched {
+struct Measurement {
     usage: cpu::Usage,
     measured: Duration,
     interrupted: bool,
@@ -289,23 +294,27 @@ struct Watched {
 
 /// Shows progress and samples CPU time until the run ends or a signal arrives. Returns `None` if
 /// the run was interrupted during the warm-up.
-async fn watch_run(plan: &Plan, processors: &Processors, signals: &mut Signals) -> Option<Watched> {
+async fn watch_run(
+    plan: &Plan,
+    sampler: &CpuSampler,
+    signals: &mut Signals,
+) -> Option<Measurement> {
     let total = plan.end.duration_since(plan.start).as_millis() as u64;
     let bar = progress(total, "measuring", "{msg} {wide_bar} {eta} left");
     let started = tokio::select! {
         () = sleep_until(plan.measured_from, plan, &bar) => true,
         () = signals.next() => false,
     };
-    let before = processors.sample();
+    let before = sampler.sample();
     let interrupted = started
         && tokio::select! {
             () = sleep_until(plan.end, plan, &bar) => false,
             () = signals.next() => true,
         };
     let measured = plan.end.min(Instant::now()).saturating_duration_since(plan.measured_from);
-    let usage = processors.sample().since(&before);
+    let usage = sampler.sample().since(&before);
     bar.finish_and_clear();
-    started.then_some(Watched { usage, measured, interrupted })
+    started.then_some(Measurement { usage, measured, interrupted })
 }
 
 async fn sleep_until(until: Instant, plan: &Plan, bar: &ProgressBar) {
@@ -316,7 +325,7 @@ async fn sleep_until(until: Instant, plan: &Plan, bar: &ProgressBar) {
             return;
         }
         bar.set_position(now.saturating_duration_since(plan.start).as_millis() as u64);
-        tokio::time::sleep(left.min(BAR_EVERY)).await;
+        tokio::time::sleep(left.min(PROGRESS_INTERVAL)).await;
     }
 }
 
@@ -335,4 +344,4 @@ const KEYS_MAX: u64 = 1_000_000_000;
 const VALUES_BYTES_MAX: usize = 4 << 30;
 /// Delay before the schedule starts, to give the threads time to spawn.
 const START_DELAY: Duration = Duration::from_millis(20);
-const BAR_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

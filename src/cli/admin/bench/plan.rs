@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::BenchArgs;
-use super::keys::{Keys, Pick};
+use super::keys::{KeyPicker, Keys};
 use crate::client::Revision;
 use crate::lock::Mutex;
 
@@ -12,11 +12,11 @@ use crate::lock::Mutex;
 pub(super) struct Plan {
     pub(super) args: BenchArgs,
     pub(super) keys: Keys,
-    pub(super) pick: Pick,
+    pub(super) pick: KeyPicker,
     pub(super) start: Instant,
     pub(super) measured_from: Instant,
     pub(super) end: Instant,
-    pub(super) acknowledged: Acknowledged,
+    pub(super) acknowledged: AckTimes,
 }
 
 impl Plan {
@@ -26,7 +26,7 @@ impl Plan {
     }
 
     /// Maps `number` to a watched key. Each watcher watches one of the lowest-numbered keys.
-    pub(super) fn watched(&self, number: u64) -> String {
+    pub(super) fn watched_key(&self, number: u64) -> String {
         let watchers = u64::from(self.args.clients - self.active()).min(self.keys.count);
         self.keys.key(number % watchers)
     }
@@ -38,15 +38,15 @@ pub(super) const ERROR_PAUSE: Duration = Duration::from_millis(10);
 /// A ring buffer of the times at which recent writes were acknowledged, for watch workloads. A
 /// change that is delivered before its write is acknowledged has a delay of zero.
 #[derive(Debug)]
-pub(super) struct Acknowledged(Box<[Mutex<(Revision, Instant)>]>);
+pub(super) struct AckTimes(Box<[Mutex<(Revision, Instant)>]>);
 
-impl Acknowledged {
-    pub(super) fn new(start: Instant) -> Acknowledged {
-        Acknowledged((0..REVISIONS).map(|_| Mutex::new((0, start))).collect())
+impl AckTimes {
+    pub(super) fn new(start: Instant) -> AckTimes {
+        AckTimes((0..REVISIONS).map(|_| Mutex::new((0, start))).collect())
     }
 
     /// Records that the write of `revision` has just been acknowledged.
-    pub(super) fn note(&self, revision: Revision) {
+    pub(super) fn record(&self, revision: Revision) {
         *self.0[revision as usize % REVISIONS].lock() = (revision, Instant::now());
     }
 
@@ -67,12 +67,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_delay_of_a_change_counts_from_its_acknowledgement() {
+    fn watch_delay_is_measured_from_the_acknowledgement() {
         let start = Instant::now();
-        let acknowledged = Acknowledged::new(start);
+        let acknowledged = AckTimes::new(start);
         let later = start + Duration::from_secs(60);
         assert_eq!(acknowledged.since(7, later), Duration::ZERO, "it is not acknowledged yet");
-        acknowledged.note(7);
+        acknowledged.record(7);
         let delay = acknowledged.since(7, later);
         assert!(delay <= Duration::from_secs(60) && delay > Duration::ZERO, "{delay:?}");
         assert_eq!(acknowledged.since(7, start), Duration::ZERO);

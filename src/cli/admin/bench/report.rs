@@ -7,7 +7,7 @@ use serde_json::{Value as Json, json};
 
 use super::cpu::{Machine, Usage};
 use super::tally::Tally;
-use super::{BenchArgs, Work};
+use super::{BenchArgs, Workload};
 
 /// The arguments and measurements of a benchmark run.
 pub(super) struct Report<'a> {
@@ -59,13 +59,13 @@ impl Report<'_> {
             None => "closed loop".to_owned(),
         };
         let rows = match args.work {
-            Work::Scan => format!(", {} rows each", args.rows),
+            Workload::Scan => format!(", {} rows each", args.rows),
             _ => String::new(),
         };
         let (keys, key_size, value_size) = (args.keys, args.key_size, args.value_size);
         let of = match args.work {
-            Work::Lease => "one lease per client".to_owned(),
-            Work::Lock => format!("{keys} locks"),
+            Workload::Lease => "one lease per client".to_owned(),
+            Workload::Lock => format!("{keys} locks"),
             _ => format!("{keys} keys of {key_size} B, values of {value_size} B"),
         };
         let (work, clients, conns) = (self.work(), args.clients, args.conns);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn cost_is_per_operation_and_errors_are_named() {
+    fn the_report_shows_cost_per_operation_and_errors() {
         let (text, json) = texts(100);
         let error = Error::NoSpace.to_string();
         let lines: Vec<Vec<&str>> =

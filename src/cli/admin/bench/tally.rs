@@ -83,16 +83,20 @@ mod tests {
 
     #[test]
     fn tallies_add_up() {
-        let (mut one, mut two) = (Tally::default(), Tally::default());
-        (1..=100).for_each(|ms| one.success(Duration::from_millis(ms)));
+        let (mut worker, mut two) = (Tally::default(), Tally::default());
+        (1..=100).for_each(|ms| worker.success(Duration::from_millis(ms)));
         two.success(Duration::from_secs(3600));
         two.error(&Error::NoSpace);
         two.error(&Error::NoSpace);
-        one.add(&two);
-        assert_eq!(one.operations(), 101);
-        assert_eq!(one.errors[&Error::NoSpace.to_string()], 2);
-        assert_eq!(one.cause, Some(Error::NoSpace));
-        assert!((49.0..53.0).contains(&one.percentile_ms(50.0)), "{}", one.percentile_ms(50.0));
-        assert!(one.percentile_ms(100.0) >= 599_000.0);
+        worker.add(&two);
+        assert_eq!(worker.operations(), 101);
+        assert_eq!(worker.errors[&Error::NoSpace.to_string()], 2);
+        assert_eq!(worker.cause, Some(Error::NoSpace));
+        assert!(
+            (49.0..53.0).contains(&worker.percentile_ms(50.0)),
+            "{}",
+            worker.percentile_ms(50.0)
+        );
+        assert!(worker.percentile_ms(100.0) >= 599_000.0);
     }
 }

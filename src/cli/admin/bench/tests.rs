@@ -11,7 +11,7 @@ struct Line {
 }
 
 #[test]
-fn threads_have_equal_parts_and_the_writer_one_of_its_own() {
+fn clients_are_spread_evenly_and_the_writer_has_its_own_thread() {
     for (line, clients) in [
         ("put 1", &[10][..]),
         ("put 3", &[4, 3, 3]),

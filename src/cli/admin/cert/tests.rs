@@ -15,8 +15,8 @@ fn cert(dir: &Path, args: &[&str]) -> Result<String, String> {
     let dir = dir.to_str().unwrap();
     let args = [&["cert"], args, &["--dir", dir]].concat();
     let command = Cli::try_parse_from(args).map_err(|error| error.to_string())?.command;
-    let told = do_it(command, None).map_err(|error| error.to_string())?;
-    if told.wrong.is_empty() { Ok(told.result) } else { Err(told.wrong.join("\n")) }
+    let output = execute(command, None).map_err(|error| error.to_string())?;
+    if output.errors.is_empty() { Ok(output.result) } else { Err(output.errors.join("\n")) }
 }
 
 #[test]
@@ -38,21 +38,21 @@ fn a_cluster_takes_three_commands_and_show_lists_it() {
 }
 
 #[test]
-fn a_certificate_that_ends_with_its_authority_says_so() {
+fn a_validity_capped_by_the_ca_is_reported() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     cert(dir, &["init"]).unwrap();
     let path = dir.join("n1.crt");
     for days in [1, 3650] {
         cert(dir, &["node", "n1", "--days", &days.to_string(), "--overwrite"]).unwrap();
-        assert_eq!(early_end(&path, days), None);
+        assert_eq!(short_validity_warning(&path, days), None);
     }
     let text = "Valid for only 3650 days, not 3652: the CA expires then.";
-    assert_eq!(early_end(&path, 3652).as_deref(), Some(text));
+    assert_eq!(short_validity_warning(&path, 3652).as_deref(), Some(text));
 }
 
 #[test]
-fn a_second_init_and_a_taken_name_are_refused() {
+fn a_second_init_and_a_duplicate_name_are_rejected() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     assert!(cert(dir, &["node", "n1"]).unwrap_err().contains("cert init"));
@@ -66,7 +66,7 @@ fn a_second_init_and_a_taken_name_are_refused() {
 }
 
 #[test]
-fn a_renewed_certificate_keeps_who_it_is_of_and_the_old_files_stay() {
+fn renewal_keeps_the_subject_and_backs_up_the_old_files() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     cert(dir, &["init"]).unwrap();
@@ -100,7 +100,7 @@ fn a_renewed_certificate_keeps_who_it_is_of_and_the_old_files_stay() {
 }
 
 #[test]
-fn help_tells_what_each_command_does() {
+fn help_describes_each_command() {
     for (command, text) in [
         ("init", "Create the certificate authority"),
         ("node", "Issue a node certificate"),
@@ -113,7 +113,7 @@ fn help_tells_what_each_command_does() {
 }
 
 #[test]
-fn show_names_what_cannot_be_read() {
+fn show_reports_unreadable_files() {
     let temp = tempfile::tempdir().unwrap();
     assert!(cert(temp.path(), &["show"]).unwrap_err().contains("cert init"));
     fs::write(temp.path().join("x.crt"), "garbage").unwrap();

@@ -22,8 +22,8 @@ pub(super) fn read(
     file: &File,
     skip_hash_check: bool,
 ) -> Result<Option<(Store, ImportSummary)>> {
-    let mut begin = [0; 20];
-    let is_etcd = file.read_exact_at(&mut begin, 0).is_ok() && migration::is_snapshot(&begin);
+    let mut header = [0; 20];
+    let is_etcd = file.read_exact_at(&mut header, 0).is_ok() && migration::is_snapshot(&header);
     if !is_etcd {
         return Ok(None);
     }
@@ -52,20 +52,20 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
     });
     let users = Arc::clone(store.users());
     let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), users);
-    let whole = target.whole()?;
-    let written = snapshot.write(PacedWriter::new(whole.try_clone()?));
-    written.map_err(|error| target.whole_failure(Failure::Output(error)))?;
+    let staged = target.staging_file()?;
+    let written = snapshot.write(PacedWriter::new(staged.try_clone()?));
+    written.map_err(|error| target.staging_failure(Failure::Output(error)))?;
     let text = format!(
         "{}: {} at revision {}, for `etcdutl snapshot restore`",
         to.display(),
         keys(store.keys()),
         store.revision()
     );
-    target.publish_whole(whole, &text)
+    target.publish_staged(staged, &text)
 }
 
 /// Describes the parts of an etcd snapshot that a restore does not import, if there are any.
-pub(super) fn left_out(found: &ImportSummary) -> Option<String> {
+pub(super) fn not_imported(found: &ImportSummary) -> Option<String> {
     let parts = [(found.users, "user"), (found.roles, "role"), (found.alarms, "alarm")];
     let parts = parts.into_iter().filter(|(count, _)| *count > 0);
     let parts: Vec<String> = parts.map(|(count, name)| counted(count, name)).collect();
@@ -73,7 +73,7 @@ pub(super) fn left_out(found: &ImportSummary) -> Option<String> {
 }
 
 /// Formats the summary of an etcd snapshot as text or JSON.
-pub(super) fn shown(
+pub(super) fn summary(
     path: &Path,
     about: &Description,
     found: &ImportSummary,
@@ -89,7 +89,7 @@ pub(super) fn shown(
             human_bytes(*live_bytes),
             human_bytes(*bytes),
             counted(*leases, "lease"),
-            left_out(found).map_or_else(String::new, |parts| format!("; {parts}"))
+            not_imported(found).map_or_else(String::new, |parts| format!("; {parts}"))
         ),
         Format::Json => json!({
             "file": path.display().to_string(), "made_by": "etcd", "revision": revision.0,

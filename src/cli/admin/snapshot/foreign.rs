@@ -19,7 +19,7 @@ use crate::{node, wal};
 
 /// Converts `file` to the current snapshot format if necessary. For an etcd snapshot, also returns
 /// a summary of its other contents.
-pub(super) fn of_file(
+pub(super) fn from_file(
     path: &Path,
     file: File,
     skip_hash_check: bool,
@@ -35,7 +35,7 @@ pub(super) fn of_file(
 }
 
 /// Converts the data directory of a stopped node to a snapshot.
-pub(super) fn of_directory(path: &Path) -> Result<File> {
+pub(super) fn from_directory(path: &Path) -> Result<File> {
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     let refused =
         |error: &dyn std::fmt::Display| Failure::refused(format!("{}: {error}", path.display()));
@@ -61,8 +61,8 @@ fn snapshot_of(store: Store, cluster: [u8; 16]) -> Result<File> {
         ))
     };
     // The open file remains readable after the temporary directory is removed.
-    let made = tempfile::tempdir().map_err(temporary)?;
-    let to = Dir::new(Arc::new(OsDisk), made.path().to_owned());
+    let temp_dir = tempfile::tempdir().map_err(temporary)?;
+    let to = Dir::new(Arc::new(OsDisk), temp_dir.path().to_owned());
     let written = migration::write(store, cluster, &to);
     let written = written.map_err(Failure::refused)?;
     File::open(written.path).map_err(temporary)

@@ -36,11 +36,11 @@ fn facts() -> Facts {
 }
 
 #[test]
-fn the_text_shows_lag_the_unreachable_and_what_follows() {
-    let judgement = evaluate(&facts());
-    let problem = judgement.problem().unwrap();
-    let told = std::iter::once(problem.text.clone()).chain(more(problem));
-    let text = text(&facts(), told, None);
+fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
+    let evaluation = evaluate(&facts());
+    let problem = evaluation.problem().unwrap();
+    let details = std::iter::once(problem.text.clone()).chain(details(problem));
+    let text = text(&facts(), details, None);
     let lines: Vec<_> = text.lines().map(|line| line.split_whitespace().collect()).collect();
     let [header, first, second, problem, why, next]: [Vec<&str>; 6] = lines.try_into().unwrap();
     assert_eq!(header, COLUMNS.map(|(name, _)| name));

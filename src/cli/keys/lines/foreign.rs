@@ -1,7 +1,7 @@
 //! Recognizes import files in other formats and suggests a command that converts them.
 
 /// Returns a hint with the command that converts a file containing `line` to the import format.
-pub(super) fn cure(line: &[u8]) -> Option<&'static str> {
+pub(super) fn conversion_hint(line: &[u8]) -> Option<&'static str> {
     let text = line.trim_ascii();
     let has = |name: &str| text.windows(name.len()).any(|part| part == name.as_bytes());
     Some(match text {
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_form_has_the_command_that_helps() {
+    fn each_format_gets_its_conversion_command() {
         for (line, command) in [
             (&b"["[..], Some("jq -c '.[]'`; for the output of `consul")),
             (b"[{\"key\": \"a\", \"value\": \"1\"}]", Some("jq -c '.[]'")),
@@ -42,7 +42,7 @@ mod tests {
             (b"{\"key\": \"a\"", None),
             (b"a,1", None),
         ] {
-            let found = cure(line);
+            let found = conversion_hint(line);
             let fits = match (found, command) {
                 (Some(found), Some(command)) => found.contains(command),
                 (found, command) => found == command,

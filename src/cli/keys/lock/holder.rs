@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
-use crate::cli::tools::{say, terminal_text};
+use crate::cli::tools::{eprint_line, terminal_text};
 use crate::client::{Client, Error, Revision, Row, ScanMode, Sort, prefix};
 use crate::text;
 
@@ -17,27 +17,32 @@ pub(super) fn this_process() -> String {
 }
 
 /// Reports the lock's holder once the wait gets long, and again whenever the holder changes.
-pub(super) async fn tell(client: &Client, name: &[u8]) -> Infallible {
+pub(super) async fn report(client: &Client, name: &[u8]) -> Infallible {
     let shown = terminal_text(name);
-    let (mut pause, mut told, mut is_silent) = (SILENCE, None, false);
+    let (mut pause, mut reported, mut is_unreachable) = (REPORT_DELAY, None, false);
     loop {
         sleep(pause).await;
-        pause = LOOK_EVERY;
+        pause = POLL_INTERVAL;
         match client.leader_of(name).await {
-            Ok(Some(holder)) if is_silent || told.as_ref() != Some(&holder.key) => {
-                say(format_args!("{shown}: waiting for {}", describe(client, &holder).await));
-                if let Ok(Some(key)) = stranger(client, name, &holder).await {
-                    say(format_args!(
+            Ok(Some(holder)) if is_unreachable || reported.as_ref() != Some(&holder.key) => {
+                eprint_line(format_args!(
+                    "{shown}: waiting for {}",
+                    describe(client, &holder).await
+                ));
+                if let Ok(Some(key)) = older_foreign_key(client, name, &holder).await {
+                    eprint_line(format_args!(
                         "{shown}: etcd clients also wait for the older key {}, which is not a \
                          lock key",
                         terminal_text(&key)
                     ));
                 }
-                (told, is_silent) = (Some(holder.key), false);
+                (reported, is_unreachable) = (Some(holder.key), false);
             }
-            Err(_) if !is_silent => {
-                say(format_args!("{shown}: waiting for the cluster, which is not responding"));
-                is_silent = true;
+            Err(_) if !is_unreachable => {
+                eprint_line(format_args!(
+                    "{shown}: waiting for the cluster, which is not responding"
+                ));
+                is_unreachable = true;
             }
             Ok(_) | Err(_) => {}
         }
@@ -71,7 +76,11 @@ async fn describe(client: &Client, holder: &Row) -> String {
 }
 
 /// Returns the oldest key under `NAME/` if it predates the holder's key and so is not a lock key.
-async fn stranger(client: &Client, name: &[u8], holder: &Row) -> Result<Option<Vec<u8>>, Error> {
+async fn older_foreign_key(
+    client: &Client,
+    name: &[u8],
+    holder: &Row,
+) -> Result<Option<Vec<u8>>, Error> {
     let all = prefix([name, b"/"].concat()).get().mode(ScanMode::Keys);
     let found = client.txn().then(all.sort(Sort::CreateRevision).limit(1)).commit().await?;
     let first = found.rows(0).first().filter(|row| row.create_revision < holder.create_revision);
@@ -81,30 +90,30 @@ async fn stranger(client: &Client, name: &[u8], holder: &Row) -> Result<Option<V
 /// Estimates when a revision was written. Returns `None` if it predates the retained history.
 async fn written_at(client: &Client, revision: Revision) -> Result<Option<SystemTime>, Error> {
     let now = SystemTime::now();
-    let was_there = async |age_s: u64| match client.revision_ago(Duration::from_secs(age_s)).await {
+    let existed = async |age_s: u64| match client.revision_ago(Duration::from_secs(age_s)).await {
         Ok(newest) => Ok(newest >= revision),
         Err(Error::BeforeHistory { oldest, .. }) => Ok(oldest >= revision),
         Err(error) => Err(error),
     };
     // Binary search: the revision existed `least` seconds ago, but not `most` seconds ago.
-    let (mut least, mut most) = (0, EXACT_S);
-    while was_there(most).await? {
+    let (mut least, mut most) = (0, PRECISION_S);
+    while existed(most).await? {
         (least, most) = (most, most * 2);
         if most > AGE_S_MAX {
             return Ok(None);
         }
     }
-    while most - least > EXACT_S {
+    while most - least > PRECISION_S {
         let middle = least.midpoint(most);
-        if was_there(middle).await? { least = middle } else { most = middle }
+        if existed(middle).await? { least = middle } else { most = middle }
     }
     Ok(Some(now - Duration::from_secs(least)))
 }
 
 /// How long to wait for a lock before reporting its holder.
-const SILENCE: Duration = Duration::from_secs(1);
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-const EXACT_S: u64 = 30;
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const PRECISION_S: u64 = 30;
 const AGE_S_MAX: u64 = 30 * 24 * 3600;
 /// Length of a timestamp such as `2026-01-31T12:00:00Z` when truncated after the minutes.
 const MINUTE_CHARS: usize = 16;

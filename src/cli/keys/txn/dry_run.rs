@@ -5,7 +5,7 @@
 
 use serde_json::{Value as Json, json};
 
-use super::case_of;
+use super::branch_of;
 use crate::cli::tools::{Failure, Output, Result, keys, print_line, terminal_text};
 use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 
@@ -13,19 +13,19 @@ use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepRes
 /// reject the transaction.
 pub(super) async fn run(txn: &Txn, client: &Client, output: &Output) -> Result {
     txn.check()?;
-    let found = client.transact(&question(txn)).await?;
+    let found = client.transact(&read_only(txn)).await?;
     let (revision, succeeded) = (found.revision, found.succeeded);
-    let (case, steps) = case_of(txn, succeeded);
+    let (case, steps) = branch_of(txn, succeeded);
     let title = format!("{case}, at revision {revision}");
-    let mut would = Would::default();
-    would.describe(steps, &found.results.unwrap_or_default(), 1);
-    if would.lacks_key {
+    let mut preview = Preview::default();
+    preview.describe(steps, &found.results.unwrap_or_default(), 1);
+    if preview.is_key_missing {
         return Err(Error::KeyMissing.into());
     }
-    for lease in would.leases {
+    for lease in preview.leases {
         client.leases().show(lease).await?;
     }
-    let steps = would.lines;
+    let steps = preview.lines;
     match output.is_json() {
         true => {
             let steps: Json = steps.iter().map(|line| line.trim_start()).collect();
@@ -38,12 +38,12 @@ pub(super) async fn run(txn: &Txn, client: &Client, output: &Output) -> Result {
 }
 
 /// Returns a copy of the transaction with each operation replaced by a read of the same keys.
-fn question(txn: &Txn) -> Txn {
+fn read_only(txn: &Txn) -> Txn {
     let read = |action: &Action| match action {
         Action::Put(put) => crate::client::key(&*put.key).get().mode(ScanMode::Keys).into(),
         Action::Delete(delete) => count(&delete.keys),
         Action::Read(read) => count(&read.keys),
-        Action::Txn(txn) => question(txn).into(),
+        Action::Txn(txn) => read_only(txn).into(),
     };
     Txn {
         conditions: txn.conditions.clone(),
@@ -58,22 +58,22 @@ fn count(keys: &Keys) -> Action {
 
 /// A description of the operations that a transaction would perform.
 #[derive(Default)]
-struct Would {
+struct Preview {
     lines: Vec<String>,
     /// Whether an operation requires a key that does not exist.
-    lacks_key: bool,
+    is_key_missing: bool,
     /// The leases that the operations require.
     leases: Vec<LeaseId>,
 }
 
-impl Would {
+impl Preview {
     fn describe(&mut self, steps: &[Action], found: &[StepResult], depth: usize) {
         let indent = "  ".repeat(depth);
         for (step, found) in steps.iter().zip(found) {
             let count = if let StepResult::Rows { count, .. } = found { *count } else { 0 };
             let line = match (step, found) {
                 (Action::Txn(txn), StepResult::Txn { succeeded, results }) => {
-                    let (case, steps) = case_of(txn, *succeeded);
+                    let (case, steps) = branch_of(txn, *succeeded);
                     self.lines.push(format!("{indent}{case}"));
                     self.describe(steps, results, depth + 1);
                     continue;
@@ -87,7 +87,7 @@ impl Would {
                             format!("last modified at revision {revision}")
                         }
                     };
-                    self.lacks_key |= put.needs_key() && found.rows().is_empty();
+                    self.is_key_missing |= put.needs_key() && found.rows().is_empty();
                     format!("{indent}write {} ({old})", terminal_text(&put.key))
                 }
                 (Action::Delete(delete), _) => {

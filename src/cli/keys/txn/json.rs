@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
 use super::script::relation;
-use crate::cli::keys::lease::id;
+use crate::cli::keys::lease::parse_id;
 use crate::cli::keys::scan::{FilterArgs, Order, mode};
 use crate::cli::tools::bytes_of;
 use crate::client::{self, Action, Condition, LeaseId, Relation, from_key, key, prefix, range};
@@ -128,7 +128,7 @@ impl TryFrom<String> for Lease {
     type Error = String;
 
     fn try_from(text: String) -> Result<Lease, String> {
-        id(&text).map(Lease)
+        parse_id(&text).map(Lease)
     }
 }
 
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_place() {
+    fn errors_describe_the_invalid_input() {
         for (text, reason) in [
             (r#"{"then": [{"putt": {}}]}"#, "unknown variant `putt`"),
             (r#"{"than": []}"#, "unknown field `than`"),

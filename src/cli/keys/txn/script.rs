@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 
-use crate::cli::keys::lease::id;
+use crate::cli::keys::lease::parse_id;
 use crate::cli::keys::scan::{ScanArgs, named_keys};
-use crate::cli::tools::{line_of, read_value, shell_words};
+use crate::cli::tools::{one_line, read_value, shell_words};
 use crate::client::{
     Action, Condition, Consistency, Keys, LeaseId, Put, Relation, ScanRequest, Txn, from_key, key,
     prefix, range,
@@ -33,16 +33,16 @@ use crate::proto::limits::TXN_DEPTH_MAX;
 /// An incremental parser that builds a transaction line by line.
 pub(crate) struct Script {
     /// Stack of unfinished transactions, from the outermost to the innermost.
-    open: Vec<Open>,
+    open: Vec<Block>,
 }
 
-struct Open {
+struct Block {
     txn: Txn,
-    part: Part,
+    section: Section,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum Section {
     Conditions,
     Then,
     Else,
@@ -63,7 +63,7 @@ enum Step {
         key: OsString,
         #[arg(allow_negative_numbers = true)]
         value: OsString,
-        #[arg(long, value_name = "ID", value_parser = id)]
+        #[arg(long, value_name = "ID", value_parser = parse_id)]
         lease: Option<LeaseId>,
         #[arg(long, value_name = "TIME", value_parser = LEASE_TIME, conflicts_with = "lease")]
         ttl: Option<Duration>,
@@ -83,7 +83,7 @@ enum Step {
     Touch {
         #[arg(allow_negative_numbers = true)]
         key: OsString,
-        #[arg(long, value_name = "ID", value_parser = id)]
+        #[arg(long, value_name = "ID", value_parser = parse_id)]
         lease: Option<LeaseId>,
         #[arg(long)]
         prev: bool,
@@ -118,36 +118,36 @@ struct KeysArgs {
 
 impl Script {
     pub(crate) fn new() -> Script {
-        Script { open: vec![Open { txn: Txn::new(), part: Part::Then }] }
+        Script { open: vec![Block { txn: Txn::new(), section: Section::Then }] }
     }
 
     /// Parses a complete transaction. An error includes the line number.
     pub(super) fn parse(text: &[u8]) -> Result<Txn, String> {
         let mut script = Script::new();
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n')) {
-            script.take(line).map_err(|reason| format!("line {number}: {reason}"))?;
+            script.push_line(line).map_err(|reason| format!("line {number}: {reason}"))?;
         }
         Ok(script.finish())
     }
 
     /// Parses the next line. On a syntax error, the line has no effect.
-    pub(crate) fn take(&mut self, line: &[u8]) -> Result<(), String> {
-        self.take_words(shell_words::split(line)?)
+    pub(crate) fn push_line(&mut self, line: &[u8]) -> Result<(), String> {
+        self.push_words(shell_words::split(line)?)
     }
 
-    fn take_words(&mut self, words: Vec<OsString>) -> Result<(), String> {
+    fn push_words(&mut self, words: Vec<OsString>) -> Result<(), String> {
         let Some(first) = words.first().map(|word| word.to_ascii_lowercase()) else {
             return Ok(());
         };
         let rest = || words[1..].to_vec();
-        let part = self.top().part;
+        let section = self.top().section;
         match first.as_bytes() {
             b"if" if self.open.len() > TXN_DEPTH_MAX => {
                 return Err(format!(
                     "transactions can be nested at most {TXN_DEPTH_MAX} levels deep"
                 ));
             }
-            b"if" if part == Part::Conditions => {
+            b"if" if section == Section::Conditions => {
                 return Err("a nested `if` must come after `then` or `else`".to_owned());
             }
             b"if" => {
@@ -155,18 +155,20 @@ impl Script {
                     words if words.is_empty() => Txn::new(),
                     words => Txn::new().when(condition(words)?),
                 };
-                self.open.push(Open { txn, part: Part::Conditions });
+                self.open.push(Block { txn, section: Section::Conditions });
             }
-            b"and" if part == Part::Conditions => self.add_condition(condition(rest())?),
-            b"then" if part == Part::Conditions => self.begin(Part::Then, rest())?,
-            b"else" if part != Part::Else && self.open.len() > 1 => {
-                self.begin(Part::Else, rest())?
+            b"and" if section == Section::Conditions => self.add_condition(condition(rest())?),
+            b"then" if section == Section::Conditions => {
+                self.start_branch(Section::Then, rest())?
+            }
+            b"else" if section != Section::Else && self.open.len() > 1 => {
+                self.start_branch(Section::Else, rest())?
             }
             b"end" if self.open.len() > 1 => self.end(),
             b"and" | b"then" | b"else" | b"end" => {
                 return Err(format!("`{}` needs an `if` before it", first.to_string_lossy()));
             }
-            _ if part == Part::Conditions => self.add_condition(condition(words)?),
+            _ if section == Section::Conditions => self.add_condition(condition(words)?),
             _ => self.add_step(step(words)?),
         }
         Ok(())
@@ -177,7 +179,7 @@ impl Script {
         while self.open.len() > 1 {
             self.end();
         }
-        let Open { mut txn, .. } = self.open.remove(0);
+        let Block { mut txn, .. } = self.open.remove(0);
         match txn.then.pop() {
             // The script is a single `if` block, so no wrapper transaction is needed.
             Some(Action::Txn(only)) if txn.then.is_empty() => only,
@@ -188,24 +190,24 @@ impl Script {
         }
     }
 
-    fn top(&mut self) -> &mut Open {
+    fn top(&mut self) -> &mut Block {
         self.open.last_mut().expect("the outermost transaction is never popped")
     }
 
     /// Starts a `then` or `else` branch, and parses the rest of its line (`words`).
-    fn begin(&mut self, part: Part, words: Vec<OsString>) -> Result<(), String> {
-        let before = std::mem::replace(&mut self.top().part, part);
+    fn start_branch(&mut self, section: Section, words: Vec<OsString>) -> Result<(), String> {
+        let before = std::mem::replace(&mut self.top().section, section);
         let depth = self.open.len();
-        let begun = self.take_words(words);
-        if begun.is_err() {
-            self.open[depth - 1].part = before;
+        let result = self.push_words(words);
+        if result.is_err() {
+            self.open[depth - 1].section = before;
         }
-        begun
+        result
     }
 
     /// Closes the innermost `if` block and adds it to its parent as an operation.
     fn end(&mut self) {
-        let Some(Open { txn, .. }) = self.open.pop() else { return };
+        let Some(Block { txn, .. }) = self.open.pop() else { return };
         self.add_step(txn.into());
     }
 
@@ -214,10 +216,10 @@ impl Script {
     }
 
     fn add_step(&mut self, step: Action) {
-        let Open { txn, part } = self.top();
-        match part {
-            Part::Else => txn.otherwise.push(step),
-            Part::Conditions | Part::Then => txn.then.push(step),
+        let Block { txn, section } = self.top();
+        match section {
+            Section::Else => txn.otherwise.push(step),
+            Section::Conditions | Section::Then => txn.then.push(step),
         }
     }
 }
@@ -248,7 +250,7 @@ fn condition(words: Vec<OsString>) -> Result<Condition, String> {
                 b"created" => keys.create_revision(relation, number()?),
                 b"revision" => keys.revision(relation, number()?),
                 _ if operand == "none" => keys.lease(relation, LeaseId::NONE),
-                _ => keys.lease(relation, id(&operand.to_string_lossy())?),
+                _ => keys.lease(relation, parse_id(&operand.to_string_lossy())?),
             }
         }
         other => {
@@ -281,7 +283,7 @@ fn read(value: &OsString) -> Result<Vec<u8>, String> {
 
 fn step(mut words: Vec<OsString>) -> Result<Action, String> {
     words[0].make_ascii_lowercase();
-    let (put, prev) = match Step::try_parse_from(words).map_err(|error| line_of(&error))? {
+    let (put, prev) = match Step::try_parse_from(words).map_err(|error| one_line(&error))? {
         Step::Put { key: name, value, lease, ttl, keep_lease, prev } => {
             let put = key(name.into_vec()).put(read(&value)?);
             let put = if keep_lease { put.keep_lease() } else { put };
@@ -304,17 +306,22 @@ fn step(mut words: Vec<OsString>) -> Result<Action, String> {
     Ok(if prev { put.previous().into() } else { put.into() })
 }
 
-fn scan(asked: ScanRequest) -> Result<Action, String> {
-    if asked.consistency == Consistency::Local {
+fn scan(request: ScanRequest) -> Result<Action, String> {
+    if request.consistency == Consistency::Local {
         return Err("--local cannot be used inside a transaction".to_owned());
     }
-    let keys = match asked.to {
-        Some(to) => range(asked.from, to),
-        None => from_key(asked.from),
+    let keys = match request.to {
+        Some(to) => range(request.from, to),
+        None => from_key(request.from),
     };
-    let read = keys.get().limit(asked.limit).sort(asked.sort).mode(asked.mode).filter(asked.filter);
-    let read = if asked.reverse { read.reverse() } else { read };
-    Ok(asked.revision.into_iter().fold(read, crate::client::Read::at).into())
+    let read = keys
+        .get()
+        .limit(request.limit)
+        .sort(request.sort)
+        .mode(request.mode)
+        .filter(request.filter);
+    let read = if request.reverse { read.reverse() } else { read };
+    Ok(request.revision.into_iter().fold(read, crate::client::Read::at).into())
 }
 
 #[cfg(test)]

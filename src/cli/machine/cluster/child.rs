@@ -21,11 +21,11 @@ const LOG_BYTES_MAX: u64 = 64 << 20;
 /// An event that a helper thread sends to the supervisor's loop.
 pub(super) enum Event {
     /// A node logged a line. `missed` earlier lines were dropped because the channel was full.
-    Line { place: usize, run: u64, text: String, missed: u64 },
+    Line { index: usize, run: u64, text: String, missed: u64 },
     /// A node exited, as detected by its standard error closing. `last` is its last log line.
-    Ended { place: usize, run: u64, last: String },
+    Exited { index: usize, run: u64, last: String },
     /// A request from the control socket, such as `quicraft cluster kill`.
-    Ask { verb: String, node: String, reply: SyncSender<Result<String, String>> },
+    Request { verb: String, node: String, reply: SyncSender<Result<String, String>> },
     /// The supervisor received SIGINT, SIGTERM or SIGHUP.
     Stop,
 }
@@ -35,11 +35,11 @@ pub(super) enum Event {
 /// `run`.
 pub(super) fn start(
     plan: &Plan,
-    (place, run): (usize, u64),
+    (index, run): (usize, u64),
     rejoins: bool,
     events: SyncSender<Event>,
 ) -> Result<Child> {
-    let node = &plan.nodes[place];
+    let node = &plan.nodes[index];
     let log = open_log(&plan.args.data.join(format!("{}.log", node.name)))?;
     let mut command = Command::new(PROGRAM);
     // Show the supervisor's program name in `ps`, not /proc/self/exe.
@@ -67,7 +67,7 @@ pub(super) fn start(
     command.process_group(0);
     let mut child = command.spawn().map_err(Failure::io("start", Path::new(PROGRAM)))?;
     if let Some(stderr) = child.stderr.take() {
-        thread::spawn(move || follow(stderr, log, (place, run), &events));
+        thread::spawn(move || forward_log(stderr, log, (index, run), &events));
     }
     Ok(child)
 }
@@ -80,11 +80,11 @@ pub(super) fn terminate(child: &Child) {
 /// Kills a node with SIGKILL and returns a description of its exit status.
 pub(super) fn kill(mut child: Child) -> String {
     let _ = child.kill();
-    end(child)
+    wait(child)
 }
 
 /// Waits for a node that is already exiting, and returns a description of its exit status.
-pub(super) fn end(mut child: Child) -> String {
+pub(super) fn wait(mut child: Child) -> String {
     match child.wait() {
         Ok(status) => show_status(status),
         Err(error) => format!("exit status unknown: {error}"),
@@ -105,10 +105,10 @@ fn show_status(status: ExitStatus) -> String {
 
 /// Copies a node's standard error to its log file and forwards each line to the supervisor. Lines
 /// are not forwarded if the channel is full, so a paused terminal never blocks a node.
-fn follow(
+fn forward_log(
     stderr: ChildStderr,
     mut log: File,
-    (place, run): (usize, u64),
+    (index, run): (usize, u64),
     events: &SyncSender<Event>,
 ) {
     let mut reader = BufReader::new(stderr);
@@ -125,13 +125,13 @@ fn follow(
             continue;
         }
         last.clone_from(&text);
-        match events.try_send(Event::Line { place, run, text, missed }) {
+        match events.try_send(Event::Line { index, run, text, missed }) {
             Ok(()) => missed = 0,
             Err(TrySendError::Full(_)) => missed += 1,
             Err(TrySendError::Disconnected(_)) => {}
         }
     }
-    let _ = events.send(Event::Ended { place, run, last });
+    let _ = events.send(Event::Exited { index, run, last });
 }
 
 fn open_log(path: &Path) -> Result<File> {

@@ -21,8 +21,8 @@ use crate::cli::tools::{Failure, Result};
 const PATH_BYTES_MAX: usize = 103;
 const REQUEST_BYTES_MAX: u64 = 256;
 /// A control connection that sends no request is closed after this time.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(2);
-const REPLY_PATIENCE: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The listening control socket. Dropping it removes the socket file.
 pub(super) struct Control {
@@ -60,7 +60,7 @@ impl Control {
         thread::spawn(move || {
             for stream in listener.incoming() {
                 match stream {
-                    Ok(stream) => drop(answer(stream, &events)),
+                    Ok(stream) => drop(handle(stream, &events)),
                     Err(_) => thread::sleep(Duration::from_millis(100)), // out of file descriptors
                 }
             }
@@ -75,19 +75,19 @@ impl Drop for Control {
     }
 }
 
-fn answer(mut stream: UnixStream, events: &SyncSender<Event>) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(REQUEST_PATIENCE))?;
-    stream.set_write_timeout(Some(REQUEST_PATIENCE))?;
+fn handle(mut stream: UnixStream, events: &SyncSender<Event>) -> std::io::Result<()> {
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
+    stream.set_write_timeout(Some(REQUEST_TIMEOUT))?;
     let mut line = String::new();
     BufReader::new((&stream).take(REQUEST_BYTES_MAX)).read_line(&mut line)?;
     let Some((verb, node)) = line.trim_end().split_once(' ') else {
         return Ok(()); // a liveness probe from another supervisor
     };
     let (reply, replied) = sync_channel(1);
-    let ask = Event::Ask { verb: verb.to_owned(), node: node.to_owned(), reply };
+    let request = Event::Request { verb: verb.to_owned(), node: node.to_owned(), reply };
     // If the supervisor's loop has exited, `reply` is dropped and the wait below fails immediately.
-    let _ = events.send(ask);
-    match replied.recv_timeout(REPLY_PATIENCE) {
+    let _ = events.send(request);
+    match replied.recv_timeout(REPLY_TIMEOUT) {
         Ok(Ok(text)) => writeln!(stream, "ok {text}"),
         Ok(Err(text)) => writeln!(stream, "no {text}"),
         Err(_) => writeln!(stream, "no the cluster is stopping"),
@@ -95,17 +95,17 @@ fn answer(mut stream: UnixStream, events: &SyncSender<Event>) -> std::io::Result
 }
 
 /// Sends one request to the supervisor in `data`, and prints its response.
-pub(super) fn ask(data: &Path, verb: &str, node: &str) -> Result {
+pub(super) fn send_request(data: &Path, verb: &str, node: &str) -> Result {
     let path = socket_path(data)?;
     let io = Failure::io("use", &path);
     let mut stream = UnixStream::connect(&path).map_err(|error| match error.kind() {
-        ErrorKind::NotFound | ErrorKind::ConnectionRefused => Failure::down(format!(
+        ErrorKind::NotFound | ErrorKind::ConnectionRefused => Failure::unavailable(format!(
             "no cluster is running in {}: start one with `quicraft cluster`",
             data.display()
         )),
         _ => io(error),
     })?;
-    stream.set_read_timeout(Some(REPLY_PATIENCE + REQUEST_PATIENCE)).map_err(&io)?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT + REQUEST_TIMEOUT)).map_err(&io)?;
     writeln!(stream, "{verb} {node}").map_err(&io)?;
     let mut reply = String::new();
     BufReader::new(stream).read_line(&mut reply).map_err(&io)?;

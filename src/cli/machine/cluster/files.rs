@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::ClusterArgs;
-use super::members::{self, New};
-use super::ports::{self, Held, Listen};
+use super::members::{self, NewCluster};
+use super::ports::{self, Listen, ReservedPorts};
 use super::show;
-use crate::cli::admin::snapshot::SKIPPED_USUALLY;
+use crate::cli::admin::snapshot::SKIP_REVISIONS_DEFAULT;
 use crate::cli::machine::first_start::certificate_hosts;
 use crate::cli::tools::{Failure, Result, write_text};
 use crate::config::Config;
@@ -25,14 +25,14 @@ const CLUSTER_NAME: &str = "local";
 /// The client name that commands use by default.
 const CLIENT_NAME: &str = "client";
 /// How long to wait for the nodes of a killed supervisor to exit and release their ports.
-const PORT_PATIENCE: Duration = Duration::from_secs(5);
+const PORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The nodes that the supervisor is to run.
 pub(super) struct Plan {
     pub(super) args: ClusterArgs,
     pub(super) nodes: Vec<Settings>,
     /// Sockets that reserve the nodes' ports until the nodes start.
-    pub(super) held: Held,
+    pub(super) reserved: ReservedPorts,
     /// One-line messages to show the user at startup.
     pub(super) notes: Vec<String>,
     /// The address of one node, if `client.toml` points to a different cluster.
@@ -40,18 +40,18 @@ pub(super) struct Plan {
 }
 
 /// Creates any missing files, printing progress. `new` holds the members chosen for a new cluster.
-pub(super) fn prepare(args: &ClusterArgs, new: Option<New>) -> Result<Plan> {
+pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Plan> {
     match (members::existing(&args.data)?, new) {
-        (None, Some(new)) => make(args, new),
+        (None, Some(new)) => create(args, new),
         // No cluster exists after all, so choose its members now.
-        (None, None) => make(args, members::choose(args)?),
+        (None, None) => create(args, members::choose(args)?),
         (Some(members), _) => resume(args, members),
     }
 }
 
-fn make(args: &ClusterArgs, new: New) -> Result<Plan> {
-    let New { members, held, note, snapshot } = new;
-    make_certificates(args, &members, false)?;
+fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
+    let NewCluster { members, reserved, note, snapshot } = new;
+    create_certificates(args, &members, false)?;
     if let (Some(snapshot), Some(path)) = (snapshot, &args.restore) {
         let settings = |member: &Member| {
             let text = config_text(args, &members, member)?;
@@ -61,21 +61,21 @@ fn make(args: &ClusterArgs, new: New) -> Result<Plan> {
     }
     let nodes = plan_nodes(args, &members)?;
     let endpoint = write_client(args, &members, true)?;
-    Ok(Plan { args: args.clone(), nodes, held, notes: note.into_iter().collect(), endpoint })
+    Ok(Plan { args: args.clone(), nodes, reserved, notes: note.into_iter().collect(), endpoint })
 }
 
 /// Restores the snapshot into the data directories of all nodes, or of none if one restore fails.
 fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
-    let mut made = Vec::new();
+    let mut created = Vec::new();
     for settings in nodes {
         // Clean up only directories that are known not to have existed before.
         if matches!(settings.data.try_exists(), Ok(false)) {
-            made.push(&settings.data);
+            created.push(&settings.data);
         }
         show::line(format_args!("restoring {} from the snapshot", settings.data.display()));
-        let restored = server::restore(settings, snapshot, path, SKIPPED_USUALLY);
+        let restored = server::restore(settings, snapshot, path, SKIP_REVISIONS_DEFAULT);
         if let Err(error) = restored {
-            for data in made {
+            for data in created {
                 // Ignore the error: the next attempt reports a leftover directory.
                 let _ = fs::remove_dir_all(data);
             }
@@ -86,7 +86,7 @@ fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
                     path.display(),
                     settings.certs.display()
                 )),
-                error => Failure::unmade(&error),
+                error => Failure::init_failed(&error),
             });
         }
     }
@@ -94,8 +94,8 @@ fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
 }
 
 fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
-    members::check_asked(args, &members)?;
-    make_certificates(args, &members, true)?;
+    members::check_flags(args, &members)?;
+    create_certificates(args, &members, true)?;
     let mut nodes = plan_nodes(args, &members)?;
     let mut notes = Vec::new();
     let n = u16::try_from(nodes.len()).unwrap_or(u16::MAX);
@@ -115,7 +115,7 @@ fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
         }
         None => "stop the process that uses it, or move this cluster with --base-port".to_owned(),
     };
-    let held = ports::hold(&listen, Instant::now() + PORT_PATIENCE, hint)?;
+    let reserved = ports::reserve(&listen, Instant::now() + PORT_TIMEOUT, hint)?;
     let moves = wanted.filter(|wanted| *wanted != members);
     if let Some(wanted) = &moves {
         for Settings { name, .. } in &nodes {
@@ -126,11 +126,11 @@ fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
         notes.push(format!("The cluster has moved to ports starting at {first}."));
     }
     let endpoint = write_client(args, &members, moves.is_some())?;
-    Ok(Plan { args: args.clone(), nodes, held, notes, endpoint })
+    Ok(Plan { args: args.clone(), nodes, reserved, notes, endpoint })
 }
 
 /// Creates a directory with mode 0700 if it does not exist.
-pub(super) fn make_directory(path: &Path) -> Result {
+pub(super) fn create_directory(path: &Path) -> Result {
     let mut builder = fs::DirBuilder::new();
     builder
         .recursive(true)
@@ -139,7 +139,7 @@ pub(super) fn make_directory(path: &Path) -> Result {
         .map_err(Failure::io("create the directory", path))
 }
 
-fn make_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Result {
+fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Result {
     let has = |name: &str| exists(&args.certs.join(name));
     let mut missing = Vec::new();
     for name in members.iter().map(|member| member.name.as_str()).chain([CLIENT_NAME]) {
@@ -195,7 +195,7 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
         }
         match server::init(&settings) {
             Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
-            Err(error) => return Err(Failure::unmade(&error)),
+            Err(error) => return Err(Failure::init_failed(&error)),
         }
         write_text(&config, &text)?;
     }
@@ -242,8 +242,8 @@ fn move_node(config: &Path, members: &[Member]) -> Result {
             _ if part == old.client_address => Some(new.client_address.clone()),
             _ if part == old.peer_address => Some(new.peer_address.clone()),
             _ => {
-                let place = ports::tcp_addresses_of(&old.client_address)?.iter().position(is)?;
-                Some(ports::tcp_addresses_of(&new.client_address)?[place].clone())
+                let index = ports::tcp_addresses_of(&old.client_address)?.iter().position(is)?;
+                Some(ports::tcp_addresses_of(&new.client_address)?[index].clone())
             }
         })
     };
@@ -254,10 +254,14 @@ fn move_node(config: &Path, members: &[Member]) -> Result {
 
 /// Writes `client.toml` if it is missing or outdated. If it points to another running cluster,
 /// leaves it unchanged and returns a client address of this cluster instead.
-fn write_client(args: &ClusterArgs, members: &[Member], is_news: bool) -> Result<Option<String>> {
+fn write_client(
+    args: &ClusterArgs,
+    members: &[Member],
+    has_changed: bool,
+) -> Result<Option<String>> {
     let path = args.certs.join("client.toml");
-    let is_there = exists(&path)?;
-    let old = match is_there {
+    let existed = exists(&path)?;
+    let old = match existed {
         true => fs::read_to_string(&path).map_err(Failure::io("read", &path))?,
         false => String::new(),
     };
@@ -267,7 +271,7 @@ fn write_client(args: &ClusterArgs, members: &[Member], is_news: bool) -> Result
     let listed = old.split('"').filter_map(|part| part.parse::<SocketAddr>().ok());
     let elsewhere: Vec<_> = listed.filter(|address| !is_own(address)).collect();
     let is_used = |address: &SocketAddr| UdpSocket::bind(address).is_err();
-    if is_there && (!is_news || elsewhere.iter().any(is_used)) {
+    if existed && (!has_changed || elsewhere.iter().any(is_used)) {
         let first = members.first().filter(|_| !elsewhere.is_empty());
         return Ok(first.map(|member| member.client_address.clone()));
     }

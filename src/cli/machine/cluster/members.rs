@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::ClusterArgs;
-use super::ports::{self, BASE_PORT_DEFAULT, Held, Listen};
+use super::ports::{self, BASE_PORT_DEFAULT, Listen, ReservedPorts};
 use super::show;
 use crate::cli::admin::snapshot;
 use crate::cli::tools::{Failure, Result};
@@ -20,9 +20,9 @@ use crate::store::snapshot::Dir;
 const NODES_DEFAULT: u16 = 3;
 
 /// The members and reserved ports chosen for a new cluster.
-pub(super) struct New {
+pub(super) struct NewCluster {
     pub(super) members: Vec<Member>,
-    pub(super) held: Held,
+    pub(super) reserved: ReservedPorts,
     /// A message for the user if the default ports were unavailable.
     pub(super) note: Option<String>,
     /// The verified snapshot to restore from, with `--restore`.
@@ -30,7 +30,7 @@ pub(super) struct New {
 }
 
 /// Chooses the members of a new cluster and binds their ports.
-pub(super) fn choose(args: &ClusterArgs) -> Result<New> {
+pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
     let n = args.n.unwrap_or(NODES_DEFAULT);
     let check = |path: &PathBuf| {
         show::line(format_args!("verifying the snapshot {}", path.display()));
@@ -40,21 +40,21 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<New> {
     };
     let snapshot = args.restore.as_ref().map(check).transpose()?;
     let names = (1..=u64::from(n)).map(|id| (id, format!("n{id}")));
-    let (members, held, note) = if let Some(path) = &args.members_from {
+    let (members, reserved, note) = if let Some(path) = &args.members_from {
         let members = from_file(path)?;
         let hint = || format!("stop the process that uses it, or edit {}", path.display());
-        let held = ports::hold(&listening(&members), Instant::now(), hint)?;
-        (members, held, None)
+        let reserved = ports::reserve(&listening(&members), Instant::now(), hint)?;
+        (members, reserved, None)
     } else if let Some(base) = args.base_port {
         let hint = || match ports::next_free(base, n) {
             Some((free, _)) => format!("omit --base-port, or use --base-port {free}"),
             None => "use a lower --base-port, or omit it".to_owned(),
         };
         let members = on_ports(names, base);
-        let held = ports::hold(&listening(&members), Instant::now(), hint)?;
-        (members, held, None)
+        let reserved = ports::reserve(&listening(&members), Instant::now(), hint)?;
+        (members, reserved, None)
     } else {
-        let (base, held) = ports::next_free(BASE_PORT_DEFAULT, n).ok_or_else(|| {
+        let (base, reserved) = ports::next_free(BASE_PORT_DEFAULT, n).ok_or_else(|| {
             let hint = format!(
                 "no higher ports are free for {n} nodes either; stop the processes that use them"
             );
@@ -64,9 +64,9 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<New> {
             "Ports starting at {BASE_PORT_DEFAULT} are in use, so this cluster uses {base} to {}.",
             base + n - 1
         );
-        (on_ports(names, base), held, (base != BASE_PORT_DEFAULT).then_some(moved))
+        (on_ports(names, base), reserved, (base != BASE_PORT_DEFAULT).then_some(moved))
     };
-    Ok(New { members, held, note, snapshot })
+    Ok(NewCluster { members, reserved, note, snapshot })
 }
 
 /// Builds members from IDs and names, with consecutive client ports starting at `base`.
@@ -110,10 +110,10 @@ fn from_file(path: &Path) -> Result<Vec<Member>> {
 
 /// Resolves `address`, and returns it if it belongs to this machine.
 fn local(address: &str) -> Option<SocketAddr> {
-    let is_here = |found: &SocketAddr| {
+    let is_local = |found: &SocketAddr| {
         !found.ip().is_unspecified() && UdpSocket::bind((found.ip(), 0)).is_ok()
     };
-    address.to_socket_addrs().ok()?.find(is_here)
+    address.to_socket_addrs().ok()?.find(is_local)
 }
 
 /// Reads the members of the existing cluster in `data` from its first configuration file, if any.
@@ -134,10 +134,10 @@ pub(super) fn existing(data: &Path) -> Result<Option<Vec<Member>>> {
 }
 
 /// Rejects flags that contradict the existing cluster.
-pub(super) fn check_asked(args: &ClusterArgs, members: &[Member]) -> Result {
-    let other = |is: String, asked: String, flag: &str| {
+pub(super) fn check_flags(args: &ClusterArgs, members: &[Member]) -> Result {
+    let other = |is: String, requested: String, flag: &str| {
         Err(Failure::usage(format!(
-            "{} already contains a cluster {is}, not {asked}: omit {flag}, or use another --data \
+            "{} already contains a cluster {is}, not {requested}: omit {flag}, or use another --data \
              directory",
             args.data.display()
         )))
@@ -146,8 +146,8 @@ pub(super) fn check_asked(args: &ClusterArgs, members: &[Member]) -> Result {
         return other(format!("with -n {}", members.len()), format!("-n {n}"), "-n");
     }
     if let Some(snapshot) = &args.restore {
-        let asked = format!("the data of {}", snapshot.display());
-        return other("with its own data".to_owned(), asked, "--restore");
+        let requested = format!("the data of {}", snapshot.display());
+        return other("with its own data".to_owned(), requested, "--restore");
     }
     let Some(path) = &args.members_from else { return Ok(()) };
     let wanted = from_file(path)?;
@@ -155,16 +155,17 @@ pub(super) fn check_asked(args: &ClusterArgs, members: &[Member]) -> Result {
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
         names.join(", ")
     };
-    let (is, asked) = (list(members), list(&wanted));
-    if is != asked {
-        return other(format!("of {is}"), format!("{asked} as in {}", path.display()), FLAG);
+    let (is, requested) = (list(members), list(&wanted));
+    if is != requested {
+        return other(format!("of {is}"), format!("{requested} as in {}", path.display()), FLAG);
     }
-    let differs = |(is, asked): &(&Member, &Member)| is.client_address != asked.client_address;
+    let differs =
+        |(is, requested): &(&Member, &Member)| is.client_address != requested.client_address;
     match members.iter().zip(&wanted).find(differs) {
         None => Ok(()),
-        Some((Member { name, client_address, .. }, asked)) => other(
+        Some((Member { name, client_address, .. }, requested)) => other(
             format!("with {name} at {client_address}"),
-            format!("at {} as in {}", asked.client_address, path.display()),
+            format!("at {} as in {}", requested.client_address, path.display()),
             FLAG,
         ),
     }

@@ -98,9 +98,9 @@ enum Command {
 pub(crate) fn run(args: &ClusterArgs) -> Result {
     match &args.command {
         Some(Command::Plan(args)) => plan::run(args),
-        Some(Command::Kill { node }) => control::ask(&args.data, "kill", node),
+        Some(Command::Kill { node }) => control::send_request(&args.data, "kill", node),
         Some(Command::Start { node, rejoin }) => {
-            control::ask(&args.data, if *rejoin { "rejoin" } else { "start" }, node)
+            control::send_request(&args.data, if *rejoin { "rejoin" } else { "start" }, node)
         }
         None => supervise(args),
     }
@@ -111,7 +111,7 @@ fn supervise(args: &ClusterArgs) -> Result {
         Some(_) => None,
         None => Some(members::choose(args)?),
     };
-    files::make_directory(&args.data)?;
+    files::create_directory(&args.data)?;
     // Binding the control socket keeps other supervisors out of the directory.
     let control = control::Control::open(&args.data)?;
     let plan = files::prepare(args, new)?;

@@ -28,7 +28,7 @@ pub(super) const BASE_PORT_MAX: u16 = u16::MAX - HTTP_PORT_OFFSET - NODES_MAX + 
 const ETCD_PORT_OFFSET: u16 = 7001 - 2379;
 
 /// Bound sockets that reserve ports against other processes.
-pub(super) type Held = Vec<OwnedFd>;
+pub(super) type ReservedPorts = Vec<OwnedFd>;
 
 /// A UDP or TCP address that a node listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,16 +85,16 @@ pub(super) fn addresses(base: u16, i: u16) -> [SocketAddr; 2] {
 
 /// Binds all `addresses`, waiting until `deadline` for those in use. `hint` supplies the advice in
 /// the error for a port that stays in use.
-pub(super) fn hold(
+pub(super) fn reserve(
     addresses: &[Listen],
     deadline: Instant,
     hint: impl Fn() -> String,
-) -> Result<Held> {
-    let mut held = Held::new();
+) -> Result<ReservedPorts> {
+    let mut reserved = ReservedPorts::new();
     for address in addresses {
         loop {
             match address.bind() {
-                Ok(socket) => break held.push(socket),
+                Ok(socket) => break reserved.push(socket),
                 Err(source) if source.kind() != ErrorKind::AddrInUse => {
                     let port = address.port().to_string();
                     return Err(Failure::io("listen on port", Path::new(&port))(source));
@@ -106,7 +106,7 @@ pub(super) fn hold(
             }
         }
     }
-    Ok(held)
+    Ok(reserved)
 }
 
 /// The failure for a port that another process is using.
@@ -115,13 +115,13 @@ pub(super) fn in_use(port: u16, hint: &str) -> Failure {
 }
 
 /// Finds and reserves the lowest base port, starting at `from`, with free ports for `n` nodes.
-pub(super) fn next_free(from: u16, n: u16) -> Option<(u16, Held)> {
+pub(super) fn next_free(from: u16, n: u16) -> Option<(u16, ReservedPorts)> {
     (from..=BASE_PORT_MAX).find_map(|base| {
         let all = (0..n).flat_map(|i| {
             let [client, peer] = addresses(base, i);
             of_node(client, peer)
         });
-        let held: Result<Held, _> = all.map(Listen::bind).collect();
-        Some((base, held.ok()?))
+        let reserved: Result<ReservedPorts, _> = all.map(Listen::bind).collect();
+        Some((base, reserved.ok()?))
     })
 }

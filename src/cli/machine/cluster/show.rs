@@ -44,7 +44,7 @@ const TIME_BYTES: usize = "2026-01-31T12:00:00.123Z".len();
 
 /// Strips the timestamp from a node's log line, or returns `None` for levels below INFO. Lines in
 /// another format, such as a panic message, are returned unchanged.
-pub(super) fn worth_showing(line: &str) -> Option<String> {
+pub(super) fn format_log_line(line: &str) -> Option<String> {
     let Some((time, rest)) = line.split_once(' ') else {
         return (!line.is_empty()).then(|| line.to_owned());
     };
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_one_word_of_a_shell_whatever_is_in_it() {
+    fn any_path_is_quoted_as_one_shell_word() {
         for path in ["/srv/certs", "a b", "it's", "$HOME/`id`", "~", ""] {
             let word = shell_word(Path::new(path));
             let echo = format!("printf %s {word}");

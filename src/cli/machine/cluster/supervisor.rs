@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use super::child::{self, Event};
 use super::control::Control;
 use super::files::Plan;
-use super::show::{self, shell_word, worth_showing};
+use super::show::{self, format_log_line, shell_word};
 use crate::cli::tools::{Failure, Result, Signals, counted, runtime};
 
 /// Capacity of the event channel. When it is full, log lines are dropped and other events block.
 const EVENTS_MAX: usize = 1024;
-const ALL_ENDED: &str = "all nodes have exited; see the messages above and the nodes' log files";
+const ALL_EXITED: &str = "all nodes have exited; see the messages above and the nodes' log files";
 /// A node that has not exited this long after SIGTERM is killed.
-const STOP_PATIENCE: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the nodes until a signal arrives or all of them have exited unexpectedly.
 pub(super) fn run(plan: Plan, control: Control) -> Result {
@@ -25,13 +25,13 @@ pub(super) fn run(plan: Plan, control: Control) -> Result {
     watch_signals(sender.clone())?;
     let nodes = plan.nodes.iter().map(|_| Node::default()).collect();
     let mut supervisor = Supervisor { plan, nodes, sender };
-    supervisor.plan.held.clear();
-    for place in 0..supervisor.nodes.len() {
-        supervisor.start(place, false)?;
+    supervisor.plan.reserved.clear();
+    for index in 0..supervisor.nodes.len() {
+        supervisor.start(index, false)?;
     }
     supervisor.show_help();
     control.serve(supervisor.sender.clone())?;
-    let ended = supervisor.follow(&events);
+    let ended = supervisor.run_loop(&events);
     supervisor.stop(&events);
     ended
 }
@@ -43,7 +43,7 @@ struct Node {
     /// Number of times the node has been started. Events from earlier runs are ignored.
     run: u64,
     /// Whether the supervisor stopped or killed the node, as opposed to an unexpected exit.
-    end_asked: bool,
+    stop_requested: bool,
 }
 
 struct Supervisor {
@@ -53,11 +53,11 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    fn start(&mut self, place: usize, rejoins: bool) -> Result {
-        let node = &mut self.nodes[place];
+    fn start(&mut self, index: usize, rejoins: bool) -> Result {
+        let node = &mut self.nodes[index];
         node.run += 1;
-        node.end_asked = false;
-        let run = (place, node.run);
+        node.stop_requested = false;
+        let run = (index, node.run);
         node.process = Some(child::start(&self.plan, run, rejoins, self.sender.clone())?);
         Ok(())
     }
@@ -121,14 +121,14 @@ impl Supervisor {
     }
 
     /// Handles events until a signal arrives or all nodes have exited unexpectedly.
-    fn follow(&mut self, events: &Receiver<Event>) -> Result {
+    fn run_loop(&mut self, events: &Receiver<Event>) -> Result {
         while let Ok(event) = events.recv() {
             if let Event::Stop = event {
                 return Ok(());
             }
             self.on_event(event);
-            if self.nodes.iter().all(|node| node.process.is_none() && !node.end_asked) {
-                return Err(Failure::new(1, ALL_ENDED));
+            if self.nodes.iter().all(|node| node.process.is_none() && !node.stop_requested) {
+                return Err(Failure::new(1, ALL_EXITED));
             }
         }
         Ok(())
@@ -136,52 +136,52 @@ impl Supervisor {
 
     fn on_event(&mut self, event: Event) {
         match event {
-            Event::Line { place, run, text, missed } => {
+            Event::Line { index, run, text, missed } => {
                 if missed > 0 {
                     let text = format!("{missed} lines not shown; see the node's log file");
-                    self.event(place, &text);
+                    self.event(index, &text);
                 }
-                if run == self.nodes[place].run
-                    && let Some(text) = worth_showing(&text)
+                if run == self.nodes[index].run
+                    && let Some(text) = format_log_line(&text)
                 {
-                    self.event(place, &text);
+                    self.event(index, &text);
                 }
             }
-            Event::Ended { place, run, last } => self.on_ended(place, run, &last),
-            Event::Ask { verb, node, reply } => {
+            Event::Exited { index, run, last } => self.on_exit(index, run, &last),
+            Event::Request { verb, node, reply } => {
                 // Ignore the error: the requester may have disconnected.
-                let _ = reply.try_send(self.on_ask(&verb, &node));
+                let _ = reply.try_send(self.on_request(&verb, &node));
             }
             Event::Stop => {}
         }
     }
 
-    fn on_ended(&mut self, place: usize, run: u64, last: &str) {
-        let node = &mut self.nodes[place];
+    fn on_exit(&mut self, index: usize, run: u64, last: &str) {
+        let node = &mut self.nodes[index];
         if node.run != run {
             return;
         }
         let Some(process) = node.process.take() else { return };
-        let asked = node.end_asked;
-        let status = child::end(process);
-        if asked {
-            self.event(place, &format!("stopped ({status})"));
+        let requested = node.stop_requested;
+        let status = child::wait(process);
+        if requested {
+            self.event(index, &format!("stopped ({status})"));
         } else {
-            let last = worth_showing(last).unwrap_or_default();
-            self.event(place, &format!("exited unexpectedly ({status}); last log line: {last}"));
+            let last = format_log_line(last).unwrap_or_default();
+            self.event(index, &format!("exited unexpectedly ({status}); last log line: {last}"));
         }
     }
 
-    fn on_ask(&mut self, verb: &str, name: &str) -> Result<String, String> {
-        let Some(place) = self.plan.nodes.iter().position(|node| node.name == name) else {
+    fn on_request(&mut self, verb: &str, name: &str) -> Result<String, String> {
+        let Some(index) = self.plan.nodes.iter().position(|node| node.name == name) else {
             let names: Vec<_> = self.plan.nodes.iter().map(|node| &*node.name).collect();
             return Err(format!("unknown node {name}; the nodes are {}", names.join(", ")));
         };
-        match (verb, self.nodes[place].process.take()) {
+        match (verb, self.nodes[index].process.take()) {
             ("kill", Some(process)) => {
-                self.nodes[place].end_asked = true;
+                self.nodes[index].stop_requested = true;
                 let status = child::kill(process);
-                self.event(place, &format!("down ({status})"));
+                self.event(index, &format!("down ({status})"));
                 Ok(format!("{name} killed"))
             }
             ("kill", None) => Err(format!("{name} is not running")),
@@ -190,13 +190,13 @@ impl Supervisor {
                  it with a new member by running `quicraft cluster start {name} --rejoin`"
             )),
             ("start" | "rejoin", None) => {
-                self.start(place, verb == "rejoin").map_err(|error| error.to_string())?;
-                let pid = self.nodes[place].process.as_ref().map_or(0, Child::id);
-                self.event(place, &format!("restarted (process {pid})"));
+                self.start(index, verb == "rejoin").map_err(|error| error.to_string())?;
+                let pid = self.nodes[index].process.as_ref().map_or(0, Child::id);
+                self.event(index, &format!("restarted (process {pid})"));
                 Ok(format!("{name} started"))
             }
             (verb, process) => {
-                self.nodes[place].process = process;
+                self.nodes[index].process = process;
                 match verb {
                     "start" | "rejoin" => Err(format!("{name} is already running")),
                     _ => Err(format!("unknown request {verb}; expected kill, start or rejoin")),
@@ -207,8 +207,9 @@ impl Supervisor {
 
     /// Whether the named node's data directory contains a WAL.
     fn holds_data(&self, name: &str) -> Result<bool, String> {
-        let held = crate::node::holds_data(&crate::disk::OsDisk, &self.plan.args.data.join(name));
-        held.map_err(|error| error.to_string())
+        let reserved =
+            crate::node::holds_data(&crate::disk::OsDisk, &self.plan.args.data.join(name));
+        reserved.map_err(|error| error.to_string())
     }
 
     /// Stops all nodes gracefully, and kills those still running after a timeout or a second
@@ -219,32 +220,32 @@ impl Supervisor {
         }
         show::line("stopping all nodes");
         for node in &mut self.nodes {
-            node.end_asked = true;
+            node.stop_requested = true;
             if let Some(process) = &node.process {
                 child::terminate(process);
             }
         }
-        let deadline = Instant::now() + STOP_PATIENCE;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         while self.nodes.iter().any(|node| node.process.is_some()) {
             match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(Event::Stop)
                 | Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
-                Ok(Event::Ask { reply, .. }) => {
+                Ok(Event::Request { reply, .. }) => {
                     let _ = reply.try_send(Err("the cluster is stopping".to_owned()));
                 }
                 Ok(event) => self.on_event(event),
             }
         }
-        for place in 0..self.nodes.len() {
-            if let Some(process) = self.nodes[place].process.take() {
+        for index in 0..self.nodes.len() {
+            if let Some(process) = self.nodes[index].process.take() {
                 let status = child::kill(process);
-                self.event(place, &format!("did not stop in time ({status})"));
+                self.event(index, &format!("did not stop in time ({status})"));
             }
         }
     }
 
-    fn event(&self, place: usize, text: &str) {
-        show::event(place, &self.plan.nodes[place].name, text);
+    fn event(&self, index: usize, text: &str) {
+        show::event(index, &self.plan.nodes[index].name, text);
     }
 }
 
@@ -259,7 +260,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result {
             if events.send(Event::Stop).is_err() {
                 return;
             }
-            runtime.block_on(signals.settle());
+            runtime.block_on(signals.debounce());
         }
     });
     Ok(())

@@ -32,7 +32,7 @@ fn prepare(args: &ClusterArgs) -> Result<files::Plan> {
         Some(_) => None,
         None => Some(members::choose(args)?),
     };
-    files::make_directory(&args.data)?;
+    files::create_directory(&args.data)?;
     files::prepare(args, new)
 }
 
@@ -59,21 +59,21 @@ fn each_base_port_gives_a_node_four_ports() {
 #[test]
 fn lines_are_shown_from_info_upwards() {
     let line = |level: &str| format!("2026-01-31T12:00:00.123Z {level} became leader term=2");
-    let shown = |level| show::worth_showing(&line(level));
+    let shown = |level| show::format_log_line(&line(level));
     assert_eq!(shown(" INFO").as_deref(), Some("became leader term=2"));
     assert_eq!(shown(" WARN").as_deref(), Some("warning: became leader term=2"));
     assert_eq!(shown("ERROR").as_deref(), Some("error: became leader term=2"));
-    assert_eq!((shown("DEBUG"), shown("TRACE"), show::worth_showing("")), (None, None, None));
+    assert_eq!((shown("DEBUG"), shown("TRACE"), show::format_log_line("")), (None, None, None));
     let panic = "thread 'main' panicked";
-    assert_eq!(show::worth_showing(panic).as_deref(), Some(panic));
+    assert_eq!(show::format_log_line(panic).as_deref(), Some(panic));
 }
 
 #[test]
-fn what_is_missing_is_made_and_what_is_there_stays() {
+fn missing_files_are_created_and_existing_files_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let args = args(dir.path());
     let plan = prepare(&args).unwrap();
-    assert_eq!((plan.nodes.len(), plan.held.len(), plan.notes.len()), (2, 8, 0));
+    assert_eq!((plan.nodes.len(), plan.reserved.len(), plan.notes.len()), (2, 8, 0));
     drop(plan);
     let first = settings(&args, "n1");
     assert_eq!((first.name.as_str(), first.members.len()), ("n1", 2));
@@ -91,7 +91,7 @@ fn what_is_missing_is_made_and_what_is_there_stays() {
 }
 
 #[test]
-fn a_cluster_is_not_run_as_another_one() {
+fn flags_that_contradict_the_existing_cluster_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let args = args(dir.path());
     prepare(&args).unwrap();
@@ -115,7 +115,7 @@ fn a_new_cluster_writes_nothing_before_it_has_ports() {
 }
 
 #[test]
-fn clusters_take_free_ports_by_themselves() {
+fn clusters_pick_free_ports_automatically() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let plans = dirs
         .each_ref()
@@ -142,8 +142,8 @@ fn a_cluster_whose_port_is_taken_can_move() {
     // Occupy the first port, so that the new range overlaps the old one.
     let _taken = std::net::UdpSocket::bind(("127.0.0.1", old)).unwrap();
     let message = refusal(&ClusterArgs { n: None, base_port: None, ..args.clone() });
-    let way_out = message.split_once("move this cluster to free ports with --base-port ");
-    let new: u16 = way_out.expect("the message suggests a port").1.parse().unwrap();
+    let hint = message.split_once("move this cluster to free ports with --base-port ");
+    let new: u16 = hint.expect("the message suggests a port").1.parse().unwrap();
     let moving = ClusterArgs { n: None, base_port: Some(new), ..args.clone() };
     let plan = prepare(&moving).unwrap();
     assert!(plan.notes[0].contains(&format!("to ports starting at {new}")), "{:?}", plan.notes);
@@ -158,7 +158,7 @@ fn a_cluster_whose_port_is_taken_can_move() {
 }
 
 #[test]
-fn two_clusters_with_one_authority_leave_each_other_their_clients() {
+fn two_clusters_sharing_a_ca_do_not_overwrite_client_toml() {
     let dir = tempfile::tempdir().unwrap();
     let first = args(dir.path());
     let running = prepare(&first).unwrap();
@@ -185,7 +185,7 @@ fn conf(path: &Path, n: u16) -> u16 {
 }
 
 #[test]
-fn a_cluster_can_come_from_a_list_and_stays_what_the_list_says() {
+fn a_cluster_from_a_members_file_keeps_those_members() {
     let dir = tempfile::tempdir().unwrap();
     let (file, other) = (dir.path().join("test.conf"), dir.path().join("other.conf"));
     let base = conf(&file, 5);
@@ -208,7 +208,7 @@ fn a_cluster_can_come_from_a_list_and_stays_what_the_list_says() {
 }
 
 #[test]
-fn a_list_of_other_machines_is_refused_with_what_to_do() {
+fn a_members_file_with_remote_hosts_is_rejected_with_a_hint() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("test.conf");
     let args = ClusterArgs { members_from: Some(path.clone()), ..args(dir.path()) };
@@ -226,7 +226,7 @@ fn a_list_of_other_machines_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn only_one_supervisor_has_a_directory() {
+fn only_one_supervisor_can_use_a_directory() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().unwrap();
     let control = control::Control::open(dir.path()).unwrap();
@@ -236,7 +236,7 @@ fn only_one_supervisor_has_a_directory() {
     assert!(message.starts_with("a cluster is already running in "), "{message}");
     drop(control);
     assert!(!socket.exists());
-    let error = control::ask(dir.path(), "kill", "n1").unwrap_err();
+    let error = control::send_request(dir.path(), "kill", "n1").unwrap_err();
     assert!(error.to_string().starts_with("no cluster is running in ") && error.code() == 3);
     drop(std::os::unix::net::UnixListener::bind(&socket)); // a stale socket file
     control::Control::open(dir.path()).unwrap();

@@ -9,9 +9,9 @@ use std::path::Path;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::reading;
+use super::read_only_disk;
 use crate::cli::keys::scan::json_row;
-use crate::cli::tools::{Failure, Output, Result, Target, keys, say};
+use crate::cli::tools::{Failure, Output, Result, Target, eprint_line, keys};
 use crate::client::{LeaseId, Row};
 use crate::node::{self, Salvaged};
 use crate::store::{self, Range};
@@ -20,9 +20,9 @@ use crate::store::{self, Range};
 /// then fails with a partial success.
 pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Result {
     let target = Target::open(file, overwrite)?;
-    let found = node::salvage(&reading(), data).map_err(Failure::refused)?;
-    let whole = target.whole()?;
-    let mut lines = BufWriter::new(whole);
+    let found = node::salvage(&read_only_disk(), data).map_err(Failure::refused)?;
+    let staged = target.staging_file()?;
+    let mut lines = BufWriter::new(staged);
     let (mut count, mut uncommitted) = (0_u64, 0_u64);
     let (reader, at) = (found.store.reader(), found.store.revision());
     for row in reader.scan(Range::ALL, at) {
@@ -32,10 +32,11 @@ pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) 
             line["uncommitted"] = true.into();
             uncommitted += 1;
         }
-        writeln!(lines, "{line}").map_err(|error| target.whole_failure(Failure::Output(error)))?;
+        writeln!(lines, "{line}")
+            .map_err(|error| target.staging_failure(Failure::Output(error)))?;
     }
-    let whole = lines.into_inner().map_err(|error| error.into_error());
-    let whole = whole.map_err(|error| target.whole_failure(Failure::Output(error)))?;
+    let staged = lines.into_inner().map_err(|error| error.into_error());
+    let staged = staged.map_err(|error| target.staging_failure(Failure::Output(error)))?;
     let Salvaged { last: (index, term), committed, corruption: damage, .. } = found;
     let text = format!("{} at revision {at}, up to entry {index} of term {term}", keys(count));
     let json = || {
@@ -44,10 +45,10 @@ pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) 
             "commit_index": committed.0, "uncommitted_keys": uncommitted,
         })
     };
-    let about = if target.is_stdout() { text } else { output.form(|| text, json) };
-    target.publish_whole(whole, &about)?;
+    let summary = if target.is_stdout() { text } else { output.render(|| text, json) };
+    target.publish_staged(staged, &summary)?;
     if index > committed {
-        say(format_args!(
+        eprint_line(format_args!(
             "entries {} to {index} are not known to be committed: they may include both \
              acknowledged and unacknowledged writes. Their values are marked \"uncommitted\":true \
              ({}), and keys that they delete are omitted",

@@ -29,30 +29,30 @@ use crate::proto::client::{MemberInfo, RoleName, Status};
 use crate::server::{Overview, Phase};
 
 /// Handle to the thread that notifies systemd. Dropping it stops and joins the thread.
-pub(super) struct Notifier {
+pub(super) struct SystemdNotifier {
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Notifier {
+impl SystemdNotifier {
     /// Starts the notification thread, or returns `None` if `NOTIFY_SOCKET` is not set.
-    pub(super) fn start(overview: &Arc<Overview>) -> io::Result<Option<Notifier>> {
+    pub(super) fn start(overview: &Arc<Overview>) -> io::Result<Option<SystemdNotifier>> {
         let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
-        let teller = Teller {
+        let reporter = Reporter {
             socket: connect(&name)?,
             watchdog: watchdog(|name| std::env::var(name).ok(), std::process::id()),
             overview: Arc::clone(overview),
-            told: Told::default(),
+            reported: ReportedState::default(),
         };
         let runtime = Builder::new_current_thread().enable_time().build()?;
         let (end, ended) = oneshot::channel();
-        let body = move || runtime.block_on(teller.run(ended));
+        let body = move || runtime.block_on(reporter.run(ended));
         let thread = thread::Builder::new().name("notify".to_owned()).spawn(body)?;
-        Ok(Some(Notifier { end: Some(end), thread: Some(thread) }))
+        Ok(Some(SystemdNotifier { end: Some(end), thread: Some(thread) }))
     }
 }
 
-impl Drop for Notifier {
+impl Drop for SystemdNotifier {
     fn drop(&mut self) {
         drop(self.end.take());
         if let Some(thread) = self.thread.take() {
@@ -81,20 +81,20 @@ fn watchdog(variable: impl Fn(&str) -> Option<String>, own_pid: u32) -> Option<D
     (is_meant && !time.is_zero()).then_some(time)
 }
 
-struct Teller {
+struct Reporter {
     socket: UnixDatagram,
     watchdog: Option<Duration>,
     overview: Arc<Overview>,
-    told: Told,
+    reported: ReportedState,
 }
 
-impl Teller {
+impl Reporter {
     async fn run(mut self, mut ended: oneshot::Receiver<()>) {
         let mut phases = self.overview.activity().phases();
-        let pause = self.watchdog.map_or(PAUSE_MAX, |time| PAUSE_MAX.min(time / 4));
+        let pause = self.watchdog.map_or(POLL_INTERVAL_MAX, |time| POLL_INTERVAL_MAX.min(time / 4));
         let mut is_over = false;
         loop {
-            self.tell(is_over);
+            self.report(is_over);
             if is_over {
                 return;
             }
@@ -107,42 +107,42 @@ impl Teller {
     }
 
     /// Sends any state changes and keep-alives to systemd. `is_over` means the node has stopped.
-    fn tell(&mut self, is_over: bool) {
+    fn report(&mut self, is_over: bool) {
         let activity = self.overview.activity();
         let phase = if is_over { Phase::Stopping } else { activity.phase() };
         let silence = activity.stall_time();
         // A running node completes an event-loop iteration every few milliseconds.
         let has_turns = |watchdog| phase != Phase::Running || silence < watchdog / 2;
-        let is_stuck = phase == Phase::Stopping && silence >= STOP_PATIENCE;
-        let goes_on = phase.is_alive(silence) && !is_stuck && self.watchdog.is_none_or(has_turns);
+        let is_stuck = phase == Phase::Stopping && silence >= STOP_TIMEOUT;
+        let is_alive = phase.is_alive(silence) && !is_stuck && self.watchdog.is_none_or(has_turns);
         let status = match self.overview.service() {
             _ if is_over => "stopped".to_owned(),
             Some(service) if phase == Phase::Running => {
-                part(&service.status(), &service.members().0)
+                role_text(&service.status(), &service.members().0)
             }
             _ => activity.to_string(),
         };
-        let before = self.told.clone();
-        let text = self.told.news(phase, goes_on, self.watchdog.is_some(), status);
+        let before = self.reported.clone();
+        let text = self.reported.update(phase, is_alive, self.watchdog.is_some(), status);
         if !text.is_empty() && self.socket.send(text.as_bytes()).is_err() {
             // systemd's queue is full. Resend on the next poll, because systemd would kill the node
             // if `READY=1` were lost.
-            self.told = before;
+            self.reported = before;
         }
     }
 }
 
 /// The state that has already been reported to systemd.
 #[derive(Clone, Default)]
-struct Told {
+struct ReportedState {
     is_ready: bool,
     is_stopping: bool,
     status: String,
 }
 
-impl Told {
+impl ReportedState {
     /// Records the current state and returns the message to send. A stuck node gets no keep-alive.
-    fn news(&mut self, phase: Phase, goes_on: bool, is_watched: bool, status: String) -> String {
+    fn update(&mut self, phase: Phase, is_alive: bool, is_watched: bool, status: String) -> String {
         let mut lines = Vec::new();
         let is_stopping = phase == Phase::Stopping;
         if phase.is_started() && !is_stopping && !replace(&mut self.is_ready, true) {
@@ -151,10 +151,10 @@ impl Told {
         if is_stopping && !replace(&mut self.is_stopping, true) {
             lines.push("STOPPING=1".to_owned());
         }
-        if goes_on && (!self.is_ready || is_stopping) {
+        if is_alive && (!self.is_ready || is_stopping) {
             lines.push(format!("EXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros()));
         }
-        if goes_on && is_watched {
+        if is_alive && is_watched {
             lines.push("WATCHDOG=1".to_owned());
         }
         if status != self.status {
@@ -166,7 +166,7 @@ impl Told {
 }
 
 /// Describes a running node's Raft role for `systemctl status`.
-fn part(status: &Status, members: &[MemberInfo]) -> String {
+fn role_text(status: &Status, members: &[MemberInfo]) -> String {
     let term = status.term;
     let leader = status.leader.and_then(|id| members.iter().find(|member| member.id == id));
     match (status.role, leader) {
@@ -177,9 +177,9 @@ fn part(status: &Status, members: &[MemberInfo]) -> String {
 }
 
 /// Maximum interval between two polls of the node's state.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A shutdown is considered stuck if its disk I/O makes no progress for this long.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The extra time requested from systemd on each poll while startup or shutdown makes progress.
 const EXTENSION: Duration = Duration::from_secs(30);
 
@@ -188,21 +188,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn systemd_hears_each_news_once_and_signs_of_life_again_and_again() {
-        let mut told = Told::default();
+    fn state_changes_are_sent_once_and_keep_alives_repeatedly() {
+        let mut reported = ReportedState::default();
         let extend = "EXTEND_TIMEOUT_USEC=30000000\nWATCHDOG=1";
-        let mut tell =
-            |phase, goes_on, status: &str| told.news(phase, goes_on, true, status.to_owned());
-        assert_eq!(tell(Phase::Reading, true, "read 1 %"), format!("{extend}\nSTATUS=read 1 %"));
-        assert_eq!(tell(Phase::Replaying, true, "read 1 %"), extend);
-        assert_eq!(tell(Phase::Replaying, false, "read 1 %"), "");
-        assert_eq!(tell(Phase::Running, true, "a"), "READY=1\nWATCHDOG=1\nSTATUS=a");
-        assert_eq!(tell(Phase::Running, true, "a"), "WATCHDOG=1");
-        assert_eq!(tell(Phase::Running, false, "a"), "");
-        assert_eq!(tell(Phase::Stopping, true, "a"), format!("STOPPING=1\n{extend}"));
-        assert_eq!(tell(Phase::Stopping, true, "a"), extend);
-        assert_eq!(tell(Phase::Stopping, false, "a"), "", "a stuck shutdown gets no extension");
-        let stopped = Told::default().news(Phase::Stopping, false, true, "b".to_owned());
+        let mut report = |phase, is_alive, status: &str| {
+            reported.update(phase, is_alive, true, status.to_owned())
+        };
+        assert_eq!(report(Phase::Reading, true, "read 1 %"), format!("{extend}\nSTATUS=read 1 %"));
+        assert_eq!(report(Phase::Replaying, true, "read 1 %"), extend);
+        assert_eq!(report(Phase::Replaying, false, "read 1 %"), "");
+        assert_eq!(report(Phase::Running, true, "a"), "READY=1\nWATCHDOG=1\nSTATUS=a");
+        assert_eq!(report(Phase::Running, true, "a"), "WATCHDOG=1");
+        assert_eq!(report(Phase::Running, false, "a"), "");
+        assert_eq!(report(Phase::Stopping, true, "a"), format!("STOPPING=1\n{extend}"));
+        assert_eq!(report(Phase::Stopping, true, "a"), extend);
+        assert_eq!(report(Phase::Stopping, false, "a"), "", "a stuck shutdown gets no extension");
+        let stopped = ReportedState::default().update(Phase::Stopping, false, true, "b".to_owned());
         assert_eq!(stopped, "STOPPING=1\nSTATUS=b", "the node never became ready");
     }
 

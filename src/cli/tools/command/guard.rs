@@ -24,41 +24,41 @@ use super::processes::{send, tree};
 use super::terminal;
 
 /// Handle to the watchdog process of a command. Dropping it makes the watchdog exit.
-pub(super) struct Guard {
+pub(super) struct Watchdog {
     pub(super) pid: Pid,
     pipe: ChildStdin,
 }
 
-impl Guard {
+impl Watchdog {
     /// Starts a watchdog process for the command with this PID.
-    pub(super) fn start(command: Pid) -> io::Result<Guard> {
+    pub(super) fn start(command: Pid) -> io::Result<Watchdog> {
         // Use /proc/self/exe, because the binary may have been replaced on disk.
-        let mut guard = Command::new("/proc/self/exe");
-        guard.arg0("quicraft").arg(NAME).args([command, getpid()].map(|pid| pid.to_string()));
-        guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut process = terminal::start(guard.process_group(0))?;
+        let mut watchdog = Command::new("/proc/self/exe");
+        watchdog.arg0("quicraft").arg(NAME).args([command, getpid()].map(|pid| pid.to_string()));
+        watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut process = terminal::start(watchdog.process_group(0))?;
         let pipe = process.stdin.take().expect("stdin is piped");
-        let guard = Guard { pid: Pid::from_child(&process), pipe };
+        let watchdog = Watchdog { pid: Pid::from_child(&process), pipe };
         // Non-blocking, so that a stopped watchdog cannot block this process.
-        ioctl_fionbio(&guard.pipe, true)?;
-        Ok(guard)
+        ioctl_fionbio(&watchdog.pipe, true)?;
+        Ok(watchdog)
     }
 
     /// Sends the watchdog the time until which the lock is guaranteed to be held.
-    pub(super) fn lock_lasts(&self, until: Instant) {
+    pub(super) fn set_deadline(&self, until: Instant) {
         let left = until.saturating_duration_since(Instant::now());
-        self.say(now_ms() + left.as_millis() as u64);
+        self.send(now_ms() + left.as_millis() as u64);
     }
 
-    fn say(&self, until_ms: u64) {
+    fn send(&self, until_ms: u64) {
         // Ignore the error: while this process runs, it enforces the deadline itself.
         let _ = write(&self.pipe, &until_ms.to_le_bytes());
     }
 }
 
-impl Drop for Guard {
+impl Drop for Watchdog {
     fn drop(&mut self) {
-        self.say(DONE);
+        self.send(DONE);
     }
 }
 
@@ -67,13 +67,13 @@ pub(crate) fn main() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     words.next().filter(|word| word == NAME)?;
     let mut pid = || Pid::from_raw(words.next()?.to_str()?.parse().ok()?);
-    guard(pid()?, pid()?);
+    supervise(pid()?, pid()?);
     Some(ExitCode::SUCCESS)
 }
 
 /// Supervises `command` until it exits. `lock` is the `quicraft lock` process that started it.
-fn guard(command: Pid, lock: Pid) {
-    let Some(until_ms) = listen() else { return };
+fn supervise(command: Pid, lock: Pid) {
+    let Some(until_ms) = wait_for_deadline() else { return };
     // Include the descendants of `lock` only while it is still our parent. Otherwise its PID may
     // have been reused.
     let roots = if getppid() == Some(lock) { &[lock, command][..] } else { &[command] };
@@ -82,21 +82,21 @@ fn guard(command: Pid, lock: Pid) {
     if now_ms() < until_ms {
         send(&left, Signal::TERM);
     }
-    let give_up_ms = now_ms().max(until_ms) + PATIENCE_MS;
-    while !left.is_empty() && now_ms() < give_up_ms {
+    let timeout_at_ms = now_ms().max(until_ms) + TIMEOUT_MS;
+    while !left.is_empty() && now_ms() < timeout_at_ms {
         if now_ms() >= until_ms {
             send(&left, Signal::KILL);
         }
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
         left = tree(&left);
     }
 }
 
 /// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
 /// Returns `None` if the command exits first.
-fn listen() -> Option<u64> {
+fn wait_for_deadline() -> Option<u64> {
     // A placeholder: `quicraft lock` sends the real deadline immediately.
-    let mut until_ms = now_ms() + PATIENCE_MS;
+    let mut until_ms = now_ms() + TIMEOUT_MS;
     loop {
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms())).min(DAY);
         let left = Timespec::try_from(left).expect("a day fits in a timespec");
@@ -121,9 +121,9 @@ fn now_ms() -> u64 {
 
 /// The internal first argument that starts the binary as a watchdog.
 const NAME: &str = "lock-guard";
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a killed process to exit.
-const PATIENCE_MS: u64 = 10_000;
+const TIMEOUT_MS: u64 = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Sent instead of a deadline once the command has exited.
 const DONE: u64 = 0;

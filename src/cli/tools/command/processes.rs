@@ -11,13 +11,13 @@ struct Process {
     pid: Pid,
     parent: Option<Pid>,
     /// Whether the process has exited but has not been reaped yet.
-    has_ended: bool,
+    is_zombie: bool,
 }
 
 /// Returns the live processes among `roots` and their descendants, parents before children. If
 /// `/proc` is unavailable, returns `roots`.
 pub(super) fn tree(roots: &[Pid]) -> Vec<Pid> {
-    let all: Vec<_> = all().filter(|process| !process.has_ended).collect();
+    let all: Vec<_> = all().filter(|process| !process.is_zombie).collect();
     if all.is_empty() {
         return roots.to_vec();
     }
@@ -50,7 +50,7 @@ pub(super) fn wait(child: Pid) {
         if matches!(waitid(WaitId::All, unread), Err(Errno::CHILD)) {
             return;
         }
-        let is_over = |process: &Process| process.has_ended && process.parent == Some(getpid());
+        let is_over = |process: &Process| process.is_zombie && process.parent == Some(getpid());
         for Process { pid, .. } in all().filter(is_over).filter(|process| process.pid != child) {
             let _ = waitid(WaitId::Pid(pid), WaitIdOptions::EXITED);
         }
@@ -58,7 +58,7 @@ pub(super) fn wait(child: Pid) {
 }
 
 /// Reaps all children of this process that have exited.
-pub(super) fn forget() {
+pub(super) fn reap_all() {
     let ended = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
     while matches!(waitid(WaitId::All, ended), Ok(Some(_))) {}
 }
@@ -83,8 +83,8 @@ fn parse(pid: Pid, stat: &[u8]) -> Option<Process> {
     let name_end = stat.iter().rposition(|&byte| byte == b')')?;
     let rest = str::from_utf8(&stat[name_end + 1..]).ok()?;
     let mut fields = rest.split_ascii_whitespace();
-    let has_ended = matches!(fields.next()?, "Z" | "X" | "x");
-    Some(Process { pid, parent: Pid::from_raw(fields.next()?.parse().ok()?), has_ended })
+    let is_zombie = matches!(fields.next()?, "Z" | "X" | "x");
+    Some(Process { pid, parent: Pid::from_raw(fields.next()?.parse().ok()?), is_zombie })
 }
 
 #[cfg(test)]
@@ -92,9 +92,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_brackets_and_spaces_hides_no_parent() {
+    fn stat_is_parsed_despite_parentheses_in_the_name() {
         let parsed = parse(getpid(), b"17 (a) S 3 (b)) Z 42 17 17 0").unwrap();
-        assert!(parsed.has_ended);
+        assert!(parsed.is_zombie);
         assert_eq!(parsed.parent, Pid::from_raw(42));
         assert!(parse(getpid(), b"17 (a").is_none());
     }

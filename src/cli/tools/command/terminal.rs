@@ -18,7 +18,7 @@ pub(super) struct Terminal {
 }
 
 /// Whether this process group is in the terminal's foreground, so that Ctrl-C reaches all of it.
-pub(super) fn has_job() -> bool {
+pub(super) fn is_foreground() -> bool {
     open().is_some()
 }
 
@@ -42,7 +42,7 @@ pub(super) fn start(command: &mut Command) -> io::Result<Child> {
 impl Terminal {
     /// Saves the terminal's settings. Returns `None` if there is no terminal or another job owns
     /// it.
-    pub(super) fn of_job() -> Option<Terminal> {
+    pub(super) fn save() -> Option<Terminal> {
         let device = open()?;
         let modes = tcgetattr(&device).ok()?;
         Some(Terminal { device, modes })
@@ -50,12 +50,12 @@ impl Terminal {
 
     /// Restores the saved settings after a command was killed. Does nothing if another job now owns
     /// the terminal.
-    pub(super) fn take_back(&self) {
+    pub(super) fn restore(&self) {
         let Ok(group) = tcgetpgrp(&self.device) else { return };
         // The command may be a shell that made its own, now dead, group the foreground group.
         let is_free = || test_kill_process_group(group) == Err(Errno::SRCH);
         if group == getpgrp() || is_free() {
-            from_background(|| {
+            with_sigttou_blocked(|| {
                 let _ = tcsetpgrp(&self.device, getpgrp());
                 let _ = tcsetattr(&self.device, OptionalActions::Now, &self.modes);
             });
@@ -64,7 +64,7 @@ impl Terminal {
 }
 
 /// Runs `act` with SIGTTOU blocked, so that a background process can change the terminal.
-fn from_background(act: impl FnOnce()) {
+fn with_sigttou_blocked(act: impl FnOnce()) {
     let (mut blocked, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
     // SAFETY: `sigemptyset` initialises the first set, and `pthread_sigmask` the second one. Only
     // the mask of this thread changes.

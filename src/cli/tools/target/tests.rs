@@ -12,9 +12,9 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 fn write(target: Target, bytes: &[u8]) -> Result {
-    let mut file = target.whole().unwrap();
+    let mut file = target.staging_file().unwrap();
     file.write_all(bytes).unwrap();
-    target.copy_whole(file)
+    target.copy_staged(file)
 }
 
 fn refused(name: &Path) -> String {
@@ -24,7 +24,7 @@ fn refused(name: &Path) -> String {
 }
 
 #[test]
-fn a_new_file_appears_whole_and_for_its_owner_only() {
+fn a_new_file_appears_atomically_with_mode_0600() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("new");
     let target = Target::open(&path, false).unwrap();
@@ -36,7 +36,7 @@ fn a_new_file_appears_whole_and_for_its_owner_only() {
 }
 
 #[test]
-fn what_is_there_is_replaced_only_if_asked_and_only_at_the_end() {
+fn an_existing_file_is_replaced_only_on_request_and_on_completion() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("old");
     fs::write(&path, "old").unwrap();
@@ -49,7 +49,7 @@ fn what_is_there_is_replaced_only_if_asked_and_only_at_the_end() {
 }
 
 #[test]
-fn of_several_at_a_time_each_is_whole_and_one_gets_the_name() {
+fn only_one_of_several_concurrent_writers_creates_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("x");
     let all: Vec<_> = (0..3).map(|_| Target::open(&path, false).unwrap()).collect();
@@ -61,7 +61,7 @@ fn of_several_at_a_time_each_is_whole_and_one_gets_the_name() {
 }
 
 #[test]
-fn a_link_stays_and_the_file_behind_it_is_replaced() {
+fn a_symlink_is_kept_and_its_target_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let (sub, link) = (dir.path().join("sub"), dir.path().join("link"));
     fs::create_dir(&sub).unwrap();
@@ -78,14 +78,14 @@ fn a_link_stays_and_the_file_behind_it_is_replaced() {
 fn devices_are_written_in_place() {
     for device in ["/dev/null", "/dev/full"] {
         let target = Target::open(Path::new(device), false).unwrap();
-        assert!(matches!(target.place, Place::Existing));
+        assert!(matches!(target.dest, Destination::Existing));
         assert_eq!(write(target, b"x").is_ok(), device == "/dev/null");
         assert!(fs::metadata(device).unwrap().file_type().is_char_device());
     }
 }
 
 #[test]
-fn what_is_open_already_is_added_to() {
+fn an_open_file_descriptor_is_appended_to() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     fs::write(&path, "before ").unwrap();
@@ -96,7 +96,7 @@ fn what_is_open_already_is_added_to() {
 }
 
 #[test]
-fn what_cannot_be_a_file_is_refused_at_once() {
+fn an_invalid_path_is_rejected_immediately() {
     let dir = tempfile::tempdir().unwrap();
     assert!(refused(dir.path()).contains("is a directory: specify a file name"));
     assert!(refused(&dir.path().join("new/")).contains("is a directory"));

@@ -7,7 +7,7 @@ fn parse(lines: &str) -> Txn {
 }
 
 #[test]
-fn the_parts_of_an_if_may_stand_on_one_line_or_on_several() {
+fn an_if_block_can_be_laid_out_in_several_ways() {
     let expected = Txn::new()
         .when(key("stock").has_value("5"))
         .when(key("order/7").is_missing())
@@ -25,7 +25,7 @@ fn the_parts_of_an_if_may_stand_on_one_line_or_on_several() {
 }
 
 #[test]
-fn steps_need_no_if_and_ifs_lie_within_each_other() {
+fn if_blocks_are_optional_and_can_be_nested() {
     let inner = Txn::new().when(prefix("b").exists()).then(prefix("b").delete());
     let expected = Txn::new().then(key("a").put("1").previous()).then(inner.clone());
     assert_eq!(parse("put a 1 --prev\nif exists --prefix b\nthen\ndel --prefix b\nend"), expected);
@@ -35,7 +35,7 @@ fn steps_need_no_if_and_ifs_lie_within_each_other() {
 }
 
 #[test]
-fn conditions_concern_every_property() {
+fn every_property_can_be_compared() {
     let conditions = [
         ("version a > 3", key("a").version(Relation::Greater, 3)),
         ("created a < 9", key("a").create_revision(Relation::Less, 9)),
@@ -50,7 +50,7 @@ fn conditions_concern_every_property() {
 }
 
 #[test]
-fn a_mistake_is_named_with_its_line() {
+fn errors_include_the_line_number() {
     for (text, reason) in [
         ("put a 1\nputt b 2", "line 2: unrecognized subcommand 'putt'"),
         ("if\nput a 1", "line 2: unknown condition `put`"),
