@@ -10,7 +10,7 @@ fn main() {
     for path in SOURCE.iter().chain(&["build.rs"]) {
         watch(Path::new(path));
     }
-    let commit = packaged().or_else(checked_out).map(|commit| format!(" ({commit})"));
+    let commit = packaged_commit().or_else(checkout_commit).map(|commit| format!(" ({commit})"));
     let version = env!("CARGO_PKG_VERSION");
     println!("cargo::rustc-env=QUICRAFT_VERSION={version}{}", commit.unwrap_or_default());
 }
@@ -27,13 +27,13 @@ fn watch(path: &Path) {
 }
 
 /// Reads the commit that `cargo package` recorded.
-fn packaged() -> Option<String> {
-    let told = fs::read_to_string(".cargo_vcs_info.json").ok()?;
-    let (_, rest) = told.split_once("\"sha1\": \"")?;
+fn packaged_commit() -> Option<String> {
+    let vcs_info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    let (_, rest) = vcs_info.split_once("\"sha1\": \"")?;
     rest.get(..DIGITS).map(str::to_owned)
 }
 
-fn checked_out() -> Option<String> {
+fn checkout_commit() -> Option<String> {
     // Without its own `.git`, the commit would belong to an enclosing repository.
     Path::new(".git").exists().then_some(())?;
     let commit = git(&["rev-parse", &format!("--short={DIGITS}"), "HEAD"])?;

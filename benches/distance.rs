@@ -27,31 +27,31 @@ const WARM_UP: Duration = Duration::from_secs(2);
 const CONFIG: &str = "heartbeat = \"150ms\"\nelection_timeout = \"1500ms\"\nhistory_revisions = 1\n\
                       segment = \"64MiB\"\nsnapshot_after = \"1GiB\"";
 
-fn number(variable: &str, default: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 /// Records the latency of linearizable reads until `stop` is set.
-async fn rounds(client: Client, stop: Arc<AtomicBool>) -> Histogram<u64> {
-    let mut seen = Histogram::new(3).unwrap();
+async fn record_reads(client: Client, stop: Arc<AtomicBool>) -> Histogram<u64> {
+    let mut latencies = Histogram::new(3).unwrap();
     while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
+        let started = Instant::now();
         client.get("small").await.unwrap();
-        seen.record(begun.elapsed().as_micros() as u64).unwrap();
+        latencies.record(started.elapsed().as_micros() as u64).unwrap();
     }
-    seen
+    latencies
 }
 
-async fn timed(client: &Client, how_long: Duration) -> Histogram<u64> {
+async fn read_latencies(client: &Client, duration: Duration) -> Histogram<u64> {
     let stop = Arc::new(AtomicBool::new(false));
-    let rounds = tokio::spawn(rounds(client.clone(), Arc::clone(&stop)));
-    tokio::time::sleep(how_long).await;
+    let rounds = tokio::spawn(record_reads(client.clone(), Arc::clone(&stop)));
+    tokio::time::sleep(duration).await;
     stop.store(true, Ordering::Relaxed);
     rounds.await.unwrap()
 }
 
-fn show(what: &str, seen: &Histogram<u64>) {
-    let ms = |quantile| seen.value_at_quantile(quantile) as f64 / 1000.0;
+fn show(what: &str, latencies: &Histogram<u64>) {
+    let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1000.0;
     println!("{what}: p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms", ms(0.5), ms(0.99), ms(1.0));
 }
 
@@ -60,15 +60,15 @@ fn main() {
 }
 
 async fn measure() {
-    let ms = number("DISTANCE_MS", 70);
-    let seconds = Duration::from_secs(number("DISTANCE_SECONDS", 10));
-    let nodes = number("DISTANCE_NODES", 2) as usize;
+    let ms = env_number("DISTANCE_MS", 70);
+    let seconds = Duration::from_secs(env_number("DISTANCE_SECONDS", 10));
+    let nodes = env_number("DISTANCE_NODES", 2) as usize;
     let delay = Duration::from_micros(ms * 1000 / 2);
     let mut cluster = Cluster::start_behind_relay(nodes, CONFIG, delay).await;
     let (client, reader) = (cluster.client().await, cluster.client().await);
     client.put("small", "value").await.unwrap();
     println!("{nodes} nodes, {ms} ms round-trip time");
-    show("heartbeat rounds, idle", &timed(&reader, seconds / 2).await);
+    show("heartbeat rounds, idle", &read_latencies(&reader, seconds / 2).await);
 
     let (stop, bytes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let loads: Vec<_> = (0..TASKS)
@@ -83,10 +83,10 @@ async fn measure() {
         })
         .collect();
     tokio::time::sleep(WARM_UP).await;
-    let (begun, before) = (Instant::now(), bytes.load(Ordering::Relaxed));
-    let under_load = timed(&reader, seconds).await;
+    let (started, before) = (Instant::now(), bytes.load(Ordering::Relaxed));
+    let under_load = read_latencies(&reader, seconds).await;
     let done = bytes.load(Ordering::Relaxed) - before;
-    println!("put: {:.1} MB/s", done as f64 / begun.elapsed().as_secs_f64() / 1e6);
+    println!("put: {:.1} MB/s", done as f64 / started.elapsed().as_secs_f64() / 1e6);
     show("heartbeat rounds, under load", &under_load);
     stop.store(true, Ordering::Relaxed);
     for load in loads {

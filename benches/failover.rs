@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, PATIENCE, until};
+use harness::{Cluster, WAIT_TIMEOUT, until};
 use hdrhistogram::Histogram;
 use quicraft::client::Client;
 use tokio::task::JoinSet;
@@ -23,18 +23,18 @@ const CLIENTS: usize = 8;
 /// Timeout of one client operation, including retries.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between two failovers, so that the restarted node can catch up.
-const CALM: Duration = Duration::from_millis(700);
+const SETTLE_TIME: Duration = Duration::from_millis(700);
 
 /// Results collected from all clients.
 #[derive(Default)]
-struct Seen {
+struct Stats {
     /// When each write was acknowledged, in order.
     acknowledged: Vec<Instant>,
     errors: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum End {
+enum Shutdown {
     Kill,
     Stop,
 }
@@ -43,26 +43,28 @@ enum End {
 async fn main() {
     let mut cluster = Cluster::start_with(3, "segment = \"64MiB\"\n").await;
     let stop = Arc::new(AtomicBool::new(false));
-    let seen = Arc::new(Mutex::new(Seen::default()));
+    let stats = Arc::new(Mutex::new(Stats::default()));
     let mut tasks = JoinSet::new();
     for number in 0..CLIENTS {
         let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
-        let client = cluster.client_of(endpoints, TIMEOUT).await;
-        tasks.spawn(write(client, number, Arc::clone(&stop), Arc::clone(&seen)));
+        let client = cluster.client_for(endpoints, TIMEOUT).await;
+        tasks.spawn(write(client, number, Arc::clone(&stop), Arc::clone(&stats)));
     }
-    for (end, times, variable) in
-        [(End::Kill, 50, "FAILOVER_KILLS"), (End::Stop, 20, "FAILOVER_STOPS")]
+    for (shutdown, times, variable) in
+        [(Shutdown::Kill, 50, "FAILOVER_KILLS"), (Shutdown::Stop, 20, "FAILOVER_STOPS")]
     {
         let times = std::env::var(variable).map_or(times, |value| value.parse().unwrap());
         let mut pauses = Histogram::<u64>::new(3).unwrap();
         for _ in 0..times {
-            pauses.record(once(&mut cluster, end, &seen).await.as_micros() as u64).unwrap();
+            pauses
+                .record(fail_over(&mut cluster, shutdown, &stats).await.as_micros() as u64)
+                .unwrap();
         }
         let ms = |quantile| pauses.value_at_quantile(quantile) as f64 / 1000.0;
         println!(
             "{} the leader {times} times: writes resume after p50 {:.1} ms, p90 {:.1} ms, p99 \
              {:.1} ms, max {:.1} ms",
-            if end == End::Kill { "killed" } else { "stopped" },
+            if shutdown == Shutdown::Kill { "killed" } else { "stopped" },
             ms(0.5),
             ms(0.9),
             ms(0.99),
@@ -72,33 +74,33 @@ async fn main() {
     stop.store(true, Ordering::Relaxed);
     tasks.join_all().await;
     cluster.converge().await;
-    let seen = seen.lock().unwrap();
-    println!("{} writes acknowledged, {} errors", seen.acknowledged.len(), seen.errors.len());
-    seen.errors.iter().take(5).for_each(|error| println!("  {error}"));
+    let stats = stats.lock().unwrap();
+    println!("{} writes acknowledged, {} errors", stats.acknowledged.len(), stats.errors.len());
+    stats.errors.iter().take(5).for_each(|error| println!("  {error}"));
 }
 
 /// Kills or stops the leader. Returns the longest gap between acknowledgements during the failover.
-async fn once(cluster: &mut Cluster, end: End, seen: &Mutex<Seen>) -> Duration {
-    tokio::time::sleep(CALM).await;
+async fn fail_over(cluster: &mut Cluster, shutdown: Shutdown, stats: &Mutex<Stats>) -> Duration {
+    tokio::time::sleep(SETTLE_TIME).await;
     let leader = cluster.leader().await;
-    let before = seen.lock().unwrap().acknowledged.len();
-    let begun = Instant::now();
-    match end {
-        End::Kill => cluster.kill9(leader),
-        End::Stop => assert!(cluster.term(leader).await.success()),
+    let before = stats.lock().unwrap().acknowledged.len();
+    let started = Instant::now();
+    match shutdown {
+        Shutdown::Kill => cluster.kill9(leader),
+        Shutdown::Stop => assert!(cluster.term(leader).await.success()),
     }
-    let over = Instant::now();
+    let stopped = Instant::now();
     // Wait 50 ms, because an acknowledgement from the old leader may still be in flight.
     until("writes to resume after the failover", async || {
-        let last = seen.lock().unwrap().acknowledged.last().copied();
-        last.filter(|&last| last > over + Duration::from_millis(50))
+        let last = stats.lock().unwrap().acknowledged.last().copied();
+        last.filter(|&last| last > stopped + Duration::from_millis(50))
     })
     .await;
     let pause = {
-        let acknowledged = &seen.lock().unwrap().acknowledged;
+        let acknowledged = &stats.lock().unwrap().acknowledged;
         let around = &acknowledged[before.saturating_sub(1)..];
-        let pauses = around.windows(2).filter(|pair| pair[1] > begun);
-        pauses.map(|pair| pair[1] - pair[0].max(begun)).max().unwrap_or_default()
+        let pauses = around.windows(2).filter(|pair| pair[1] > started);
+        pauses.map(|pair| pair[1] - pair[0].max(started)).max().unwrap_or_default()
     };
     cluster.spawn(leader);
     until("all nodes to catch up", async || {
@@ -108,22 +110,22 @@ async fn once(cluster: &mut Cluster, end: End, seen: &Mutex<Seen>) -> Duration {
         (all.len() == cluster.len() && !behind).then_some(())
     })
     .await;
-    assert!(pause < PATIENCE, "writes were blocked for {pause:?}");
+    assert!(pause < WAIT_TIMEOUT, "writes were blocked for {pause:?}");
     pause
 }
 
-async fn write(client: Client, number: usize, stop: Arc<AtomicBool>, seen: Arc<Mutex<Seen>>) {
-    for turn in 0_u64.. {
+async fn write(client: Client, number: usize, stop: Arc<AtomicBool>, stats: Arc<Mutex<Stats>>) {
+    for seq in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        let key = format!("{number}/{}", turn % 1000);
+        let key = format!("{number}/{}", seq % 1000);
         let result = client.put(key, [b'v'; 256]).await;
         let now = Instant::now();
-        let mut seen = seen.lock().unwrap();
+        let mut stats = stats.lock().unwrap();
         match result {
-            Ok(_) => seen.acknowledged.push(now),
-            Err(error) => seen.errors.push(error.to_string()),
+            Ok(_) => stats.acknowledged.push(now),
+            Err(error) => stats.errors.push(error.to_string()),
         }
     }
 }

@@ -28,16 +28,16 @@ use quicraft::wal::{self, BatchBuilder, Identity, LogIo, OpenOutcome, OpenedLog,
 const OWNER: Identity = Identity { cluster: [1; 16], node: NodeId(1), data: DataId(1) };
 const BODY_BYTES: usize = 1024;
 /// Number of appends before switching to the next I/O mode.
-const LOT: usize = 100;
+const BATCH: usize = 100;
 const ROUNDS: usize = 5;
-const WAYS: [(&str, LogIo); 2] = [("write", LogIo::Write), ("map", LogIo::Map)];
+const IO_MODES: [(&str, LogIo); 2] = [("write", LogIo::Write), ("map", LogIo::Map)];
 
 fn main() {
     if std::env::args().any(|argument| argument == "--test") {
         return;
     }
-    let setting = |name: &str, usual: usize| {
-        std::env::var(name).map_or(usual, |value| value.parse().unwrap())
+    let setting = |name: &str, default: usize| {
+        std::env::var(name).map_or(default, |value| value.parse().unwrap())
     };
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     appends(dir.path(), setting("LOG_BENCH_APPENDS", 5000));
@@ -46,8 +46,8 @@ fn main() {
 }
 
 fn open(dir: &Path, io: LogIo) -> OpenedLog {
-    let opening = wal::open(Arc::new(OsDisk), dir, OWNER, Options::new(io)).unwrap();
-    let OpenOutcome::Intact(opened) = opening else { panic!("the WAL is corrupt") };
+    let outcome = wal::open(Arc::new(OsDisk), dir, OWNER, Options::new(io)).unwrap();
+    let OpenOutcome::Intact(opened) = outcome else { panic!("the WAL is corrupt") };
     *opened
 }
 
@@ -86,7 +86,7 @@ fn appends(dir: &Path, count: usize) {
         bare.write_all_at(&[0; 4096], page * 4096).unwrap();
     }
     bare.sync_all().unwrap();
-    let mut logs = WAYS.map(|(name, io)| (name, open(&dir.join(name), io)));
+    let mut logs = IO_MODES.map(|(name, io)| (name, open(&dir.join(name), io)));
     let mut offset = 0;
     let bare_append = || {
         bare.write_all_at(&[0x5a; BODY_BYTES + 64], offset).unwrap();
@@ -99,13 +99,13 @@ fn appends(dir: &Path, count: usize) {
     }
     // Wait for segment preallocation to finish, so that it is not counted as append cost.
     std::thread::sleep(Duration::from_secs(3));
-    for _ in 0..count.div_ceil(LOT) {
+    for _ in 0..count.div_ceil(BATCH) {
         for subject in &mut subjects {
             let before = device_bytes(dir);
-            for _ in 0..LOT {
-                let begin = Instant::now();
+            for _ in 0..BATCH {
+                let started = Instant::now();
                 (subject.append)();
-                subject.micros.record(begin.elapsed().as_micros() as u64).unwrap();
+                subject.micros.record(started.elapsed().as_micros() as u64).unwrap();
             }
             let grown = device_bytes(dir).zip(before).map(|(after, before)| after - before);
             subject.device_bytes = subject.device_bytes.zip(grown).map(|(all, more)| all + more);
@@ -134,9 +134,9 @@ fn subject<'a>(name: &'static str, append: Box<dyn FnMut() + 'a>) -> Subject<'a>
 fn recovery(dir: &Path, mebibytes: usize) {
     let path = dir.join("long");
     let mut log = open(&path, LogIo::Write);
-    let lot = (1 << 20) / (BODY_BYTES + 64);
+    let batch = (1 << 20) / (BODY_BYTES + 64);
     for _ in 0..mebibytes {
-        append(&mut log, lot, BODY_BYTES);
+        append(&mut log, batch, BODY_BYTES);
     }
     let last = log.log.last_index();
     log.writer.idle().unwrap();
@@ -146,9 +146,9 @@ fn recovery(dir: &Path, mebibytes: usize) {
     let mut bytes = 0;
     for _ in 0..3 {
         (bytes, best_read) = read_all(&path, best_read);
-        let begin = Instant::now();
+        let started = Instant::now();
         let log = open(&path, LogIo::Write);
-        best_open = best_open.min(begin.elapsed().as_secs_f64());
+        best_open = best_open.min(started.elapsed().as_secs_f64());
         assert_eq!(log.log.last_index(), last);
         assert_eq!(log.log.first_index(), Index(1));
     }
@@ -164,7 +164,7 @@ fn recovery(dir: &Path, mebibytes: usize) {
 /// Reads all files uncached. Returns their total size, and the lower of `best` and the time taken.
 fn read_all(path: &Path, best: f64) -> (u64, f64) {
     let mut bytes = 0;
-    let begin = Instant::now();
+    let started = Instant::now();
     let mut buffer = vec![0; 1 << 20];
     for entry in fs::read_dir(path).unwrap() {
         let file = fs::File::open(entry.unwrap().path()).unwrap();
@@ -172,13 +172,13 @@ fn read_all(path: &Path, best: f64) -> (u64, f64) {
         let length = file.metadata().unwrap().len();
         let mut offset = 0;
         while offset < length {
-            let part = (length - offset).min(buffer.len() as u64) as usize;
-            file.read_exact_at(&mut buffer[..part], offset).unwrap();
-            offset += part as u64;
+            let len = (length - offset).min(buffer.len() as u64) as usize;
+            file.read_exact_at(&mut buffer[..len], offset).unwrap();
+            offset += len as u64;
         }
         bytes += length;
     }
-    (bytes, best.min(begin.elapsed().as_secs_f64()))
+    (bytes, best.min(started.elapsed().as_secs_f64()))
 }
 
 fn cluster(seconds: usize) {
@@ -188,17 +188,17 @@ fn cluster(seconds: usize) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let mut rates = [const { Vec::new() }; 2];
     for _ in 0..ROUNDS {
-        for (way, (name, _)) in WAYS.iter().enumerate() {
+        for (mode, (name, _)) in IO_MODES.iter().enumerate() {
             let settings = format!("segment = \"64MiB\"\nlog_io = \"{name}\"\n");
             let cluster = runtime.block_on(Cluster::start_with(3, &settings));
             let duration = format!("{seconds}s");
             let output = cluster.cli(&["bench", "put", "--duration", &duration, "-o", "json"]);
             assert!(output.status.success(), "{output:?}");
             let json: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-            rates[way].push(json["operations_per_second"].as_f64().expect("a rate"));
+            rates[mode].push(json["operations_per_second"].as_f64().expect("a rate"));
         }
     }
-    for ((name, _), rates) in WAYS.iter().zip(&mut rates) {
+    for ((name, _), rates) in IO_MODES.iter().zip(&mut rates) {
         rates.sort_by(f64::total_cmp);
         println!(
             "  {name:<6} {:>7.0} puts/s, median of {ROUNDS}; best {:.0}",

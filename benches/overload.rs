@@ -30,16 +30,16 @@ use tokio::task::JoinSet;
 
 const CONNECTIONS: usize = 16;
 /// Client counts to try in the closed loop.
-const LOOPS: [usize; 3] = [256, 1000, 4000];
+const CLIENT_COUNTS: [usize; 3] = [256, 1000, 4000];
 /// Maximum number of in-flight writes in the open loop.
 const IN_FLIGHT_MAX: usize = 20_000;
-const FIRST: Duration = Duration::from_secs(6);
+const WARM_UP: Duration = Duration::from_secs(6);
 const VALUE: [u8; 256] = [7; 256];
 const KEYS: u64 = 100_000;
 
 /// Results collected from all clients.
 #[derive(Default)]
-struct Seen {
+struct Stats {
     next: AtomicU64,
     /// The newest acknowledged revision of each key.
     newest: Mutex<HashMap<String, u64>>,
@@ -47,13 +47,13 @@ struct Seen {
     errors: Mutex<Vec<String>>,
 }
 
-impl Seen {
+impl Stats {
     async fn put(&self, client: &Client) {
         let key = key(self.next.fetch_add(1, Ordering::Relaxed) % KEYS);
-        let begun = Instant::now();
+        let started = Instant::now();
         match client.put(&key, VALUE).await {
             Ok(revision) => {
-                let micros = begun.elapsed().as_micros() as u64;
+                let micros = started.elapsed().as_micros() as u64;
                 let mut newest = self.newest.lock().unwrap();
                 let newest = newest.entry(key).or_default();
                 *newest = revision.max(*newest);
@@ -65,10 +65,10 @@ impl Seen {
     }
 
     /// Prints and resets the results of one run. Returns its throughput.
-    fn report(&self, what: &str, took: Duration, memory: &str) -> f64 {
+    fn report(&self, what: &str, elapsed: Duration, memory: &str) -> f64 {
         let latencies = self.latencies.lock().unwrap().take().unwrap_or_else(histogram);
         let errors = std::mem::take(&mut *self.errors.lock().unwrap());
-        let rate = latencies.len() as f64 / took.as_secs_f64();
+        let rate = latencies.len() as f64 / elapsed.as_secs_f64();
         let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1000.0;
         println!(
             "{what}: {rate:.0} acknowledged/s, p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms, {} \
@@ -94,8 +94,9 @@ fn key(number: u64) -> String {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let setting =
-        |name: &str, usual: u64| std::env::var(name).map_or(usual, |value| value.parse().unwrap());
+    let setting = |name: &str, default: u64| {
+        std::env::var(name).map_or(default, |value| value.parse().unwrap())
+    };
     let rounds = setting("OVERLOAD_ROUNDS", 3);
     let duration = Duration::from_secs(setting("OVERLOAD_SECONDS", 8));
     floods::run(Duration::from_secs(setting("FLOOD_SECONDS", 5))).await;
@@ -106,24 +107,27 @@ async fn main() {
     let endpoints: Vec<_> = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
-        connections.push(cluster.client_of(endpoints.clone(), Duration::from_secs(20)).await);
+        connections.push(cluster.client_for(endpoints.clone(), Duration::from_secs(20)).await);
     }
-    let seen = Arc::new(Seen::default());
+    let stats = Arc::new(Stats::default());
     let mut best = (0.0, 0);
-    for clients in LOOPS {
-        let took = closed(clients, FIRST, &connections, &seen).await;
-        let rate = seen.report(&format!("closed loop, {clients} clients"), took, &memory(&cluster));
+    for clients in CLIENT_COUNTS {
+        let elapsed = closed_loop(clients, WARM_UP, &connections, &stats).await;
+        let rate =
+            stats.report(&format!("closed loop, {clients} clients"), elapsed, &memory(&cluster));
         best = if rate > best.0 { (rate, clients) } else { best };
     }
     let (rate, clients) = (2.0 * best.0, best.1);
     let mut rates = Vec::new();
     for _ in 0..rounds {
-        let took = closed(clients, duration, &connections, &seen).await;
-        let best = seen.report(&format!("closed loop, {clients} clients"), took, &memory(&cluster));
-        let (turned_away, took) = open(rate, duration, &connections, &seen).await;
-        let kept = seen.report(&format!("open loop, {rate:.0} writes/s"), took, &memory(&cluster));
-        println!("  {:.2} of closed-loop throughput; {turned_away} dropped unsent", kept / best);
-        rates.push((best, kept));
+        let elapsed = closed_loop(clients, duration, &connections, &stats).await;
+        let best =
+            stats.report(&format!("closed loop, {clients} clients"), elapsed, &memory(&cluster));
+        let (dropped, elapsed) = open_loop(rate, duration, &connections, &stats).await;
+        let achieved =
+            stats.report(&format!("open loop, {rate:.0} writes/s"), elapsed, &memory(&cluster));
+        println!("  {:.2} of closed-loop throughput; {dropped} dropped unsent", achieved / best);
+        rates.push((best, achieved));
     }
     let sum = |of: fn(&(f64, f64)) -> f64| rates.iter().map(of).sum::<f64>();
     println!(
@@ -131,70 +135,70 @@ async fn main() {
         sum(|rates| rates.1) / sum(|rates| rates.0)
     );
     cluster.converge().await;
-    let there = revisions(&connections[0]).await;
-    let newest = std::mem::take(&mut *seen.newest.lock().unwrap());
-    let is_lost = |(key, revision): &(&String, &u64)| there.get(*key) < Some(*revision);
+    let stored = revisions(&connections[0]).await;
+    let newest = std::mem::take(&mut *stats.newest.lock().unwrap());
+    let is_lost = |(key, revision): &(&String, &u64)| stored.get(*key) < Some(*revision);
     let lost = newest.iter().filter(is_lost).count();
     println!("{} keys, {lost} older than their last acknowledged write", newest.len());
     assert_eq!(lost, 0, "acknowledged writes were lost");
 }
 
 /// Runs a closed loop: each client sends its next write when the previous one completes.
-async fn closed(
+async fn closed_loop(
     clients: usize,
     duration: Duration,
     connections: &[Client],
-    seen: &Arc<Seen>,
+    stats: &Arc<Stats>,
 ) -> Duration {
-    let (begun, stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+    let (started, stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
     let mut tasks = JoinSet::new();
     for client in 0..clients {
         let client = connections[client % CONNECTIONS].clone();
-        let (seen, stop) = (Arc::clone(seen), Arc::clone(&stop));
+        let (stats, stop) = (Arc::clone(stats), Arc::clone(&stop));
         tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
-                seen.put(&client).await;
+                stats.put(&client).await;
             }
         });
     }
     tokio::time::sleep(duration).await;
     stop.store(true, Ordering::Relaxed);
     tasks.join_all().await;
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// Runs an open loop: writes are scheduled at `rate`, and dropped if no task is free to send them.
 /// Returns the number of dropped writes, and the time until all other writes completed.
-async fn open(
+async fn open_loop(
     rate: f64,
     duration: Duration,
     connections: &[Client],
-    seen: &Arc<Seen>,
+    stats: &Arc<Stats>,
 ) -> (u64, Duration) {
-    let (begun, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+    let (started, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let mut tasks = JoinSet::new();
     for task in 0..IN_FLIGHT_MAX {
         let client = connections[task % CONNECTIONS].clone();
-        let (seen, next) = (Arc::clone(seen), Arc::clone(&next));
+        let (stats, next) = (Arc::clone(stats), Arc::clone(&next));
         tasks.spawn(async move {
-            let mut turned_away = 0;
+            let mut dropped = 0;
             loop {
                 // Overdue writes that no task was free to send are counted as dropped.
-                let due = (begun.elapsed().as_secs_f64() * rate) as u64;
-                let mine = next.fetch_max(due, Ordering::Relaxed);
-                turned_away += due.saturating_sub(mine);
-                let mine = next.fetch_add(1, Ordering::Relaxed);
-                let at = Duration::from_secs_f64(mine as f64 / rate);
+                let due = (started.elapsed().as_secs_f64() * rate) as u64;
+                let seq = next.fetch_max(due, Ordering::Relaxed);
+                dropped += due.saturating_sub(seq);
+                let seq = next.fetch_add(1, Ordering::Relaxed);
+                let at = Duration::from_secs_f64(seq as f64 / rate);
                 if at >= duration {
-                    return turned_away;
+                    return dropped;
                 }
-                tokio::time::sleep_until((begun + at).into()).await;
-                seen.put(&client).await;
+                tokio::time::sleep_until((started + at).into()).await;
+                stats.put(&client).await;
             }
         });
     }
-    let turned_away = tasks.join_all().await.iter().sum();
-    (turned_away, begun.elapsed())
+    let dropped = tasks.join_all().await.iter().sum();
+    (dropped, started.elapsed())
 }
 
 /// Returns the current revision of each key.
@@ -209,11 +213,11 @@ async fn revisions(client: &Client) -> HashMap<String, u64> {
 
 /// Formats the anonymous resident memory of each node, in MiB.
 fn memory(cluster: &Cluster) -> String {
-    let of = |i| {
+    let rss_mib = |i| {
         let text = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(i))).unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.split_whitespace().next().unwrap().parse::<u64>().unwrap() >> 10
     };
-    let all: Vec<u64> = (0..cluster.len()).map(of).collect();
+    let all: Vec<u64> = (0..cluster.len()).map(rss_mib).collect();
     format!("{all:?}")
 }

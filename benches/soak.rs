@@ -33,86 +33,92 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use harness::{Cluster, without_variables};
+use harness::{Cluster, clear_env};
 use registers::Load;
-use seen::Seen;
+use seen::Stats;
 use tokio::task::JoinSet;
 
 const CONNECTIONS: usize = 8;
 const LINES: u32 = 10;
 /// Interval at which the nodes' resource usage is sampled.
-const SAMPLE: Duration = Duration::from_millis(250);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// These settings cause frequent checkpoints, and a history that soon reaches its limit.
 const SETTINGS: &str =
     "segment = \"32MiB\"\nsnapshot_after = \"64MiB\"\nhistory_revisions = 100000\n";
 
 /// A periodic timer. It never fires if `every` is `None`.
-struct Due {
+struct Timer {
     every: Option<Duration>,
     next: Instant,
 }
 
 /// Peak resource usage of each node during one reporting interval.
-struct Nodes {
+struct PeakUsage {
     memory_mib: Vec<u64>,
     descriptors: Vec<usize>,
     disk_mib: Vec<u64>,
 }
 
-fn number(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable).map_or(otherwise, |value| value.parse().unwrap())
+fn env_number(variable: &str, default: u64) -> u64 {
+    std::env::var(variable).map_or(default, |value| value.parse().unwrap())
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let (clients, rate) = (number("SOAK_CLIENTS", 64), number("SOAK_RATE", 0));
+    let (clients, rate) = (env_number("SOAK_CLIENTS", 64), env_number("SOAK_RATE", 0));
     let load = Load {
         clients,
         every: (rate > 0).then(|| Duration::from_secs_f64(clients as f64 / rate as f64)),
-        keys: number("SOAK_KEYS", 100_000),
-        value_bytes: number("SOAK_VALUE", 256) as usize,
+        keys: env_number("SOAK_KEYS", 100_000),
+        value_bytes: env_number("SOAK_VALUE", 256) as usize,
     };
     let mut cluster = Cluster::start_with(3, SETTINGS).await;
-    let (seen, tasks) = start(&cluster, load).await;
+    let (stats, tasks) = start(&cluster, load).await;
     println!(
         "{:>6} {:>8} {:>8} {:>8} {:>8} {:>8}  each node's memory (MiB), descriptors, disk (MiB)",
         "s", "op/s", "p50 ms", "p99 ms", "p99.9 ms", "errors"
     );
-    let (begun, step) = (Instant::now(), Duration::from_secs(number("SOAK_SECONDS", 60)) / LINES);
-    let (mut kill, mut backup) = (Due::new("SOAK_KILL", 20), Due::new("SOAK_BACKUP", 15));
+    let (started, step) =
+        (Instant::now(), Duration::from_secs(env_number("SOAK_SECONDS", 60)) / LINES);
+    let (mut kill, mut backup) = (Timer::new("SOAK_KILL", 20), Timer::new("SOAK_BACKUP", 15));
     let mut kills = 0;
     for line in 1..=LINES {
-        let mut nodes = Nodes::new(&cluster);
-        while begun.elapsed() < step * line {
-            tokio::time::sleep(SAMPLE).await;
-            nodes.look(&cluster);
-            if kill.is_now() {
+        let mut usage = PeakUsage::new(&cluster);
+        while started.elapsed() < step * line {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            usage.sample(&cluster);
+            if kill.is_due() {
                 let node = kills % cluster.len();
                 kills += 1;
                 cluster.kill9(node);
                 cluster.spawn(node);
             }
-            if backup.is_now() {
-                save_backup(&cluster, &seen);
+            if backup.is_due() {
+                save_backup(&cluster, &stats);
             }
         }
-        report(&seen, begun.elapsed(), step, &nodes);
+        report(&stats, started.elapsed(), step, &usage);
     }
-    seen.end();
+    stats.stop();
     tasks.join_all().await;
     cluster.converge().await;
-    let wrong = &seen.counts().wrong;
-    assert!(wrong.is_empty(), "{} wrong responses, first: {}", wrong.len(), wrong[0]);
+    let violations = &stats.counts().violations;
+    assert!(
+        violations.is_empty(),
+        "{} wrong responses, first: {}",
+        violations.len(),
+        violations[0]
+    );
 }
 
 /// Starts all clients.
-async fn start(cluster: &Cluster, load: Load) -> (Seen, JoinSet<()>) {
+async fn start(cluster: &Cluster, load: Load) -> (Stats, JoinSet<()>) {
     let endpoints: Vec<_> = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS {
-        connections.push(cluster.client_of(endpoints.clone(), Duration::from_secs(10)).await);
+        connections.push(cluster.client_for(endpoints.clone(), Duration::from_secs(10)).await);
     }
-    let (seen, mut tasks) = (Seen::new(), JoinSet::new());
+    let (stats, mut tasks) = (Stats::new(), JoinSet::new());
     let mut filling = JoinSet::new();
     for client in 0..load.clients {
         let connection = connections[client as usize % CONNECTIONS].clone();
@@ -121,24 +127,24 @@ async fn start(cluster: &Cluster, load: Load) -> (Seen, JoinSet<()>) {
     filling.join_all().await;
     for client in 0..load.clients {
         let connection = connections[client as usize % CONNECTIONS].clone();
-        tasks.spawn(registers::work(connection, client, load, seen.clone()));
+        tasks.spawn(registers::work(connection, client, load, stats.clone()));
     }
     others::open_accounts(&connections[0]).await;
     let newest_lock = Arc::default();
     for (number, client) in (0..).zip(connections) {
-        tasks.spawn(others::transfers(client.clone(), number, load.every, seen.clone()));
+        tasks.spawn(others::transfers(client.clone(), number, load.every, stats.clone()));
         match number {
-            0 => tasks.spawn(others::audits(client, seen.clone())),
-            1 | 2 => tasks.spawn(others::watches(client, seen.clone())),
-            3 => tasks.spawn(others::leases(client, seen.clone())),
-            _ => tasks.spawn(others::locks(client, Arc::clone(&newest_lock), seen.clone())),
+            0 => tasks.spawn(others::audits(client, stats.clone())),
+            1 | 2 => tasks.spawn(others::watches(client, stats.clone())),
+            3 => tasks.spawn(others::leases(client, stats.clone())),
+            _ => tasks.spawn(others::locks(client, Arc::clone(&newest_lock), stats.clone())),
         };
     }
-    (seen, tasks)
+    (stats, tasks)
 }
 
-fn report(seen: &Seen, at: Duration, step: Duration, nodes: &Nodes) {
-    let mut counts = seen.counts();
+fn report(stats: &Stats, at: Duration, step: Duration, usage: &PeakUsage) {
+    let mut counts = stats.counts();
     let ms = |quantile| counts.latencies.value_at_quantile(quantile) as f64 / 1000.0;
     println!(
         "{:>6.0} {:>8.0} {:>8.2} {:>8.2} {:>8.2} {:>8}  {:?} {:?} {:?}",
@@ -148,50 +154,54 @@ fn report(seen: &Seen, at: Duration, step: Duration, nodes: &Nodes) {
         ms(0.99),
         ms(0.999),
         counts.errors.len(),
-        nodes.memory_mib,
-        nodes.descriptors,
-        nodes.disk_mib,
+        usage.memory_mib,
+        usage.descriptors,
+        usage.disk_mib,
     );
     counts.errors.drain(..).take(3).for_each(|error| println!("  {error}"));
-    counts.wrong.iter().take(3).for_each(|wrong| println!("  WRONG: {wrong}"));
+    counts.violations.iter().take(3).for_each(|violations| println!("  WRONG: {violations}"));
     counts.latencies.reset();
 }
 
 /// Saves and verifies a backup in the background, while the clients continue.
-fn save_backup(cluster: &Cluster, seen: &Seen) {
-    let (mut command, seen) = (Command::new(env!("CARGO_BIN_EXE_quicraft")), seen.clone());
-    without_variables(&mut command);
+fn save_backup(cluster: &Cluster, stats: &Stats) {
+    let (mut command, stats) = (Command::new(env!("CARGO_BIN_EXE_quicraft")), stats.clone());
+    clear_env(&mut command);
     command.args(["snapshot", "save", "soak.snap", "--overwrite"]).current_dir(cluster.path(""));
     std::thread::spawn(move || {
         let output = command.output().unwrap();
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            seen.counts().errors.push(format!("backup failed: {said}"));
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            stats.counts().errors.push(format!("backup failed: {stderr}"));
         }
     });
 }
 
-impl Due {
-    fn new(variable: &str, otherwise: u64) -> Due {
-        let seconds = number(variable, otherwise);
+impl Timer {
+    fn new(variable: &str, default: u64) -> Timer {
+        let seconds = env_number(variable, default);
         let every = (seconds > 0).then(|| Duration::from_secs(seconds));
-        Due { every, next: Instant::now() + every.unwrap_or_default() }
+        Timer { every, next: Instant::now() + every.unwrap_or_default() }
     }
 
-    fn is_now(&mut self) -> bool {
-        let is_now = self.every.is_some() && Instant::now() >= self.next;
-        self.next += if is_now { self.every.unwrap_or_default() } else { Duration::ZERO };
-        is_now
+    fn is_due(&mut self) -> bool {
+        let is_due = self.every.is_some() && Instant::now() >= self.next;
+        self.next += if is_due { self.every.unwrap_or_default() } else { Duration::ZERO };
+        is_due
     }
 }
 
-impl Nodes {
-    fn new(cluster: &Cluster) -> Nodes {
+impl PeakUsage {
+    fn new(cluster: &Cluster) -> PeakUsage {
         let count = cluster.len();
-        Nodes { memory_mib: vec![0; count], descriptors: vec![0; count], disk_mib: vec![0; count] }
+        PeakUsage {
+            memory_mib: vec![0; count],
+            descriptors: vec![0; count],
+            disk_mib: vec![0; count],
+        }
     }
 
-    fn look(&mut self, cluster: &Cluster) {
+    fn sample(&mut self, cluster: &Cluster) {
         for i in 0..cluster.len() {
             let pid = cluster.pid(i);
             let open = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
@@ -215,8 +225,8 @@ fn memory_mib(pid: u32) -> u64 {
 fn bytes_in(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
-        Ok(about) if about.is_dir() => bytes_in(&entry.path()),
-        about => about.map_or(0, |about| about.len()),
+        Ok(metadata) if metadata.is_dir() => bytes_in(&entry.path()),
+        metadata => metadata.map_or(0, |metadata| metadata.len()),
     });
     bytes.sum()
 }

@@ -37,12 +37,12 @@ fn main() {
     {
         return others::child(name, keys.parse().unwrap());
     }
-    let setting = |name: &str, usual: usize| {
-        std::env::var(name).map_or(usual, |value| value.parse().unwrap())
+    let setting = |name: &str, default: usize| {
+        std::env::var(name).map_or(default, |value| value.parse().unwrap())
     };
     let chosen: Vec<&str> =
         arguments.iter().map(String::as_str).filter(|name| !name.starts_with("--")).collect();
-    let is_chosen = |part: &str| chosen.is_empty() || chosen.contains(&part);
+    let is_chosen = |name: &str| chosen.is_empty() || chosen.contains(&name);
     let keys = setting("STORE_BENCH_KEYS", 1_000_000);
     if is_chosen("others") {
         others::run(keys);
@@ -53,7 +53,7 @@ fn main() {
     }
     if is_chosen("checkpoint") {
         for value_bytes in [100, 1000, 10_000, 100_000] {
-            checkpoint::beside_puts(setting("STORE_BENCH_GB", 1) << 30, value_bytes);
+            checkpoint::under_load(setting("STORE_BENCH_GB", 1) << 30, value_bytes);
         }
     }
     if is_chosen("overwrite") {

@@ -11,7 +11,7 @@ use quicraft::pki::Credentials;
 use quicraft::quic::{Connection, client_endpoint, dial_any, explain};
 
 const CALLS: u32 = 10;
-const ANSWER_BYTES_MAX: usize = 1024;
+const RESPONSE_BYTES_MAX: usize = 1024;
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
@@ -39,9 +39,9 @@ async fn run(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Error
     let connection = dial_any(&endpoint, address, &credentials).await?;
 
     for number in 1..=CALLS {
-        let question = format!("{number} {number}");
-        match call(&connection, &question).await {
-            Ok(answer) => println!("{question} = {answer}"),
+        let request = format!("{number} {number}");
+        match call(&connection, &request).await {
+            Ok(response) => println!("{request} = {response}"),
             // If the provider rejects our certificate, that surfaces only after the handshake.
             Err(error) => {
                 let ended = connection.close_reason().map(|reason| explain(&reason).to_string());
@@ -56,9 +56,9 @@ async fn run(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Error
 }
 
 /// Makes one call on its own stream: sends the request, then reads the response.
-async fn call(connection: &Connection, question: &str) -> Result<String, Box<dyn Error>> {
+async fn call(connection: &Connection, request: &str) -> Result<String, Box<dyn Error>> {
     let (mut send, mut receive) = connection.open_bi().await?;
-    send.write_all(question.as_bytes()).await?;
+    send.write_all(request.as_bytes()).await?;
     send.finish()?;
-    Ok(String::from_utf8(receive.read_to_end(ANSWER_BYTES_MAX).await?)?)
+    Ok(String::from_utf8(receive.read_to_end(RESPONSE_BYTES_MAX).await?)?)
 }

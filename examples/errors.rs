@@ -35,9 +35,9 @@ fn own_service() -> Result<(), Box<dyn std::error::Error>> {
     let taken = UdpSocket::bind("127.0.0.1:0")?;
     let (kind, address) = (quic::PortKind::Client, taken.local_addr()?);
     let opened = quic::server_endpoint(kind, address, &credentials, None, &Arc::default());
-    println!("{:?}", opened.map_err(|error| of_a_connection(&error)).err());
+    println!("{:?}", opened.map_err(|error| describe_quic_error(&error)).err());
     let missing = pki::Credentials::load("certs".as_ref(), "nobody");
-    println!("{:?}", missing.map_err(|error| of_files(&error)).err());
+    println!("{:?}", missing.map_err(|error| describe_pki_error(&error)).err());
     Ok(())
 }
 
@@ -59,12 +59,12 @@ fn advice(error: &Error) -> String {
         Error::Unknown => "check whether the write was applied".into(),
         Error::ResultsLost { revision } => format!("read what was written at {revision}"),
         Error::Lost | Error::Closed => "start over".into(),
-        other => of_the_way(other),
+        other => connect_advice(other),
     }
 }
 
 /// Describes the errors of connecting to a cluster.
-fn of_the_way(error: &Error) -> String {
+fn connect_advice(error: &Error) -> String {
     match error {
         Error::Endpoint { endpoint, reason } => format!("{endpoint} is invalid: {reason}"),
         Error::Credentials(reason) | Error::Local(reason) => reason.clone(),
@@ -82,7 +82,7 @@ fn of_the_way(error: &Error) -> String {
 }
 
 /// Describes the errors of [`quic`], for a custom service.
-fn of_a_connection(error: &quic::Error) -> String {
+fn describe_quic_error(error: &quic::Error) -> String {
     use quic::Error as E;
     match error {
         E::AddressInUse { addr } | E::NothingListening { addr } | E::TimedOut { addr } => {
@@ -92,11 +92,13 @@ fn of_a_connection(error: &quic::Error) -> String {
         E::Unresolved { address, source } => format!("{address}: {source}"),
         E::OtherFamily { addr, local } => format!("{addr} from {local}"),
         E::Dial { addr, reason } => format!("{addr}: {reason}"),
-        E::Identity { addr, problem } => format!("{addr}: {}", of_a_certificate(problem)),
-        E::Rejected { addr, rejection } => format!("{addr}: {}", of_a_rejection(rejection)),
-        E::Disconnected { addr, disconnect } => format!("{addr}: {}", of_an_end(disconnect)),
-        E::Lost(disconnect) => of_an_end(disconnect),
-        E::Nowhere(tried) => tried.iter().map(of_a_connection).collect(),
+        E::Identity { addr, problem } => format!("{addr}: {}", describe_problem(problem)),
+        E::Rejected { addr, rejection } => format!("{addr}: {}", describe_rejection(rejection)),
+        E::Disconnected { addr, disconnect } => {
+            format!("{addr}: {}", describe_disconnect(disconnect))
+        }
+        E::Lost(disconnect) => describe_disconnect(disconnect),
+        E::Nowhere(tried) => tried.iter().map(describe_quic_error).collect(),
         E::OtherVersions(theirs) => format!("{} to {}", theirs.min, theirs.max),
         E::Malformed(malformed) => malformed.to_string(),
         E::StreamEnded { code } => code.to_string(),
@@ -106,19 +108,19 @@ fn of_a_connection(error: &quic::Error) -> String {
     }
 }
 
-fn of_a_rejection(rejection: &quic::Rejection) -> String {
+fn describe_rejection(rejection: &quic::Rejection) -> String {
     use quic::Rejection as R;
     match rejection {
         R::ForeignAuthority | R::OutOfTime | R::Revoked => "use another certificate".into(),
         R::Invalid(reason) => reason.clone(),
         R::NotANode { found } | R::OtherCluster { found } => found.clone(),
         R::WrongNode { expected, found } => format!("{found}, not {expected}"),
-        R::Problem(problem) => of_a_certificate(problem),
+        R::Problem(problem) => describe_problem(problem),
         _ => "an unknown error".into(),
     }
 }
 
-fn of_an_end(end: &quic::Disconnect) -> String {
+fn describe_disconnect(end: &quic::Disconnect) -> String {
     use quic::Disconnect as D;
     match end {
         D::Busy | D::Restarted | D::TimedOut | D::ClosedHere => "connect again".into(),
@@ -134,7 +136,7 @@ fn of_an_end(end: &quic::Disconnect) -> String {
     }
 }
 
-fn of_a_certificate(problem: &pki::Problem) -> String {
+fn describe_problem(problem: &pki::Problem) -> String {
     use pki::Problem as P;
     match problem {
         P::Name(text) | P::Role(text) | P::Uri(text) => text.clone(),
@@ -147,11 +149,11 @@ fn of_a_certificate(problem: &pki::Problem) -> String {
 }
 
 /// Describes the errors of [`pki`], for a program that issues certificates.
-fn of_files(error: &pki::Error) -> String {
+fn describe_pki_error(error: &pki::Error) -> String {
     use pki::Error as E;
     match error {
         _ if error.may_pass() => "try again".into(),
-        E::Input(problem) => of_a_certificate(problem),
+        E::Input(problem) => describe_problem(problem),
         E::Host(text) | E::Make(text) => text.clone(),
         E::Days(days) => days.to_string(),
         E::Exists { path, hint } => format!("{}{hint}", path.display()),

@@ -43,9 +43,9 @@ async fn serve(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Err
                 Err(error) => return eprintln!("refused: {error}"),
             };
             println!("{caller} is connected");
-            while let Ok((answer, call)) = connection.accept_bi().await {
+            while let Ok((response, call)) = connection.accept_bi().await {
                 tokio::spawn(async move {
-                    if let Err(error) = reply(answer, call).await {
+                    if let Err(error) = reply(response, call).await {
                         eprintln!("a call failed: {error}");
                     }
                 });
@@ -57,14 +57,14 @@ async fn serve(address: &str, certs: &str, name: &str) -> Result<(), Box<dyn Err
 }
 
 /// Reads one request to the end of its stream, and sends the response.
-async fn reply(mut answer: SendStream, mut call: RecvStream) -> Result<(), Box<dyn Error>> {
+async fn reply(mut response: SendStream, mut call: RecvStream) -> Result<(), Box<dyn Error>> {
     let call = call.read_to_end(CALL_BYTES_MAX).await?;
     let text = match sum(&String::from_utf8_lossy(&call)) {
         Some(sum) => sum.to_string(),
         None => "error: send integers separated by spaces, such as: 1 2".to_owned(),
     };
-    answer.write_all(text.as_bytes()).await?;
-    answer.finish()?;
+    response.write_all(text.as_bytes()).await?;
+    response.finish()?;
     Ok(())
 }
 

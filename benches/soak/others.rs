@@ -9,22 +9,22 @@ use std::time::Duration;
 use quicraft::client::{Client, Error, ScanRequest, key, prefix};
 
 use crate::registers;
-use crate::seen::Seen;
+use crate::seen::Stats;
 
 /// Transfers money between accounts, preserving the total. Sleeps for `pause` between transfers.
-pub(crate) async fn transfers(client: Client, number: u64, pause: Option<Duration>, seen: Seen) {
-    for turn in 1_u64.. {
-        if seen.is_over() {
+pub(crate) async fn transfers(client: Client, number: u64, pause: Option<Duration>, stats: Stats) {
+    for seq in 1_u64.. {
+        if stats.is_stopped() {
             return;
         }
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
-        let (from, to) = ((turn * 7 + number) % ACCOUNTS, (turn * 13 + number * 3 + 1) % ACCOUNTS);
+        let (from, to) = ((seq * 7 + number) % ACCOUNTS, (seq * 13 + number * 3 + 1) % ACCOUNTS);
         if from != to
-            && let Err(error) = transfer(&client, &account(from), &account(to), turn % 5).await
+            && let Err(error) = transfer(&client, &account(from), &account(to), seq % 5).await
         {
-            seen.error(&error);
+            stats.error(&error);
         }
     }
 }
@@ -56,31 +56,31 @@ fn amount(text: &[u8]) -> u64 {
 
 pub(crate) async fn open_accounts(client: &Client) {
     for number in 0..ACCOUNTS {
-        client.put(account(number), MONEY.to_string()).await.unwrap();
+        client.put(account(number), INITIAL_BALANCE.to_string()).await.unwrap();
     }
 }
 
 /// Periodically checks the total balance, rereads it at the same revision, and compacts history.
-pub(crate) async fn audits(client: Client, seen: Seen) {
-    while !seen.is_over() {
+pub(crate) async fn audits(client: Client, stats: Stats) {
+    while !stats.is_stopped() {
         tokio::time::sleep(PAUSE).await;
-        if let Err(error) = audit(&client, &seen).await {
-            seen.error(&error);
+        if let Err(error) = audit(&client, &stats).await {
+            stats.error(&error);
         }
     }
 }
 
-async fn audit(client: &Client, seen: &Seen) -> Result<(), Error> {
+async fn audit(client: &Client, stats: &Stats) -> Result<(), Error> {
     let mut now = client.scan(ScanRequest::prefix("account/")).await?;
     let sum = sum(&mut now).await?;
     let revision = now.end().expect("the scan has finished").revision;
-    if sum != ACCOUNTS * MONEY {
-        seen.wrong(format!("the total balance is {sum} at revision {revision}"));
+    if sum != ACCOUNTS * INITIAL_BALANCE {
+        stats.violation(format!("the total balance is {sum} at revision {revision}"));
     }
     let past = ScanRequest { revision: Some(revision), ..ScanRequest::prefix("account/") };
     let again = self::sum(&mut client.scan(past).await?).await?;
     if again != sum {
-        seen.wrong(format!("the total at revision {revision} changed from {sum} to {again}"));
+        stats.violation(format!("the total at revision {revision} changed from {sum} to {again}"));
     }
     client.compact(revision).await
 }
@@ -94,15 +94,15 @@ async fn sum(rows: &mut quicraft::client::ScanStream) -> Result<u64, Error> {
 }
 
 /// Watches all register keys, and checks that each key's versions arrive without gaps.
-pub(crate) async fn watches(client: Client, seen: Seen) {
+pub(crate) async fn watches(client: Client, stats: Stats) {
     let mut versions: BTreeMap<_, u64> = BTreeMap::new();
     let mut changes = loop {
         match client.watch(prefix(registers::PREFIX)).start().await {
             Ok(changes) => break changes,
-            Err(error) => seen.error(&error),
+            Err(error) => stats.error(&error),
         }
     };
-    while !seen.is_over() {
+    while !stats.is_stopped() {
         match tokio::time::timeout(PAUSE, changes.next()).await {
             Ok(Ok(change)) => {
                 let version = change.now.map_or(0, |row| row.version);
@@ -110,57 +110,57 @@ pub(crate) async fn watches(client: Client, seen: Seen) {
                 let before = versions.insert(change.key.to_vec(), version);
                 if before.is_some_and(|before| version != before + 1) {
                     let after = format!("version {version} of {:?} after {before:?}", change.key);
-                    seen.wrong(format!("a watch received {after}"));
+                    stats.violation(format!("a watch received {after}"));
                 }
             }
             // A gap is expected: the changes were compacted before this client read them.
             Ok(Err(Error::Compacted { .. })) => versions.clear(),
-            Ok(Err(error)) => seen.error(&error),
+            Ok(Err(error)) => stats.error(&error),
             Err(_) => {}
         }
     }
 }
 
 /// Acquires a lock in a loop, and checks that fencing revisions strictly increase.
-pub(crate) async fn locks(client: Client, newest: Arc<AtomicU64>, seen: Seen) {
-    while !seen.is_over() {
+pub(crate) async fn locks(client: Client, newest: Arc<AtomicU64>, stats: Stats) {
+    while !stats.is_stopped() {
         match client.lock("soak").await {
             Ok(lock) => {
                 let fence = lock.fencing_revision();
                 let before = newest.fetch_max(fence, Ordering::Relaxed);
                 if before >= fence {
-                    seen.wrong(format!("fencing revision {fence} was granted after {before}"));
+                    stats.violation(format!("fencing revision {fence} was granted after {before}"));
                 }
                 tokio::time::sleep(HOLD).await;
                 let _ = lock.release().await;
             }
-            Err(error) => seen.error(&error),
+            Err(error) => stats.error(&error),
         }
     }
 }
 
 /// Writes a key with a lease in a loop, and checks that it exists exactly as long as the lease.
-pub(crate) async fn leases(client: Client, seen: Seen) {
-    while !seen.is_over() {
-        if let Err(error) = lease(&client, &seen).await {
-            seen.error(&error);
+pub(crate) async fn leases(client: Client, stats: Stats) {
+    while !stats.is_stopped() {
+        if let Err(error) = lease(&client, &stats).await {
+            stats.error(&error);
         }
     }
 }
 
-async fn lease(client: &Client, seen: &Seen) -> Result<(), Error> {
+async fn lease(client: &Client, stats: &Stats) -> Result<(), Error> {
     let lease = client.lease(LEASE_TTL).await?;
     client.write("leased").lease(lease.id()).put("yes").await?;
-    for _ in 0..LEASE_LOOKS {
+    for _ in 0..LEASE_CHECKS {
         tokio::time::sleep(HOLD).await;
-        let is_there = client.get("leased").await?.is_some();
-        if !is_there && lease.is_alive() {
-            seen.wrong("a key was deleted while its lease was alive".to_owned());
+        let exists = client.get("leased").await?.is_some();
+        if !exists && lease.is_alive() {
+            stats.violation("a key was deleted while its lease was alive".to_owned());
         }
     }
     lease.close().await?;
     if client.get("leased").await?.is_some() {
-        seen.wrong("a key still exists after its lease was revoked".to_owned());
+        stats.violation("a key still exists after its lease was revoked".to_owned());
     }
     Ok(())
 }
@@ -170,8 +170,8 @@ fn account(number: u64) -> String {
 }
 
 const ACCOUNTS: u64 = 20;
-const MONEY: u64 = 100;
+const INITIAL_BALANCE: u64 = 100;
 const PAUSE: Duration = Duration::from_secs(5);
 const HOLD: Duration = Duration::from_millis(50);
 const LEASE_TTL: Duration = Duration::from_secs(5);
-const LEASE_LOOKS: u32 = 100;
+const LEASE_CHECKS: u32 = 100;

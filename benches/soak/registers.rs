@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quicraft::client::Client;
 
-use crate::seen::Seen;
+use crate::seen::Stats;
 
 /// Parameters of the register workload.
 #[derive(Clone, Copy, Debug)]
@@ -27,64 +27,64 @@ struct Register {
 }
 
 impl Load {
-    fn own_keys(&self) -> u64 {
+    fn keys_per_client(&self) -> u64 {
         (self.keys / self.clients).max(1)
     }
 
-    fn key(&self, client: u64, own: u64) -> String {
-        format!("{PREFIX}{:016x}", own * self.clients + client)
+    fn key(&self, client: u64, index: u64) -> String {
+        format!("{PREFIX}{:016x}", index * self.clients + client)
     }
 }
 
 /// Initializes all keys of one client with sequence number 0.
 pub(crate) async fn fill(client: Client, number: u64, load: Load) {
     let value = vec![0; load.value_bytes.max(8)];
-    for own in 0..load.own_keys() {
+    for index in 0..load.keys_per_client() {
         // Retrying is safe, because the put is idempotent.
-        while let Err(error) = client.put(load.key(number, own), &value[..]).await {
+        while let Err(error) = client.put(load.key(number, index), &value[..]).await {
             eprintln!("retrying an initial put: {error}");
         }
     }
 }
 
 /// Runs one client with 50% reads and 50% writes. Latency is measured from the scheduled time.
-pub(crate) async fn work(client: Client, number: u64, load: Load, seen: Seen) {
+pub(crate) async fn work(client: Client, number: u64, load: Load, stats: Stats) {
     let mut registers: BTreeMap<u64, Register> = BTreeMap::new();
     // Stagger the clients' start times over one interval.
     let start =
         Instant::now() + load.every.unwrap_or_default() * number as u32 / load.clients as u32;
     let mut value = vec![number as u8; load.value_bytes.max(8)];
-    for turn in 1_u64.. {
-        if seen.is_over() {
+    for seq in 1_u64.. {
+        if stats.is_stopped() {
             return;
         }
-        let scattered = (turn ^ number << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        let own = (scattered >> 20) % load.own_keys();
-        let key = load.key(number, own);
-        let due = load.every.map_or_else(Instant::now, |every| start + every * turn as u32);
+        let scattered = (seq ^ number << 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let index = (scattered >> 20) % load.keys_per_client();
+        let key = load.key(number, index);
+        let due = load.every.map_or_else(Instant::now, |every| start + every * seq as u32);
         tokio::time::sleep_until(due.into()).await;
         let register =
-            registers.entry(own).or_insert(Register { last: Some(0), uncertain: Vec::new() });
+            registers.entry(index).or_insert(Register { last: Some(0), uncertain: Vec::new() });
         let done = if scattered & 1 == 0 {
-            value[..8].copy_from_slice(&turn.to_le_bytes());
-            client.put(&key, &value[..]).await.map(|_| register.last = Some(turn)).inspect_err(
-                |error| register.uncertain.extend(error.may_have_happened().then_some(turn)),
+            value[..8].copy_from_slice(&seq.to_le_bytes());
+            client.put(&key, &value[..]).await.map(|_| register.last = Some(seq)).inspect_err(
+                |error| register.uncertain.extend(error.may_have_happened().then_some(seq)),
             )
         } else {
             client.get(&key).await.map(|found| {
                 let found = found.and_then(|value| value.bytes.first_chunk().copied());
                 let found = found.map(u64::from_le_bytes);
-                let may_be = found.is_some_and(|turn| register.uncertain.contains(&turn));
-                if found != register.last && !may_be {
-                    seen.wrong(format!("{key} is {found:?}, expected {register:?}"));
+                let is_uncertain = found.is_some_and(|seq| register.uncertain.contains(&seq));
+                if found != register.last && !is_uncertain {
+                    stats.violation(format!("{key} is {found:?}, expected {register:?}"));
                 }
                 register.last = found;
-                register.uncertain.retain(|turn| Some(*turn) != found);
+                register.uncertain.retain(|seq| Some(*seq) != found);
             })
         };
         match done {
-            Ok(()) => seen.success(due.elapsed()),
-            Err(error) => seen.error(&error),
+            Ok(()) => stats.success(due.elapsed()),
+            Err(error) => stats.error(&error),
         }
     }
 }

@@ -10,29 +10,29 @@ use quicraft::raft::Term;
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
 use quicraft::store::{Adoption, Pace, Reader, UnusedArena};
 
-use super::load::{Loaded, key, resident_bytes, shuffled};
+use super::load::{BenchStore, key, resident_bytes, shuffled};
 
 /// Upper limits on the rate of concurrent puts.
 const PUT_BYTES_PER_SECOND: usize = 16 << 20;
 const PUTS_PER_SECOND: u64 = 50_000;
 /// Duration of the baseline measurement, which runs without a checkpoint.
-const WITHOUT: Duration = Duration::from_secs(5);
+const BASELINE: Duration = Duration::from_secs(5);
 
 /// Puts keys at a constant rate, and records latency and memory usage.
 struct Writer {
-    loaded: Loaded,
+    loaded: BenchStore,
     keys: Box<dyn Iterator<Item = u64>>,
     value: Vec<u8>,
     latencies: Histogram<u64>,
     next: Instant,
     puts_per_second: u64,
     /// Number of puts applied as one batch, as in one iteration of the node's event loop.
-    lot: u64,
+    batch: u64,
     peak_bytes: u64,
     /// Lowest memory usage since the last reset.
-    least_bytes: u64,
+    min_bytes: u64,
     /// When to sample memory usage next.
-    look: Instant,
+    next_sample: Instant,
     shared: Arc<Shared>,
 }
 
@@ -40,7 +40,7 @@ struct Writer {
 struct Shared {
     reader: Mutex<Reader>,
     /// Retired arenas. Freeing them is slow, so another thread does it.
-    unread: Mutex<Vec<UnusedArena>>,
+    unused: Mutex<Vec<UnusedArena>>,
     done: AtomicBool,
 }
 
@@ -51,20 +51,20 @@ impl Writer {
             std::thread::sleep(self.next - now);
         }
         // Measure from the scheduled time, so that waiting behind a slow put counts as latency.
-        for _ in 0..self.lot {
+        for _ in 0..self.batch {
             let number = self.keys.next().expect("the key iterator cycles");
             self.loaded.put(&key(number), &self.value);
         }
-        let took = self.next.elapsed().as_nanos() as u64;
-        self.latencies.record_n(took.max(1), self.lot).unwrap();
-        self.next += Duration::from_nanos(self.lot * 1_000_000_000 / self.puts_per_second);
-        if now > self.look {
-            self.look = now + LOOK_EVERY;
+        let elapsed = self.next.elapsed().as_nanos() as u64;
+        self.latencies.record_n(elapsed.max(1), self.batch).unwrap();
+        self.next += Duration::from_nanos(self.batch * 1_000_000_000 / self.puts_per_second);
+        if now > self.next_sample {
+            self.next_sample = now + SAMPLE_INTERVAL;
             let bytes = resident_bytes();
             self.peak_bytes = self.peak_bytes.max(bytes);
-            self.least_bytes = self.least_bytes.min(bytes);
+            self.min_bytes = self.min_bytes.min(bytes);
             *self.shared.reader.lock().unwrap() = self.loaded.store.reader();
-            self.shared.unread.lock().unwrap().extend(self.loaded.store.take_unused());
+            self.shared.unused.lock().unwrap().extend(self.loaded.store.take_unused());
         }
     }
 
@@ -75,9 +75,9 @@ impl Writer {
 }
 
 fn snapshots() -> (tempfile::TempDir, Dir) {
-    let place = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let dir = Dir::new(Arc::new(OsDisk), place.path().to_owned()).sharing_files();
-    (place, dir)
+    let temp_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = Dir::new(Arc::new(OsDisk), temp_dir.path().to_owned()).sharing_files();
+    (temp_dir, dir)
 }
 
 fn meta(index: quicraft::raft::Index) -> SnapshotMeta {
@@ -85,22 +85,22 @@ fn meta(index: quicraft::raft::Index) -> SnapshotMeta {
 }
 
 /// Checkpoints a store with about `live_bytes` of live data and half as much dead data, under load.
-pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
-    let mut loaded = Loaded::new();
+pub(crate) fn under_load(live_bytes: usize, value_bytes: usize) {
+    let mut loaded = BenchStore::new();
     let value = vec![7; value_bytes];
     let count = live_bytes / (value_bytes + KEY_BYTES);
     let puts_per_second = PUTS_PER_SECOND.min((PUT_BYTES_PER_SECOND / value_bytes) as u64);
-    let lot = (LOT_BYTES / value_bytes as u64).clamp(1, LOT);
+    let batch = (BATCH_BYTES / value_bytes as u64).clamp(1, BATCH);
     let keys: Vec<u64> = shuffled(count).collect();
     let read_keys = keys.clone();
     let before = resident_bytes();
     (0..count as u64).for_each(|number| put(&mut loaded, number, &value));
     // Overwrite half of the keys, so that a third of the store is dead data.
     (0..count / 2).for_each(|i| put(&mut loaded, keys[i], &value));
-    let held = resident_bytes() - before;
+    let used = resident_bytes() - before;
     let shared = Arc::new(Shared {
         reader: Mutex::new(loaded.store.reader()),
-        unread: Mutex::default(),
+        unused: Mutex::default(),
         done: AtomicBool::new(false),
     });
     let mut writer = Writer {
@@ -110,10 +110,10 @@ pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
         latencies: Histogram::new(3).unwrap(),
         next: Instant::now(),
         puts_per_second,
-        lot,
+        batch,
         peak_bytes: 0,
-        least_bytes: u64::MAX,
-        look: Instant::now(),
+        min_bytes: u64::MAX,
+        next_sample: Instant::now(),
         shared: Arc::clone(&shared),
     };
     let reads = AtomicU64::new(0);
@@ -122,42 +122,42 @@ pub(crate) fn beside_puts(live_bytes: usize, value_bytes: usize) {
         scope.spawn(|| {
             while !shared.done.load(Ordering::Relaxed) {
                 // Release the lock before freeing the arenas.
-                let unread = std::mem::take(&mut *shared.unread.lock().unwrap());
-                drop(unread);
+                let unused = std::mem::take(&mut *shared.unused.lock().unwrap());
+                drop(unused);
                 std::thread::sleep(Duration::from_millis(1));
             }
         });
-        let end = Instant::now() + WITHOUT;
+        let end = Instant::now() + BASELINE;
         while Instant::now() < end {
             writer.put();
         }
         let without = writer.take_latencies();
-        let (begin, bytes) = (Instant::now(), checkpoint(&mut writer));
-        let (took, with) = (begin.elapsed(), writer.take_latencies());
+        let (started, bytes) = (Instant::now(), checkpoint(&mut writer));
+        let (elapsed, with) = (started.elapsed(), writer.take_latencies());
         shared.done.store(true, Ordering::Relaxed);
-        tell(bytes, took, &writer, [&without, &with]);
+        report(bytes, elapsed, &writer, [&without, &with]);
     });
     println!("  concurrent reads (all succeeded): {}", reads.load(Ordering::Relaxed));
-    let ratio = |bytes: u64| bytes.saturating_sub(before) as f64 / held as f64;
+    let ratio = |bytes: u64| bytes.saturating_sub(before) as f64 / used as f64;
     println!(
         "  memory relative to the start: peak {:.2}, after compaction {:.2}, at the end {:.2}",
         ratio(writer.peak_bytes),
-        ratio(writer.least_bytes),
+        ratio(writer.min_bytes),
         ratio(resident_bytes())
     );
 }
 
 /// Prints the latencies without and with a checkpoint.
-fn tell(bytes: u64, took: Duration, writer: &Writer, latencies: [&Histogram<u64>; 2]) {
-    let (puts_per_second, lot, value_bytes) =
-        (writer.puts_per_second, writer.lot, writer.value.len());
+fn report(bytes: u64, elapsed: Duration, writer: &Writer, latencies: [&Histogram<u64>; 2]) {
+    let (puts_per_second, batch, value_bytes) =
+        (writer.puts_per_second, writer.batch, writer.value.len());
     let [without, with] = latencies;
     let us = |histogram: &Histogram<u64>, quantile| {
         histogram.value_at_quantile(quantile) as f64 / 1000.0
     };
     println!(
-        "checkpoint of {} MB in {took:.1?} under {puts_per_second} puts/s of {value_bytes} B, in \
-         batches of {lot}:",
+        "checkpoint of {} MB in {elapsed:.1?} under {puts_per_second} puts/s of {value_bytes} B, in \
+         batches of {batch}:",
         bytes / 1_000_000
     );
     for (name, histogram) in [("without", without), ("with", with)] {
@@ -171,12 +171,12 @@ fn tell(bytes: u64, took: Duration, writer: &Writer, latencies: [&Histogram<u64>
 }
 
 /// Puts a key, and splits any shard that has grown too large, as a node does.
-fn put(loaded: &mut Loaded, number: u64, value: &[u8]) {
+fn put(loaded: &mut BenchStore, number: u64, value: &[u8]) {
     loaded.put(&key(number), value);
     if loaded.store.needs_resharding() {
-        let division =
+        let split =
             loaded.store.next_compaction(false, false, u64::MAX).expect("a shard is oversized");
-        loaded.store.adopt(division.run(&Pace::default()).unwrap());
+        loaded.store.adopt(split.run(&Pace::default()).unwrap());
         drop(loaded.store.take_unused());
     }
 }
@@ -184,34 +184,34 @@ fn put(loaded: &mut Loaded, number: u64, value: &[u8]) {
 /// Compacts the store and writes a snapshot, as a node does, while the writer continues. Returns
 /// the snapshot's size.
 fn checkpoint(writer: &mut Writer) -> u64 {
-    let (_place, dir) = snapshots();
+    let (_temp_dir, dir) = snapshots();
     writer.loaded.compact();
     let pace = Pace { bytes_per_second: Some(256 << 20), ..Pace::default() };
-    tidy(writer, &pace);
-    writer.least_bytes = u64::MAX;
+    compact_shards(writer, &pace);
+    writer.min_bytes = u64::MAX;
     let checkpoint = writer.loaded.store.checkpoint();
     let meta = meta(checkpoint.index());
-    beside(writer, || checkpoint.write(&dir, &meta, &pace, &mut || ()).unwrap().bytes)
+    run_with_puts(writer, || checkpoint.write(&dir, &meta, &pace, &mut || ()).unwrap().bytes)
 }
 
 /// Runs one round of memory compactions, at most as many as there are shards.
-fn tidy(writer: &mut Writer, pace: &Pace) {
+fn compact_shards(writer: &mut Writer, pace: &Pace) {
     for _ in 0..writer.loaded.store.shards() {
         let Some(compaction) = writer.loaded.store.next_compaction(false, false, u64::MAX) else {
             return;
         };
-        let mut compacted = beside(writer, || compaction.run(pace).unwrap());
+        let mut compacted = run_with_puts(writer, || compaction.run(pace).unwrap());
         while let Adoption::Behind(behind) = writer.loaded.store.adopt(compacted) {
-            compacted = beside(writer, || behind.run());
+            compacted = run_with_puts(writer, || behind.run());
         }
     }
 }
 
 /// Runs `work` on another thread, and keeps putting keys until it finishes.
-fn beside<T: Send>(writer: &mut Writer, work: impl FnOnce() -> T + Send) -> T {
+fn run_with_puts<T: Send>(writer: &mut Writer, work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| {
         let work = scope.spawn(|| {
-            as_the_checkpoint_thread();
+            lower_priority();
             work()
         });
         while !work.is_finished() {
@@ -221,7 +221,7 @@ fn beside<T: Send>(writer: &mut Writer, work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-fn as_the_checkpoint_thread() {
+fn lower_priority() {
     rustix::process::setpriority_process(None, 5).unwrap();
 }
 
@@ -241,10 +241,10 @@ fn read(shared: &Shared, keys: &[u64], value_bytes: usize, reads: &AtomicU64) {
 
 pub(crate) fn overwrites() {
     const PUTS: u64 = 10_000_000;
-    let (_place, dir) = snapshots();
-    let mut loaded = Loaded::new();
+    let (_temp_dir, dir) = snapshots();
+    let mut loaded = BenchStore::new();
     let (mut peak, mut swaps) = (0, 0);
-    let begin = Instant::now();
+    let started = Instant::now();
     for number in 0..PUTS {
         loaded.put(&key(number % 1000), &[number as u8; 256]);
         if loaded.store.bytes() > 64 << 20 {
@@ -262,7 +262,7 @@ pub(crate) fn overwrites() {
     println!(
         "{PUTS} overwrites of 1000 keys with 256 B in {:.1?}: {swaps} compactions, peak memory {} \
          MB",
-        begin.elapsed(),
+        started.elapsed(),
         peak / 1_000_000
     );
 }
@@ -270,16 +270,16 @@ pub(crate) fn overwrites() {
 /// Measures the memory used by one key's history, before and after compaction.
 pub(crate) fn history(value_bytes: usize) {
     const VERSIONS: u64 = 10_000;
-    let mut loaded = Loaded::new();
+    let mut loaded = BenchStore::new();
     let (value, empty) = (vec![7; value_bytes], loaded.store.bytes());
     (0..VERSIONS).for_each(|_| loaded.put(&key(0), &value));
-    let held = loaded.store.bytes() - empty;
+    let used = loaded.store.bytes() - empty;
     loaded.compact();
     loaded.store.compact_now().unwrap();
     println!(
         "{VERSIONS} versions of a key with {value_bytes} B: {} B overhead per version; {} B in \
          total after compaction",
-        held / VERSIONS - value_bytes as u64,
+        used / VERSIONS - value_bytes as u64,
         loaded.store.bytes().saturating_sub(empty)
     );
 }
@@ -287,6 +287,6 @@ pub(crate) fn history(value_bytes: usize) {
 /// Approximate memory per key, excluding its value.
 const KEY_BYTES: usize = 90;
 /// Maximum number of puts per batch, and the approximate maximum batch size in bytes.
-const LOT: u64 = 50;
-const LOT_BYTES: u64 = 16 << 10;
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const BATCH: u64 = 50;
+const BATCH_BYTES: u64 = 16 << 10;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);

@@ -6,19 +6,19 @@ use quicraft::store::{Options, Store};
 
 pub(crate) const VALUE_BYTES: usize = 64;
 /// Number of writes applied as one batch.
-const LOT: usize = 64;
+const BATCH: usize = 64;
 
 const OWNER: Principal = Principal(1);
 
 /// A store with one open session to write through.
-pub(crate) struct Loaded {
+pub(crate) struct BenchStore {
     pub(crate) store: Store,
     session: SessionId,
     seq: u64,
 }
 
-impl Loaded {
-    pub(crate) fn new() -> Loaded {
+impl BenchStore {
+    pub(crate) fn new() -> BenchStore {
         let mut store = Store::new(options()).unwrap();
         let level = std::env::var("STORE_BENCH_LEVEL");
         let to = level.map_or(Levels::OWN.highest, |level| Level(level.parse().unwrap()));
@@ -29,7 +29,7 @@ impl Loaded {
         let Outcome::SessionOpened(session) = opened else {
             panic!("cannot open a session");
         };
-        Loaded { store, session, seq: 0 }
+        BenchStore { store, session, seq: 0 }
     }
 
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
@@ -44,8 +44,8 @@ impl Loaded {
     pub(crate) fn put_all(&mut self, numbers: impl Iterator<Item = u64>, value: &[u8]) {
         let mut numbers = numbers.map(key);
         loop {
-            let lot: Vec<[u8; 16]> = numbers.by_ref().take(LOT).collect();
-            let commands: Vec<Command<'_>> = lot
+            let batch: Vec<[u8; 16]> = numbers.by_ref().take(BATCH).collect();
+            let commands: Vec<Command<'_>> = batch
                 .iter()
                 .map(|key| {
                     self.seq += 1;
@@ -57,7 +57,7 @@ impl Loaded {
             for command in &commands {
                 self.store.apply(self.store.applied_index().next(), OWNER, command);
             }
-            if lot.len() < LOT {
+            if batch.len() < BATCH {
                 return;
             }
         }

@@ -11,11 +11,11 @@ use quicraft::disk::OsDisk;
 use quicraft::store::snapshot::Dir;
 use quicraft::store::{Range, Store};
 
-use super::load::{Loaded, VALUE_BYTES, key, options, resident_bytes, shuffled};
+use super::load::{BenchStore, VALUE_BYTES, key, options, resident_bytes, shuffled};
 use super::restart;
 
 const ROUNDS: usize = 3;
-const WORK: [&str; 8] = [
+const WORKLOADS: [&str; 8] = [
     "sorted load",
     "random insert",
     "scan",
@@ -30,10 +30,10 @@ const NAMES: [&str; 3] = ["store", "skiplist", "tree"];
 /// First argument of the child process that measures one implementation.
 pub(crate) const CHILD: &str = "--one-of-others";
 
-type Times = [f64; WORK.len()];
+type Times = [f64; WORKLOADS.len()];
 
 pub(crate) fn run(keys: usize) {
-    let mut best = [[f64::MAX; WORK.len()]; 3];
+    let mut best = [[f64::MAX; WORKLOADS.len()]; 3];
     for _ in 0..ROUNDS {
         for (best, name) in best.iter_mut().zip(NAMES) {
             for (best, time) in best.iter_mut().zip(in_child(name, keys)) {
@@ -44,8 +44,8 @@ pub(crate) fn run(keys: usize) {
     println!("{keys} keys of 16 B with values of {VALUE_BYTES} B, ns per key, best of {ROUNDS}");
     println!("| | store | crossbeam-skiplist | BTreeMap | crossbeam / store | BTreeMap / store |");
     println!("|---|---|---|---|---|---|");
-    for (place, work) in WORK.iter().enumerate() {
-        let [a, b, c] = [best[0][place], best[1][place], best[2][place]];
+    for (index, work) in WORKLOADS.iter().enumerate() {
+        let [a, b, c] = [best[0][index], best[1][index], best[2][index]];
         println!("| {work} | {a:.0} | {b:.0} | {c:.0} | {:.1} | {:.1} |", b / a, c / a);
     }
 }
@@ -68,7 +68,7 @@ fn in_child(name: &str, keys: usize) -> Times {
 pub(crate) fn child(name: &str, keys: usize) {
     let order: Vec<u64> = shuffled(keys).collect();
     let times = match name {
-        "store" => ours(&order),
+        "store" => measure_store(&order),
         "skiplist" => skiplist(&order),
         "tree" => tree(&order),
         other => panic!("unknown implementation {other}"),
@@ -78,19 +78,19 @@ pub(crate) fn child(name: &str, keys: usize) {
 
 /// Runs `work`, and returns its duration in nanoseconds per key.
 fn time(keys: usize, work: impl FnOnce()) -> f64 {
-    let begin = Instant::now();
+    let started = Instant::now();
     work();
-    begin.elapsed().as_nanos() as f64 / keys as f64
+    started.elapsed().as_nanos() as f64 / keys as f64
 }
 
-fn ours(order: &[u64]) -> Times {
+fn measure_store(order: &[u64]) -> Times {
     let keys = order.len();
     let value = [7; VALUE_BYTES];
     let before = resident_bytes();
-    let mut sorted = Loaded::new();
+    let mut sorted = BenchStore::new();
     let load = time(keys, || sorted.put_all(0..keys as u64, &value));
     let bytes = (resident_bytes() - before) as f64 / keys as f64;
-    let mut random = Loaded::new();
+    let mut random = BenchStore::new();
     let insert = time(keys, || random.put_all(order.iter().copied(), &value));
     let scan_all = |store: &Store| {
         let (reader, at) = (store.reader(), store.revision());
@@ -100,8 +100,8 @@ fn ours(order: &[u64]) -> Times {
         })
     };
     let random_scan = scan_all(&random.store);
-    let place = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let dir = Dir::new(Arc::new(OsDisk), place.path().to_owned());
+    let temp_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = Dir::new(Arc::new(OsDisk), temp_dir.path().to_owned());
     let path = restart::write(&dir, &mut random);
     drop(random);
     let restarted = scan_all(&Store::load(&dir, &path, options()).unwrap().0);

@@ -16,30 +16,30 @@ use quicraft::raft::{Membership, NodeId, Term};
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
 use quicraft::store::{Pace, Store};
 
-use super::load::{Loaded, VALUE_BYTES, key, options};
+use super::load::{BenchStore, VALUE_BYTES, key, options};
 use crate::harness::Cluster;
 
 const ROUNDS: usize = 5;
 
 pub(crate) fn run(keys: usize) {
-    let place = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let dir = Dir::new(Arc::new(OsDisk), place.path().to_owned());
-    let mut loaded = Loaded::new();
+    let temp_dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let dir = Dir::new(Arc::new(OsDisk), temp_dir.path().to_owned());
+    let mut loaded = BenchStore::new();
     loaded.put_all(0..keys as u64, &[7; VALUE_BYTES]);
     let path = write(&dir, &mut loaded);
     drop(loaded);
     let bytes = fs::metadata(&path).unwrap().len();
     let load = best(|| {
-        let begin = Instant::now();
+        let started = Instant::now();
         let (store, _) = Store::load(&dir, &path, options()).unwrap();
         assert!(store.reader().get(&key(keys as u64 / 2), store.revision()).is_some());
-        begin.elapsed()
+        started.elapsed()
     });
     let node = node(&path, keys);
     println!("restart with {keys} keys ({} MB of snapshot), best of {ROUNDS}:", bytes / 1_000_000);
     println!("  store loaded, every checksum verified, and read: {load:.3} s");
     println!("  node process to the first served read: {node:.3} s");
-    match redis(place.path(), keys) {
+    match redis(temp_dir.path(), keys) {
         Some(redis) => println!(
             "  Redis from its RDB to the first served read: {redis:.3} s, {:.1} times as long",
             redis / node
@@ -53,7 +53,7 @@ fn best(mut round: impl FnMut() -> Duration) -> f64 {
 }
 
 /// Writes a snapshot without history.
-pub(crate) fn write(dir: &Dir, loaded: &mut Loaded) -> std::path::PathBuf {
+pub(crate) fn write(dir: &Dir, loaded: &mut BenchStore) -> std::path::PathBuf {
     loaded.compact();
     let mut membership = Vec::new();
     proto::encode(&Membership::of([NodeId(1)]), &mut membership);
@@ -74,7 +74,7 @@ fn node(path: &Path, keys: usize) -> f64 {
     runtime.block_on(async {
         let mut best = f64::MAX;
         for _ in 0..ROUNDS {
-            let begin = Instant::now();
+            let started = Instant::now();
             cluster.spawn(0);
             let client = loop {
                 let client = Client::builder().endpoints([cluster.endpoint(0)]);
@@ -85,7 +85,7 @@ fn node(path: &Path, keys: usize) -> f64 {
                 }
             };
             assert!(client.get_local(key(keys as u64 / 2), None).await.unwrap().is_some());
-            best = best.min(begin.elapsed().as_secs_f64());
+            best = best.min(started.elapsed().as_secs_f64());
             client.close().await;
             assert!(cluster.term(0).await.success());
         }
@@ -107,9 +107,9 @@ fn redis(dir: &Path, keys: usize) -> Option<f64> {
     let mut server = start()?;
     let mut link = connect(port);
     let value = [b'v'; VALUE_BYTES];
-    for lot in 0..keys.div_ceil(LOT) {
+    for batch in 0..keys.div_ceil(BATCH) {
         let mut text = Vec::new();
-        let numbers = lot * LOT..keys.min((lot + 1) * LOT);
+        let numbers = batch * BATCH..keys.min((batch + 1) * BATCH);
         let count = numbers.len();
         for number in numbers {
             text.extend(b"*3\r\n$3\r\nSET\r\n$16\r\n");
@@ -123,9 +123,9 @@ fn redis(dir: &Path, keys: usize) -> Option<f64> {
     }
     link.get_mut().write_all(b"SAVE\r\n").unwrap();
     assert_eq!(line(&mut link), "+OK");
-    end(&mut server, link);
+    shut_down(&mut server, link);
     let best = best(|| {
-        let begin = Instant::now();
+        let started = Instant::now();
         let mut server = start().unwrap();
         let mut link = connect(port);
         loop {
@@ -136,9 +136,9 @@ fn redis(dir: &Path, keys: usize) -> Option<f64> {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
-        let took = begin.elapsed();
-        end(&mut server, link);
-        took
+        let elapsed = started.elapsed();
+        shut_down(&mut server, link);
+        elapsed
     });
     Some(best)
 }
@@ -158,9 +158,9 @@ fn line(link: &mut BufReader<TcpStream>) -> String {
     line.trim_end().to_owned()
 }
 
-fn end(server: &mut Child, mut link: BufReader<TcpStream>) {
+fn shut_down(server: &mut Child, mut link: BufReader<TcpStream>) {
     link.get_mut().write_all(b"SHUTDOWN NOSAVE\r\n").unwrap();
     server.wait().unwrap();
 }
 
-const LOT: usize = 1000;
+const BATCH: usize = 1000;

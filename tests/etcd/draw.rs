@@ -10,29 +10,29 @@
 use crate::rng::Rng;
 
 /// A seeded generator of random requests.
-pub(crate) struct Draw {
-    pub(crate) dice: Rng,
+pub(crate) struct Generator {
+    pub(crate) rng: Rng,
     /// The latest revision seen in a response.
     pub(crate) revision: u64,
     /// The revision of the latest compaction.
     pub(crate) compacted: u64,
 }
 
-impl Draw {
+impl Generator {
     /// Returns a random method name and a request for that method.
     pub(crate) fn request(&mut self) -> (&'static str, String) {
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..28 => ("KV/Put", self.put()),
             28..50 => ("KV/Range", self.range()),
             50..56 => ("KV/DeleteRange", self.delete(false)),
             56..84 => ("KV/Txn", self.txn(0)),
             84..87 => {
-                let physical = self.rarely(300, "physical", &["true"]);
+                let physical = self.maybe_field(300, "physical", &["true"]);
                 ("KV/Compact", format!("revision: {}{physical}", self.old_revision().max(2)))
             }
             87..90 => {
-                let lease = 1 + self.dice.below(LEASES);
-                ("Lease/LeaseGrant", format!("ID: {lease} TTL: {}", lease * LEASE_GRAIN_S))
+                let lease = 1 + self.rng.below(LEASES);
+                ("Lease/LeaseGrant", format!("ID: {lease} TTL: {}", lease * TTL_STEP_S))
             }
             90..92 => ("Lease/LeaseRevoke", self.lease()),
             92..97 => ("Lease/LeaseTimeToLive", format!("{} keys: true", self.lease())),
@@ -43,11 +43,11 @@ impl Draw {
 
     /// Returns the fields of a random key or key range. The range end may precede the key.
     pub(crate) fn keys(&mut self) -> String {
-        let from = self.dice.pick(KEYS).escape_ascii();
-        match self.dice.coin() {
+        let from = self.rng.pick(KEYS).escape_ascii();
+        match self.rng.coin() {
             true => format!("key: \"{from}\""),
             false => {
-                let to = self.dice.pick(ENDS).escape_ascii();
+                let to = self.rng.pick(ENDS).escape_ascii();
                 format!("key: \"{from}\" range_end: \"{to}\"")
             }
         }
@@ -55,39 +55,39 @@ impl Draw {
 
     /// Returns a recent revision, which may be compacted or in the future.
     pub(crate) fn old_revision(&mut self) -> u64 {
-        (self.revision + 2).saturating_sub(self.dice.spread(10))
+        (self.revision + 2).saturating_sub(self.rng.spread(10))
     }
 
     /// Returns a recent revision or, occasionally, an extreme value that is not a valid revision.
     fn number(&mut self) -> i64 {
-        match self.dice.permille(100) {
-            true => *self.dice.pick(&[i64::MIN, -2, i64::MAX]),
+        match self.rng.permille(100) {
+            true => *self.rng.pick(&[i64::MIN, -2, i64::MAX]),
             false => self.old_revision() as i64,
         }
     }
 
     fn put(&mut self) -> String {
-        let mut text = format!("key: \"{}\"", self.dice.pick(KEYS).escape_ascii());
-        text += &self.rarely(850, "value", &["\"\"", "\"1\"", "\"2\"", "\"22\"", "\"\\377\""]);
-        text += &self.rarely(200, "lease", &["1", "2", "3", "4", "5", "6"]);
-        text += &self.rarely(300, "prev_kv", &["true"]);
-        text += &self.rarely(60, "ignore_value", &["true"]);
-        text + &self.rarely(60, "ignore_lease", &["true"])
+        let mut text = format!("key: \"{}\"", self.rng.pick(KEYS).escape_ascii());
+        text += &self.maybe_field(850, "value", &["\"\"", "\"1\"", "\"2\"", "\"22\"", "\"\\377\""]);
+        text += &self.maybe_field(200, "lease", &["1", "2", "3", "4", "5", "6"]);
+        text += &self.maybe_field(300, "prev_kv", &["true"]);
+        text += &self.maybe_field(60, "ignore_value", &["true"]);
+        text + &self.maybe_field(60, "ignore_lease", &["true"])
     }
 
     fn range(&mut self) -> String {
         let mut text = self.keys();
-        if self.dice.permille(200) {
+        if self.rng.permille(200) {
             text += &format!(" revision: {}", self.number());
         }
-        text += &self.rarely(300, "limit", &["-1", "1", "2", "3"]);
-        text += &self.rarely(300, "sort_order", &["ASCEND", "DESCEND"]);
-        text += &self.rarely(300, "sort_target", &["VERSION", "CREATE", "MOD", "VALUE"]);
-        text += &self.rarely(100, "serializable", &["true"]);
-        text += &self.rarely(100, "keys_only", &["true"]);
-        text += &self.rarely(100, "count_only", &["true"]);
+        text += &self.maybe_field(300, "limit", &["-1", "1", "2", "3"]);
+        text += &self.maybe_field(300, "sort_order", &["ASCEND", "DESCEND"]);
+        text += &self.maybe_field(300, "sort_target", &["VERSION", "CREATE", "MOD", "VALUE"]);
+        text += &self.maybe_field(100, "serializable", &["true"]);
+        text += &self.maybe_field(100, "keys_only", &["true"]);
+        text += &self.maybe_field(100, "count_only", &["true"]);
         for bound in ["min_mod", "max_mod", "min_create", "max_create"] {
-            if self.dice.permille(60) {
+            if self.rng.permille(60) {
                 text += &format!(" {bound}_revision: {}", self.number());
             }
         }
@@ -96,27 +96,27 @@ impl Draw {
 
     /// Returns a delete request. In a transaction, the range end is always greater than the key.
     fn delete(&mut self, is_in_txn: bool) -> String {
-        let previous = self.rarely(500, "prev_kv", &["true"]);
+        let previous = self.maybe_field(500, "prev_kv", &["true"]);
         if !is_in_txn {
             return self.keys() + &previous;
         }
-        let (from, to) = (*self.dice.pick(KEYS), *self.dice.pick(ENDS));
+        let (from, to) = (*self.rng.pick(KEYS), *self.rng.pick(ENDS));
         let mut text = format!("key: \"{}\"", from.escape_ascii());
-        if to > from && self.dice.coin() {
+        if to > from && self.rng.coin() {
             text += &format!(" range_end: \"{}\"", to.escape_ascii());
         }
         text + &previous
     }
 
     fn txn(&mut self, depth: u32) -> String {
-        let compares: Vec<_> = (0..self.dice.below(3)).map(|_| self.compare()).collect();
+        let compares: Vec<_> = (0..self.rng.below(3)).map(|_| self.compare()).collect();
         let [success, failure] = [(); 2].map(|()| self.operations(depth));
         format!("compare: [{}] success: [{success}] failure: [{failure}]", compares.join(", "))
     }
 
     fn operations(&mut self, depth: u32) -> String {
         let mut has_inner = depth == DEPTH_MAX;
-        let operations = (0..self.dice.below(4)).map(|_| match self.dice.below(10) {
+        let operations = (0..self.rng.below(4)).map(|_| match self.rng.below(10) {
             0..4 => format!("{{request_put: {{{}}}}}", self.put()),
             4..7 => format!("{{request_range: {{{}}}}}", self.range()),
             7..8 if !has_inner => {
@@ -131,14 +131,14 @@ impl Draw {
     /// Returns a comparison. Occasionally its operand does not match its target.
     fn compare(&mut self) -> String {
         let numbers = ["version", "create_revision", "mod_revision", "lease"];
-        let place = self.dice.below(5) as usize;
-        let target = ["VERSION", "CREATE", "MOD", "LEASE", "VALUE"][place];
-        let result = self.dice.pick(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]);
-        let field = if self.dice.permille(50) { 0 } else { place };
+        let index = self.rng.below(5) as usize;
+        let target = ["VERSION", "CREATE", "MOD", "LEASE", "VALUE"][index];
+        let result = self.rng.pick(&["EQUAL", "GREATER", "LESS", "NOT_EQUAL"]);
+        let field = if self.rng.permille(50) { 0 } else { index };
         let operand = match numbers.get(field) {
-            None => format!("value: \"{}\"", self.dice.pick(&["", "1", "2", "22"])),
+            None => format!("value: \"{}\"", self.rng.pick(&["", "1", "2", "22"])),
             Some(name @ (&"version" | &"lease")) => {
-                format!("{name}: {}", self.dice.below(5) as i64 - 1)
+                format!("{name}: {}", self.rng.below(5) as i64 - 1)
             }
             Some(name) => format!("{name}: {}", self.number()),
         };
@@ -146,13 +146,13 @@ impl Draw {
     }
 
     fn lease(&mut self) -> String {
-        format!("ID: {}", 1 + self.dice.below(LEASES + 1))
+        format!("ID: {}", 1 + self.rng.below(LEASES + 1))
     }
 
     /// Returns the field with one of `values` with probability `permille`/1000, or an empty string.
-    fn rarely(&mut self, permille: u32, field: &str, values: &[&str]) -> String {
-        match self.dice.permille(permille) {
-            true => format!(" {field}: {}", self.dice.pick(values)),
+    fn maybe_field(&mut self, permille: u32, field: &str, values: &[&str]) -> String {
+        match self.rng.permille(permille) {
+            true => format!(" {field}: {}", self.rng.pick(values)),
             false => String::new(),
         }
     }
@@ -164,5 +164,5 @@ const ENDS: &[&[u8]] = &[b"\0", b"a", b"b", b"bc", b"c\0", b"z", b"\xff\xff"];
 /// The number of lease IDs that are granted. Requests also use one more ID, which never exists.
 const LEASES: u64 = 5;
 /// The step between lease TTLs, large enough that no lease expires and all TTLs stay distinct.
-pub(crate) const LEASE_GRAIN_S: u64 = 100_000;
+pub(crate) const TTL_STEP_S: u64 = 100_000;
 const DEPTH_MAX: u32 = 2;

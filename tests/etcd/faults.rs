@@ -14,32 +14,32 @@ use crate::rpc::Connection;
 use crate::server::Server;
 
 /// A timeout far longer than any of these calls takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn call(connection: &mut Connection, method: &str, request: &str) -> String {
-    let answer = timeout(PATIENCE, connection.call(method, request)).await;
-    answer.expect("the call timed out").unwrap()
+    let response = timeout(TIMEOUT, connection.call(method, request)).await;
+    response.expect("the call timed out").unwrap()
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_is_refused_and_the_connection_goes_on() {
+async fn an_invalid_request_is_rejected_and_the_connection_stays_open() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     let long = format!("key: \"a\" value: \"{}\"", "x".repeat(6 << 20));
-    let answer = call(&mut client, "KV/Put", &long).await;
-    assert!(answer.starts_with("error 8: grpc: received message larger than max"), "{answer}");
+    let response = call(&mut client, "KV/Put", &long).await;
+    assert!(response.starts_with("error 8: grpc: received message larger than max"), "{response}");
     let long = format!("key: \"{}\"", "x".repeat(5000));
-    let answer = call(&mut client, "KV/Put", &long).await;
-    assert_eq!(answer, "error 3: etcdserver: request is too large\n");
+    let response = call(&mut client, "KV/Put", &long).await;
+    assert_eq!(response, "error 3: etcdserver: request is too large\n");
     let watch = format!("create_request: {{key: \"{}\"}}", "x".repeat(70_000));
-    let answer = call(&mut client, "Watch/Watch", &watch).await;
-    assert!(answer.starts_with("error 8: grpc: received message larger than max"), "{answer}");
+    let response = call(&mut client, "Watch/Watch", &watch).await;
+    assert!(response.starts_with("error 8: grpc: received message larger than max"), "{response}");
     client.timeout = Some("1n".to_owned());
-    let answer = call(&mut client, "KV/Put", "key: \"a\"").await;
-    assert_eq!(answer, "error 4: context deadline exceeded\n");
+    let response = call(&mut client, "KV/Put", "key: \"a\"").await;
+    assert_eq!(response, "error 4: context deadline exceeded\n");
     client.timeout = Some("50m".to_owned());
-    let answer = call(&mut client, "Watch/Watch", "create_request: {key: \"a\"}").await;
-    assert!(answer.ends_with("error 4: context deadline exceeded\n"), "{answer}");
+    let response = call(&mut client, "Watch/Watch", "create_request: {key: \"a\"}").await;
+    assert!(response.ends_with("error 4: context deadline exceeded\n"), "{response}");
     client.timeout = Some("soon".to_owned());
     assert!(call(&mut client, "KV/Put", "key: \"a\"").await.starts_with("error 13: "));
     client.timeout = None;
@@ -48,7 +48,7 @@ async fn a_request_that_cannot_be_is_refused_and_the_connection_goes_on() {
 }
 
 #[tokio::test]
-async fn a_request_with_very_many_headers_is_refused() {
+async fn a_request_with_too_many_headers_is_rejected() {
     use http_body_util::Empty;
     use hyper::body::Bytes;
     use hyper::client::conn::http2::handshake;
@@ -65,37 +65,37 @@ async fn a_request_with_very_many_headers_is_refused() {
         for _ in 0..headers {
             request = request.header("a", "");
         }
-        let answer = sender.send_request(request.body(Empty::new()).unwrap());
-        let answer = timeout(PATIENCE, answer).await.expect("the call timed out").unwrap();
-        assert_eq!(answer.status(), code, "{headers}");
+        let response = sender.send_request(request.body(Empty::new()).unwrap());
+        let response = timeout(TIMEOUT, response).await.expect("the call timed out").unwrap();
+        assert_eq!(response.status(), code, "{headers}");
     }
 }
 
 #[tokio::test]
-async fn what_is_no_http_ends_its_own_connection_only() {
+async fn invalid_http_closes_only_its_own_connection() {
     let server = Server::start().await;
     for garbage in [&b"\x16\x03\x01\x00\x05hello\r\n\r\n"[..], b"GET\r\n\r\n", &[0; 4096]] {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
         stream.write_all(garbage).await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // The server may close or reset the connection.
-        let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("close timed out");
-        assert!(!answer.starts_with(b"HTTP/1.1 200"), "{answer:?}");
+        let _ = timeout(TIMEOUT, stream.read_to_end(&mut response)).await.expect("close timed out");
+        assert!(!response.starts_with(b"HTTP/1.1 200"), "{response:?}");
     }
     let mut client = Connection::open(server.address).await;
     assert!(call(&mut client, "KV/Put", "key: \"a\"").await.starts_with("PutResponse"));
 }
 
 #[tokio::test]
-async fn hundreds_of_connections_that_never_finish_a_request_hold_up_nobody() {
+async fn hundreds_of_incomplete_requests_do_not_block_other_clients() {
     let server = Server::start_node().await;
     // Incomplete prefixes of HTTP/1.1, of HTTP/2, and of either protocol.
-    let begun =
+    let prefixes =
         [&b"POST /v3/kv/put HTTP/1.1\r\nHost:"[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"P"];
     let mut idle = Vec::new();
     for number in 0..400 {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
-        stream.write_all(begun[number % begun.len()]).await.unwrap();
+        stream.write_all(prefixes[number % prefixes.len()]).await.unwrap();
         idle.push(stream);
     }
     let mut client = Connection::open(server.address).await;
@@ -103,11 +103,11 @@ async fn hundreds_of_connections_that_never_finish_a_request_hold_up_nobody() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_holds_up_nobody() {
+async fn a_client_that_does_not_read_does_not_block_other_clients() {
     let server = Server::start().await;
-    let mut lazy = Connection::open(server.address).await;
+    let mut stalled = Connection::open(server.address).await;
     let watch = "create_request: {key: \"a\" range_end: \"b\" start_revision: 2}";
-    let watch = lazy.begin("Watch/Watch", watch).await.unwrap();
+    let watch = stalled.send("Watch/Watch", watch).await.unwrap();
     let mut client = Connection::open(server.address).await;
     let value = "x".repeat(1 << 20);
     for number in 0..24 {
@@ -117,7 +117,7 @@ async fn a_client_that_does_not_read_holds_up_nobody() {
     let mut unread = Vec::new();
     for _ in 0..4 {
         let request = "key: \"a\" range_end: \"b\"";
-        unread.push(lazy.begin("KV/Range", request).await.unwrap());
+        unread.push(stalled.send("KV/Range", request).await.unwrap());
         assert!(
             call(&mut client, "KV/Range", "key: \"a1\" count_only: true").await.contains("count:1")
         );
@@ -129,13 +129,13 @@ async fn a_client_that_does_not_read_holds_up_nobody() {
     // The stalled watch has not missed any event.
     let (mut body, mut bytes) = (watch.into_body(), 0);
     while bytes < 24 << 20 {
-        let frame = timeout(PATIENCE, body.frame()).await.expect("the watch timed out");
+        let frame = timeout(TIMEOUT, body.frame()).await.expect("the watch timed out");
         bytes += frame.unwrap().unwrap().data_ref().map_or(0, |data| data.len());
     }
 }
 
 #[tokio::test]
-async fn short_answers_count_until_their_client_has_taken_them() {
+async fn small_responses_are_accounted_until_the_client_reads_them() {
     let server = Server::start_node().await;
     let mut client = Connection::open(server.address).await;
     let put = format!("key: \"a\" value: \"{}\"", "x".repeat(60_000));
@@ -144,12 +144,12 @@ async fn short_answers_count_until_their_client_has_taken_them() {
     let mut http = Builder::new(TokioExecutor::new());
     http.initial_stream_window_size(1);
     let stream = TcpStream::connect(server.address).await.unwrap();
-    let mut lazy = Connection::with(&http, stream).await;
+    let mut stalled = Connection::with_settings(&http, stream).await;
     let mut unread = Vec::new();
     for _ in 0..20 {
-        unread.push(lazy.begin("KV/Range", "key: \"a\"").await.unwrap());
+        unread.push(stalled.send("KV/Range", "key: \"a\"").await.unwrap());
     }
-    assert!(server.unread().await >= 20 * 60_000);
+    assert!(server.unread_bytes().await >= 20 * 60_000);
 }
 
 #[tokio::test]
@@ -159,43 +159,43 @@ async fn thousands_of_watches_share_a_stream() {
     let watches: Vec<_> =
         (0..10_000).map(|number| format!("create_request: {{key: \"{number}\"}}")).collect();
     let request = format!("10000 {}", watches.join("; "));
-    let answers = call(&mut client, "Watch/Watch", &request).await;
-    assert_eq!(answers.matches("created:true").count(), 10_000);
-    assert!(answers.contains("watch_id:9999") && !answers.contains("canceled"));
+    let responses = call(&mut client, "Watch/Watch", &request).await;
+    assert_eq!(responses.matches("created:true").count(), 10_000);
+    assert!(responses.contains("watch_id:9999") && !responses.contains("canceled"));
 }
 
 #[tokio::test]
-async fn events_that_nobody_reads_cost_a_bounded_part_of_a_nodes_memory() {
+async fn unread_events_use_bounded_memory() {
     let server = Server::start_node().await;
-    let mut lazy = Connection::open(server.address).await;
+    let mut stalled = Connection::open(server.address).await;
     let mut unread = Vec::new();
     for _ in 0..300 {
         let watch = "create_request: {key: \"a\" prev_kv: true}";
-        unread.push(lazy.begin("Watch/Watch", watch).await.unwrap());
+        unread.push(stalled.send("Watch/Watch", watch).await.unwrap());
     }
     let before = server.memory();
     let mut client = Connection::open(server.address).await;
     let put = format!("key: \"a\" value: \"{}\"", "x".repeat(1 << 20));
-    let mut most = 0;
+    let mut peak = 0;
     for _ in 0..20 {
         assert!(call(&mut client, "KV/Put", &put).await.starts_with("PutResponse"));
-        most = most.max(server.memory().saturating_sub(before));
+        peak = peak.max(server.memory().saturating_sub(before));
     }
     // The stored values account for 20 MiB of this limit.
-    assert!(most < 200 << 20, "{} MiB", most >> 20);
+    assert!(peak < 200 << 20, "{} MiB", peak >> 20);
     // A watch on another connection is not blocked.
     let watch = "2 create_request: {key: \"a\" start_revision: 2}";
     assert!(call(&mut client, "Watch/Watch", watch).await.contains("events"));
 }
 
 #[tokio::test]
-async fn long_events_reach_all_streams_of_a_client_that_reads() {
+async fn large_events_reach_all_streams_of_a_client_that_reads() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     let mut watches = JoinSet::new();
     for _ in 0..40 {
         let watch = "create_request: {key: \"a\" start_revision: 2}";
-        let mut body = client.begin("Watch/Watch", watch).await.unwrap().into_body();
+        let mut body = client.send("Watch/Watch", watch).await.unwrap().into_body();
         watches.spawn(async move {
             let mut bytes = 0;
             while bytes < 1 << 20 {
@@ -208,12 +208,12 @@ async fn long_events_reach_all_streams_of_a_client_that_reads() {
     }
     let put = format!("key: \"a\" value: \"{}\"", "x".repeat(1 << 20));
     assert!(call(&mut client, "KV/Put", &put).await.starts_with("PutResponse"));
-    let bodies = timeout(PATIENCE, watches.join_all()).await.expect("the watches timed out");
+    let bodies = timeout(TIMEOUT, watches.join_all()).await.expect("the watches timed out");
     assert_eq!(bodies.len(), 40);
 }
 
 #[tokio::test]
-async fn thousands_of_calls_may_begin_at_once_on_a_connection() {
+async fn a_connection_accepts_thousands_of_concurrent_calls() {
     let server = Server::start().await;
     let client = Connection::open(server.address).await;
     let mut calls = JoinSet::new();
@@ -222,18 +222,18 @@ async fn thousands_of_calls_may_begin_at_once_on_a_connection() {
         let request = "key: \"a\" count_only: true";
         calls.spawn(async move { call(&mut client, "KV/Range", request).await });
     }
-    while let Some(answer) = calls.join_next().await {
-        assert!(answer.unwrap().starts_with("RangeResponse"));
+    while let Some(response) = calls.join_next().await {
+        assert!(response.unwrap().starts_with("RangeResponse"));
     }
 }
 
 #[tokio::test]
-async fn the_last_member_is_not_removed() {
+async fn the_last_member_cannot_be_removed() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     let members = call(&mut client, "Cluster/MemberList", "").await;
     let id = members.split_once("ID:").unwrap().1.split([',', '}']).next().unwrap();
-    let answer = call(&mut client, "Cluster/MemberRemove", &format!("ID: {id}")).await;
+    let response = call(&mut client, "Cluster/MemberRemove", &format!("ID: {id}")).await;
     let expected = "error 2: etcdserver: re-configuration failed due to not enough started members";
-    assert_eq!(answer.trim_end(), expected);
+    assert_eq!(response.trim_end(), expected);
 }

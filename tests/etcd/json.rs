@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use crate::server::Server;
 
 /// Sends a POST request, and returns the stream from which to read the response.
-async fn ask(address: SocketAddr, path: &str, headers: &str, body: &str) -> BufReader<TcpStream> {
+async fn send(address: SocketAddr, path: &str, headers: &str, body: &str) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let length = body.len();
     let request = format!(
@@ -20,14 +20,14 @@ async fn ask(address: SocketAddr, path: &str, headers: &str, body: &str) -> BufR
 }
 
 async fn post(address: SocketAddr, path: &str, body: &str) -> (String, String) {
-    let mut answer = String::new();
-    ask(address, path, "", body).await.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    send(address, path, "", body).await.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     (head.lines().next().unwrap().to_owned(), body.to_owned())
 }
 
 #[tokio::test]
-async fn names_numbers_and_missing_fields_are_as_in_etcd() {
+async fn field_names_numbers_and_omitted_fields_match_etcd() {
     let server = Server::start().await;
     let address = server.address;
     for (path, request, status, expected) in [
@@ -65,11 +65,11 @@ async fn names_numbers_and_missing_fields_are_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_after_its_request_and_has_a_line_for_each_answer() {
+async fn a_watch_stays_open_and_sends_one_line_per_response() {
     let server = Server::start().await;
     let address = server.address;
     let request = "{\"create_request\": {\"key\": \"YQ==\", \"start_revision\": 2}}";
-    let mut lines = ask(address, "/v3/watch", "", request).await.lines();
+    let mut lines = send(address, "/v3/watch", "", request).await.lines();
     let mut next = async |wanted: &str| {
         while let Some(line) = lines.next_line().await.unwrap() {
             if line.contains("result") {

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::rpc::{Connection, show};
+use crate::rpc::{Connection, format_message};
 use crate::server::Server;
 
 fn field(message: &DynamicMessage, name: &str) -> Value {
@@ -15,7 +15,7 @@ fn field(message: &DynamicMessage, name: &str) -> Value {
 }
 
 /// Puts `rows` keys with values of `bytes` bytes each. Returns the server and a connection to it.
-async fn filled(server: Server, rows: usize, bytes: usize) -> (Server, Connection) {
+async fn populate(server: Server, rows: usize, bytes: usize) -> (Server, Connection) {
     let mut client = Connection::open(server.address).await;
     for row in 0..rows {
         let put = format!("key: \"k{row:04}\" value: \"{}\"", "v".repeat(bytes));
@@ -26,10 +26,10 @@ async fn filled(server: Server, rows: usize, bytes: usize) -> (Server, Connectio
 
 /// Summarizes the rows of a `RangeStream` and the other fields of its last message. kube-apiserver
 /// takes the revision of a list from that message, and fails if the message has no rows.
-async fn stream(client: &mut Connection, request: &str) -> String {
-    let mut answer = client.open_stream("KV/RangeStream", request).await.unwrap();
+async fn summarize_stream(client: &mut Connection, request: &str) -> String {
+    let mut response = client.open_stream("KV/RangeStream", request).await.unwrap();
     let (mut keys, mut empty, mut last) = (Vec::new(), 0, String::new());
-    while let Some(message) = answer.next().await.unwrap() {
+    while let Some(message) = response.next().await.unwrap() {
         let Value::Message(mut part) = field(&message, "range_response") else { panic!() };
         let rows = field(&part, "kvs");
         let rows = rows.as_list().unwrap().iter().map(|row| row.as_message().unwrap());
@@ -40,10 +40,10 @@ async fn stream(client: &mut Connection, request: &str) -> String {
         }));
         empty += usize::from(keys.len() == before);
         part.clear_field_by_name("kvs");
-        last = show(part, 1);
+        last = format_message(part, 1);
     }
     let ends = [keys.first(), keys.last()].map(|key| key.cloned().unwrap_or_default());
-    let error = answer.error();
+    let error = response.error();
     let error = error.trim_end();
     format!("{} rows {ends:?}, {empty} parts without, {last}{error}", keys.len())
 }
@@ -51,22 +51,22 @@ async fn stream(client: &mut Connection, request: &str) -> String {
 /// `RangeStream` is new in etcd 3.7. To record the expected responses again, run
 /// `ETCD_3_7=/path/to/etcd cargo test --test etcd streams`.
 #[tokio::test]
-async fn streams_of_rows_end_as_those_of_etcd_3_7() {
+async fn range_streams_match_etcd_3_7() {
     let etcd = std::env::var_os("ETCD_3_7");
-    let mut now = String::new();
+    let mut actual = String::new();
     for (rows, bytes) in [(0, 0), (5, 300_000), (150, 4096), (4, 262_144 - 36), (2000, 120)] {
         let server = match &etcd {
             Some(program) => Server::start_etcd(program).await,
             None => Server::start_node().await,
         };
-        let (_server, mut client) = filled(server, rows, bytes).await;
-        let mut ask = async |more: &str| {
+        let (_server, mut client) = populate(server, rows, bytes).await;
+        let mut query = async |more: &str| {
             let request = format!("key: \"k\" range_end: \"l\" {more}");
-            let told = stream(&mut client, &request).await;
-            writeln!(now, "{rows} of {bytes} B, {more}: {told}").unwrap();
+            let summary = summarize_stream(&mut client, &request).await;
+            writeln!(actual, "{rows} of {bytes} B, {more}: {summary}").unwrap();
         };
         for limit in [0, 1, 2, 3, 4, 5, 6, 62, 63, 64, 65, 149, 150, 151, 1999, 2000, -1] {
-            ask(&format!("limit: {limit}")).await;
+            query(&format!("limit: {limit}")).await;
         }
         for more in [
             "keys_only: true",
@@ -81,18 +81,18 @@ async fn streams_of_rows_end_as_those_of_etcd_3_7() {
             "sort_order: DESCEND",
             "sort_order: ASCEND sort_target: VERSION",
         ] {
-            ask(more).await;
+            query(more).await;
         }
     }
     let path = "tests/golden/etcd-3.7-streams.txt";
     if etcd.is_some() {
-        std::fs::write(path, &now).unwrap();
+        std::fs::write(path, &actual).unwrap();
     }
     let recorded = std::fs::read_to_string(path).unwrap();
-    for (now, recorded) in now.lines().zip(recorded.lines()) {
-        assert_eq!(now, recorded);
+    for (actual, recorded) in actual.lines().zip(recorded.lines()) {
+        assert_eq!(actual, recorded);
     }
-    assert_eq!(now.lines().count(), recorded.lines().count());
+    assert_eq!(actual.lines().count(), recorded.lines().count());
 }
 
 /// The `etcd3gw` client parses each HTTP chunk as one JSON document.
@@ -131,8 +131,8 @@ async fn each_line_of_a_watch_is_one_chunk_however_long() {
 
 /// A key over the length limit cannot exist, so reads and deletes treat it as a missing key.
 #[tokio::test]
-async fn a_key_beyond_the_limit_is_missing() {
-    let (_server, mut client) = filled(Server::start_node().await, 1, 1).await;
+async fn an_oversized_key_is_treated_as_missing() {
+    let (_server, mut client) = populate(Server::start_node().await, 1, 1).await;
     let long = "k".repeat(5000);
     let read = client.call("KV/Range", &format!("key: \"{long}\"")).await.unwrap();
     assert!(!read.contains("error") && !read.contains("kvs"), "{read}");

@@ -40,7 +40,7 @@ struct Script {
 }
 
 impl Script {
-    fn begin() -> Script {
+    fn new() -> Script {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (server, connection) = runtime.block_on(async {
             let server = Server::start().await;
@@ -70,7 +70,7 @@ macro_rules! scripts {
             #[test]
             fn $name() {
                 let path = concat!("tests/etcd/scripts/", stringify!($name));
-                goldenscript::run(&mut Script::begin(), path).unwrap();
+                goldenscript::run(&mut Script::new(), path).unwrap();
             }
         )*
 

@@ -11,7 +11,7 @@ use crate::rpc::Connection;
 use crate::server::{Server, free_address};
 
 /// The name, type and labels of each metric. Alerts and panels filter and aggregate by the labels.
-const ASKED_FOR: &[(&str, &str, &[&str])] = &[
+const REQUIRED: &[(&str, &str, &[&str])] = &[
     ("etcd_server_has_leader", "gauge", &[]),
     ("etcd_server_is_leader", "gauge", &[]),
     ("etcd_server_is_learner", "gauge", &[]),
@@ -51,7 +51,7 @@ const ASKED_FOR: &[(&str, &str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn dashboards_and_alerts_for_etcd_find_their_series() {
+async fn the_metrics_of_etcd_dashboards_and_alerts_are_exposed() {
     let address = free_address();
     let mut cluster = Cluster::prepare(3, "");
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
@@ -69,7 +69,7 @@ async fn dashboards_and_alerts_for_etcd_find_their_series() {
     .await;
     let types: BTreeMap<&str, &str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
-    for (name, kind, labels) in ASKED_FOR {
+    for (name, kind, labels) in REQUIRED {
         assert_eq!(types.get(name), Some(kind), "{name}");
         let is_histogram = *kind == "histogram";
         let series = if is_histogram { format!("{name}_bucket") } else { (*name).to_owned() };
@@ -85,7 +85,7 @@ async fn dashboards_and_alerts_for_etcd_find_their_series() {
 }
 
 #[tokio::test]
-async fn a_client_that_leaves_in_mid_request_is_no_error_of_the_server() {
+async fn a_disconnect_during_a_request_is_not_counted_as_a_server_error() {
     let server = Server::start_node().await;
     let mut stream = TcpStream::connect(server.address).await.unwrap();
     let mut request = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
@@ -107,17 +107,17 @@ async fn a_client_that_leaves_in_mid_request_is_no_error_of_the_server() {
     };
     until("a started call", async || put("grpc_server_started_total").await).await;
     drop(stream);
-    let ended = until("a handled call", async || put("grpc_server_handled_total").await).await;
-    assert!(ended.contains("Aborted") || ended.contains("Canceled"), "{ended}");
+    let handled = until("a handled call", async || put("grpc_server_handled_total").await).await;
+    assert!(handled.contains("Aborted") || handled.contains("Canceled"), "{handled}");
 }
 
 async fn scrape(address: SocketAddr) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
     stream.write_all(request).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.contains("content-type: text/plain; version=0.0.4"), "{head}");
     body.to_owned()
 }

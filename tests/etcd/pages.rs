@@ -1,6 +1,6 @@
 //! A malicious web page must not be able to use a browser to access an etcd port without TLS.
 
-use crate::harness::web::{Answer, ask};
+use crate::harness::web::{Response, send_head};
 use crate::rpc::Connection;
 use crate::server::Server;
 
@@ -15,7 +15,7 @@ async fn server_with_a_secret() -> Server {
 
 /// Browsers send an `Origin` header with every POST, so the node can reject cross-site requests.
 #[tokio::test]
-async fn a_page_cannot_post() {
+async fn a_cross_origin_post_is_rejected() {
     let server = server_with_a_secret().await;
     for origin in ["http://evil.example", "null"] {
         for (path, kind) in [
@@ -29,7 +29,7 @@ async fn a_page_cannot_post() {
                  content-length: 0\r\n",
                 server.address
             );
-            let Answer { code, head, body } = ask(server.address, &lines).unwrap();
+            let Response { code, head, body } = send_head(server.address, &lines).unwrap();
             assert!([403, 404].contains(&code) && !body.contains(SECRET), "{path}: {head}\n{body}");
         }
     }
@@ -38,11 +38,11 @@ async fn a_page_cannot_post() {
 /// DNS rebinding: a page can make its own host name resolve to a node. The browser then treats the
 /// node as same-origin, and sends no `Origin` header with a GET.
 #[tokio::test]
-async fn a_page_whose_name_leads_here_reads_no_data_and_clients_use_any_name() {
+async fn dns_rebinding_exposes_no_data_and_grpc_clients_may_use_any_host() {
     let server = server_with_a_secret().await;
     let get = |host: &str, path: &str, kind: &str| {
         let lines = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\ncontent-type: {kind}\r\n");
-        ask(server.address, &lines).unwrap()
+        send_head(server.address, &lines).unwrap()
     };
     for kind in ["application/grpc", "application/json"] {
         for (path, code) in [

@@ -9,17 +9,17 @@ use std::sync::{Arc, Mutex};
 use prost_reflect::{DynamicMessage, Value};
 use tokio::time::timeout;
 
-use crate::draw::{Draw, KEYS, LEASE_GRAIN_S};
-use crate::harness::{PATIENCE, until};
+use crate::draw::{Generator, KEYS, TTL_STEP_S};
+use crate::harness::{WAIT_TIMEOUT, until};
 use crate::rng::Rng;
-use crate::rpc::{Answer, Connection, text};
+use crate::rpc::{Connection, ResponseStream, text};
 use crate::server::Server;
 
 const REQUESTS: usize = 5000;
-const RECORD: &str = "tests/golden/etcd-3.5-random.txt";
+const GOLDEN_FILE: &str = "tests/golden/etcd-3.5-random.txt";
 
 #[tokio::test]
-async fn random_requests_have_the_recorded_answers() {
+async fn random_requests_get_the_recorded_responses() {
     let server = Server::start().await;
     let exchanges = run(&server, 1, REQUESTS).await;
     let sums: Vec<_> = exchanges.iter().map(|it| crc32fast::hash(it.as_bytes())).collect();
@@ -29,10 +29,10 @@ async fn random_requests_have_the_recorded_answers() {
             let line: Vec<_> = line.iter().map(|sum| format!("{sum:08x}")).collect();
             writeln!(record, "{}", line.join(" ")).unwrap();
         }
-        std::fs::write(RECORD, record).unwrap();
+        std::fs::write(GOLDEN_FILE, record).unwrap();
         return;
     }
-    let record = std::fs::read_to_string(RECORD).unwrap();
+    let record = std::fs::read_to_string(GOLDEN_FILE).unwrap();
     let recorded: Vec<_> =
         record.split_whitespace().map(|sum| u32::from_str_radix(sum, 16).unwrap()).collect();
     if let Some(other) = (0..sums.len()).find(|&at| recorded.get(at) != Some(&sums[at])) {
@@ -48,13 +48,13 @@ async fn random_requests_have_the_recorded_answers() {
 /// The environment variable `SEED` reproduces a sequence, and `REQUESTS` sets the total count.
 #[tokio::test]
 #[ignore = "needs etcd; tests/compat/run random"]
-async fn random_requests_have_the_answers_of_a_running_etcd() {
+async fn random_requests_get_the_responses_of_a_running_etcd() {
     let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let program = std::env::var_os("ETCD").expect("set ETCD to the path of the etcd binary");
     let first = number("SEED").unwrap_or(1000);
     let all = number("REQUESTS").unwrap_or(100_000) as usize;
-    for (seed, begun) in (first..).zip((0..all).step_by(REQUESTS)) {
-        let requests = REQUESTS.min(all - begun);
+    for (seed, sent) in (first..).zip((0..all).step_by(REQUESTS)) {
+        let requests = REQUESTS.min(all - sent);
         let (node, etcd) = (Server::start_node().await, Server::start_etcd(&program).await);
         let (ours, theirs) = tokio::join!(run(&node, seed, requests), run(&etcd, seed, requests));
         if let Some(at) = (0..ours.len()).find(|&at| ours[at] != theirs[at]) {
@@ -68,30 +68,30 @@ async fn random_requests_have_the_answers_of_a_running_etcd() {
 /// Sends the requests of one seed. Returns each request with its response, then the watch events.
 async fn run(server: &Server, seed: u64, requests: usize) -> Vec<String> {
     let mut client = Connection::open(server.address).await;
-    client.time_grain_s = LEASE_GRAIN_S as i64;
+    client.ttl_step_s = TTL_STEP_S as i64;
     let mut watches = Vec::new();
     for (request, end) in WATCHES {
-        watches.push(Watch::begin(&mut client, request, end).await);
+        watches.push(Watch::start(&mut client, request, end).await);
     }
     let mut exchanges = Vec::with_capacity(requests + watches.len());
-    let mut draw = Draw { dice: Rng::new(seed), revision: 1, compacted: 0 };
+    let mut generator = Generator { rng: Rng::new(seed), revision: 1, compacted: 0 };
     while exchanges.len() < requests {
-        let exchange = match draw.dice.permille(20) {
-            true => look_back(&mut client, &mut draw).await,
+        let exchange = match generator.rng.permille(20) {
+            true => watch_history(&mut client, &mut generator).await,
             false => {
-                let (method, request) = draw.request();
-                if method == "KV/Compact" && draw.revision > 1 {
+                let (method, request) = generator.request();
+                if method == "KV/Compact" && generator.revision > 1 {
                     // Let the watch catch up first, because compaction cancels a lagging watch.
-                    watches[0].reach(draw.revision).await;
+                    watches[0].wait_for_revision(generator.revision).await;
                     client.call("KV/Range", "key: \"a\"").await.unwrap();
                 }
-                let answer = client.call(method, &request).await.unwrap();
-                draw.revision = revision(&answer).unwrap_or(draw.revision);
-                if answer.starts_with("CompactionResponse") {
+                let response = client.call(method, &request).await.unwrap();
+                generator.revision = revision(&response).unwrap_or(generator.revision);
+                if response.starts_with("CompactionResponse") {
                     let number = request.split(' ').nth(1).expect("the request has no revision");
-                    draw.compacted = number.parse().unwrap();
+                    generator.compacted = number.parse().unwrap();
                 }
-                format!("> {method} {request}\n{answer}")
+                format!("> {method} {request}\n{response}")
             }
         };
         exchanges.push(exchange);
@@ -101,34 +101,34 @@ async fn run(server: &Server, seed: u64, requests: usize) -> Vec<String> {
     let puts: Vec<_> = KEYS.iter().map(put).collect();
     client.call("KV/Txn", &format!("success: [{}]", puts.join(", "))).await.unwrap();
     let all = "key: \"\\000\" range_end: \"\\000\"";
-    let answer = client.call("KV/DeleteRange", all).await.unwrap();
-    let last = revision(&answer).unwrap();
+    let response = client.call("KV/DeleteRange", all).await.unwrap();
+    let last = revision(&response).unwrap();
     for watch in watches {
-        exchanges.push(watch.end(last).await);
+        exchanges.push(watch.finish(last).await);
     }
     exchanges
 }
 
 /// Parses the revision from a response header.
-fn revision(answer: &str) -> Option<u64> {
-    let (_, rest) = answer.split_once("header{revision:")?;
+fn revision(response: &str) -> Option<u64> {
+    let (_, rest) = response.split_once("header{revision:")?;
     rest.split_once('}')?.0.parse().ok()
 }
 
 /// Puts a key, then watches from an older revision until the watch has reported that put.
-async fn look_back(client: &mut Connection, draw: &mut Draw) -> String {
-    let key = draw.dice.pick(KEYS).escape_ascii();
-    let answer = client.call("KV/Put", &format!("key: \"{key}\"")).await.unwrap();
-    draw.revision = revision(&answer).unwrap();
-    let end = draw.dice.pick(&["", "range_end: \"\\000\" "]);
-    let start = draw.old_revision().clamp(1, draw.revision);
-    let start = start + u64::from(start == draw.compacted);
+async fn watch_history(client: &mut Connection, generator: &mut Generator) -> String {
+    let key = generator.rng.pick(KEYS).escape_ascii();
+    let response = client.call("KV/Put", &format!("key: \"{key}\"")).await.unwrap();
+    generator.revision = revision(&response).unwrap();
+    let end = generator.rng.pick(&["", "range_end: \"\\000\" "]);
+    let start = generator.old_revision().clamp(1, generator.revision);
+    let start = start + u64::from(start == generator.compacted);
     let request = format!("key: \"{key}\" {end}start_revision: {start} prev_kv: true");
     let mut watch = open(client, &request).await;
     let mut text = format!("> put {key}, watch {request}\n");
     let mut last = 0;
-    while last < draw.revision {
-        let message = timeout(PATIENCE, watch.next()).await.expect(&text);
+    while last < generator.revision {
+        let message = timeout(WAIT_TIMEOUT, watch.next()).await.expect(&text);
         let message = message.unwrap().expect("the watch stream closed");
         for (revision, event) in events(&message) {
             last = revision;
@@ -143,11 +143,11 @@ async fn look_back(client: &mut Connection, draw: &mut Draw) -> String {
     text
 }
 
-async fn open(client: &mut Connection, request: &str) -> Answer {
+async fn open(client: &mut Connection, request: &str) -> ResponseStream {
     let request = format!("create_request: {{{request}}}");
-    let mut answer = client.open_stream("Watch/Watch", &request).await.unwrap();
-    answer.next().await.unwrap().expect("the watch was not created");
-    answer
+    let mut response = client.open_stream("Watch/Watch", &request).await.unwrap();
+    response.next().await.unwrap().expect("the watch was not created");
+    response
 }
 
 /// Returns the revision and the text of each event in a watch response.
@@ -172,12 +172,12 @@ struct Watch {
 }
 
 impl Watch {
-    async fn begin(client: &mut Connection, request: &'static str, end: u64) -> Watch {
-        let mut answer = open(client, request).await;
+    async fn start(client: &mut Connection, request: &'static str, end: u64) -> Watch {
+        let mut response = open(client, request).await;
         let seen = Arc::new(Mutex::new((0, String::new())));
         let shared = Arc::clone(&seen);
         tokio::spawn(async move {
-            while let Ok(Some(message)) = answer.next().await {
+            while let Ok(Some(message)) = response.next().await {
                 let mut seen = shared.lock().unwrap();
                 for (revision, event) in events(&message) {
                     seen.0 = revision;
@@ -189,12 +189,12 @@ impl Watch {
     }
 
     /// Waits until the watch has received an event at or after `revision`.
-    async fn reach(&self, revision: u64) {
+    async fn wait_for_revision(&self, revision: u64) {
         until("an event", async || (self.seen.lock().unwrap().0 >= revision).then_some(())).await;
     }
 
-    async fn end(self, last: u64) -> String {
-        self.reach(last - self.end).await;
+    async fn finish(self, last: u64) -> String {
+        self.wait_for_revision(last - self.end).await;
         format!("> watch {}\n{}", self.request, self.seen.lock().unwrap().1)
     }
 }

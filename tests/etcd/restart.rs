@@ -9,14 +9,14 @@ use crate::server::free_address;
 const READ: &str = "key: \"k\" serializable: true";
 
 /// Parses the revision from a response header.
-fn revision(answer: &str) -> u64 {
-    let found = answer.split_once("header{revision:").expect("no revision in the header").1;
+fn revision(response: &str) -> u64 {
+    let found = response.split_once("header{revision:").expect("no revision in the header").1;
     let end = found.find(|c: char| !c.is_ascii_digit()).unwrap();
     found[..end].parse().unwrap()
 }
 
 #[tokio::test]
-async fn a_node_answers_once_it_has_caught_up_since_its_start() {
+async fn a_restarted_node_serves_reads_only_after_catching_up() {
     let mut cluster = Cluster::prepare(3, "etcd_tls = \"off\"\n");
     let address = free_address();
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string()]);
@@ -37,15 +37,15 @@ async fn a_node_answers_once_it_has_caught_up_since_its_start() {
     cluster.spawn_with(0, &["--etcd-listen", &address.to_string()]);
     let mut client = connect().await;
     for (method, request) in [("KV/Range", READ), ("Maintenance/Status", ""), ("KV/Range", READ)] {
-        let answer = client.call(method, request).await.unwrap();
-        assert_eq!(answer, "error 14: etcdserver: no leader\n", "{method}");
+        let response = client.call(method, request).await.unwrap();
+        assert_eq!(response, "error 14: etcdserver: no leader\n", "{method}");
     }
     cluster.spawn(1);
-    let answer = until("a quorum", async || {
-        let answer = client.call("Maintenance/Status", "").await.unwrap();
-        (!answer.starts_with("error 14")).then_some(answer)
+    let response = until("a quorum", async || {
+        let response = client.call("Maintenance/Status", "").await.unwrap();
+        (!response.starts_with("error 14")).then_some(response)
     });
-    assert!(revision(&answer.await) >= seen);
+    assert!(revision(&response.await) >= seen);
     assert!(revision(&client.call("KV/Range", READ).await.unwrap()) >= seen);
 
     // The node has caught up once, so it serves serializable reads even without a quorum.
@@ -54,13 +54,13 @@ async fn a_node_answers_once_it_has_caught_up_since_its_start() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_caught_up_answers_alone_though_nobody_had_asked_it() {
+async fn a_restarted_node_catches_up_without_requests_and_then_serves_reads_alone() {
     let mut cluster = Cluster::prepare(3, "etcd_tls = \"off\"\n");
     let addresses = [free_address(), free_address(), free_address()];
     let listen = addresses.map(|address| format!("--etcd-listen={address}"));
     (0..3).for_each(|i| cluster.spawn_with(i, &[&listen[i]]));
-    let own = cluster.leader().await;
-    let mut client = Connection::open(addresses[own]).await;
+    let node = cluster.leader().await;
+    let mut client = Connection::open(addresses[node]).await;
     until("all client URLs", async || {
         let members = client.call("Cluster/MemberList", "").await.unwrap();
         addresses.iter().all(|one| members.contains(&one.to_string())).then_some(())
@@ -68,12 +68,12 @@ async fn a_node_that_has_caught_up_answers_alone_though_nobody_had_asked_it() {
     .await;
     // With the URLs in its snapshot, the node has nothing to write after a restart.
     cluster.client().await.snapshot().await.unwrap().begin().await.unwrap();
-    cluster.kill9(own);
-    cluster.spawn_with(own, &[&listen[own]]);
+    cluster.kill9(node);
+    cluster.spawn_with(node, &[&listen[node]]);
     cluster.leader().await;
     // Sleep instead of polling, because a request would itself make the node catch up.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-    (0..3).filter(|i| *i != own).for_each(|i| cluster.kill9(i));
-    let mut client = Connection::open(addresses[own]).await;
+    (0..3).filter(|i| *i != node).for_each(|i| cluster.kill9(i));
+    let mut client = Connection::open(addresses[node]).await;
     assert_eq!(revision(&client.call("KV/Range", READ).await.unwrap()), 1);
 }

@@ -10,13 +10,13 @@ use crate::rpc::Connection;
 use crate::server::{Server, free_address};
 
 /// Starts a server with auth enabled. `eve` may write `a`, and read and write the range `b` to `d`.
-async fn begin() -> (Server, Connection) {
+async fn start_with_auth() -> (Server, Connection) {
     let server = Server::start().await;
-    let root = fill(server.address).await;
+    let root = enable_auth(server.address).await;
     (server, root)
 }
 
-async fn fill(address: SocketAddr) -> Connection {
+async fn enable_auth(address: SocketAddr) -> Connection {
     let mut root = Connection::open(address).await;
     for (method, request) in [
         ("KV/Put", "key: \"z\" value: \"secret\""),
@@ -34,28 +34,28 @@ async fn fill(address: SocketAddr) -> Connection {
         ("Auth/UserGrantRole", "user: \"eve\" role: \"some\""),
         ("Auth/AuthEnable", ""),
     ] {
-        let answer = root.call(method, request).await.unwrap();
-        assert!(!answer.contains("error"), "{method} {request}: {answer}");
+        let response = root.call(method, request).await.unwrap();
+        assert!(!response.contains("error"), "{method} {request}: {response}");
     }
     root
 }
 
 #[tokio::test]
-async fn a_node_needs_users_from_its_first_request_after_a_start() {
+async fn auth_is_enforced_from_the_first_request_after_a_restart() {
     let address = free_address();
     let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n");
     let mut cluster = Cluster::start_with(1, &extra).await;
-    fill(address).await;
+    enable_auth(address).await;
     cluster.kill9(0);
     cluster.spawn(0);
     until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
-    let mut nobody = Connection::open(address).await;
-    let answer = nobody.call("KV/Range", "key: \"z\"").await.unwrap();
-    assert!(answer.starts_with("error "), "{answer}");
+    let mut anonymous = Connection::open(address).await;
+    let response = anonymous.call("KV/Range", "key: \"z\"").await.unwrap();
+    assert!(response.starts_with("error "), "{response}");
 }
 
 #[tokio::test]
-async fn a_node_that_was_cut_off_judges_by_the_users_of_now() {
+async fn a_node_authorizes_with_the_current_users_after_a_partition() {
     let mut cluster = Cluster::start_behind_relay(3, "", Duration::ZERO).await;
     let addresses = [free_address(), free_address()];
     for (i, address) in addresses.into_iter().enumerate() {
@@ -63,30 +63,30 @@ async fn a_node_that_was_cut_off_judges_by_the_users_of_now() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
         until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
     }
-    let mut late = Connection::open(addresses[1]).await;
+    let mut lagging = Connection::open(addresses[1]).await;
     until("a write", async || {
-        let answer = late.call("KV/Put", "key: \"z\"").await.unwrap();
-        answer.starts_with("PutResponse").then_some(())
+        let response = lagging.call("KV/Put", "key: \"z\"").await.unwrap();
+        response.starts_with("PutResponse").then_some(())
     })
     .await;
     let relay = cluster.relay.as_ref().unwrap();
     relay.isolate(1, true);
     until("a node without a leader", async || {
-        let status = late.call("Maintenance/Status", "").await.unwrap();
+        let status = lagging.call("Maintenance/Status", "").await.unwrap();
         status.contains("no leader").then_some(())
     })
     .await;
-    fill(addresses[0]).await;
+    enable_auth(addresses[0]).await;
     // The node forwards the put as soon as it finds the leader, before it has applied the users.
     let heal = async { relay.isolate(1, false) };
-    let (answer, ()) = tokio::join!(late.call("KV/Put", "key: \"z\""), heal);
-    let answer = answer.unwrap();
-    assert!(answer.starts_with("error "), "{answer}");
+    let (response, ()) = tokio::join!(lagging.call("KV/Put", "key: \"z\""), heal);
+    let response = response.unwrap();
+    assert!(response.starts_with("error "), "{response}");
 }
 
 #[tokio::test]
-async fn no_way_leads_around_the_rights_of_a_user() {
-    let (server, mut root) = begin().await;
+async fn no_request_bypasses_user_permissions() {
+    let (server, mut root) = start_with_auth().await;
     let mut eve = Connection::open(server.address).await;
     eve.call("Auth/Authenticate", "name: \"eve\" password: \"e\"").await.unwrap();
     let denied = "error 7: etcdserver: permission denied\n";
@@ -109,8 +109,8 @@ async fn no_way_leads_around_the_rights_of_a_user() {
         ("Cluster/MemberRemove", "ID: 1"),
         ("Cluster/MemberUpdate", "ID: 1 peerURLs: \"http://127.0.0.1:1\""),
     ] {
-        let answer = eve.call(method, request).await.unwrap();
-        assert_eq!(answer, denied, "{method} {request}");
+        let response = eve.call(method, request).await.unwrap();
+        assert_eq!(response, denied, "{method} {request}");
     }
     let locked = eve.call("Lock/Lock", "name: \"z\" lease: 7").await.unwrap();
     assert_eq!(locked, "error 2: etcdserver: permission denied\n");
@@ -124,8 +124,8 @@ async fn no_way_leads_around_the_rights_of_a_user() {
         ("Maintenance/Status", ""),
         ("Cluster/MemberList", ""),
     ] {
-        let answer = eve.call(method, request).await.unwrap();
-        assert!(!answer.contains("error "), "{method} {request}: {answer}");
+        let response = eve.call(method, request).await.unwrap();
+        assert!(!response.contains("error "), "{method} {request}: {response}");
     }
     // Revoke lease 7, so that no lease has a key that `eve` may not read.
     root.call("Auth/Authenticate", "name: \"root\" password: \"r\"").await.unwrap();
@@ -137,8 +137,8 @@ async fn no_way_leads_around_the_rights_of_a_user() {
 }
 
 #[tokio::test]
-async fn only_the_root_user_copies_the_store() {
-    let (server, mut root) = begin().await;
+async fn only_root_may_snapshot_or_hash_the_store() {
+    let (server, mut root) = start_with_auth().await;
     root.call("Auth/Authenticate", "name: \"root\" password: \"r\"").await.unwrap();
     let all = "name: \"some\" perm: {permType: READ key: \"\\000\" range_end: \"\\000\"}";
     root.call("Auth/RoleGrantPermission", all).await.unwrap();
@@ -147,36 +147,36 @@ async fn only_the_root_user_copies_the_store() {
     let all = "key: \"\\000\" range_end: \"\\000\"";
     assert!(eve.call("KV/Range", all).await.unwrap().contains("secret"));
     for method in ["Maintenance/Snapshot", "Maintenance/HashKV", "Maintenance/Hash"] {
-        let answer = eve.call(method, "").await.unwrap();
-        assert_eq!(answer, "error 7: etcdserver: permission denied\n", "{method}");
+        let response = eve.call(method, "").await.unwrap();
+        assert_eq!(response, "error 7: etcdserver: permission denied\n", "{method}");
         assert!(!root.call(method, "").await.unwrap().contains("error "), "{method}");
     }
 }
 
 #[tokio::test]
-async fn a_watch_without_rights_is_refused_and_its_stream_goes_on() {
-    let (server, _) = begin().await;
+async fn an_unauthorized_watch_is_rejected_and_its_stream_stays_open() {
+    let (server, _) = start_with_auth().await;
     let mut eve = Connection::open(server.address).await;
-    let refused = |code: &str, text: &str| {
+    let rejection = |code: &str, text: &str| {
         let reason = format!("rpc error: code = {code} desc = etcdserver: {text}");
         format!("watch_id:-1,created:true,canceled:true,cancel_reason:\"{reason}\"}}\n")
     };
     let request = "1 create_request: {key: \"b\"}";
-    let answer = eve.call("Watch/Watch", request).await.unwrap();
-    assert!(answer.ends_with(&refused("InvalidArgument", "user name is empty")), "{answer}");
+    let response = eve.call("Watch/Watch", request).await.unwrap();
+    assert!(response.ends_with(&rejection("InvalidArgument", "user name is empty")), "{response}");
     eve.call("Auth/Authenticate", "name: \"eve\" password: \"e\"").await.unwrap();
     let request = "2 create_request: {key: \"z\"}; create_request: {key: \"b\"}";
-    let answer = eve.call("Watch/Watch", request).await.unwrap();
-    assert!(answer.contains(&refused("PermissionDenied", "permission denied")), "{answer}");
+    let response = eve.call("Watch/Watch", request).await.unwrap();
+    assert!(response.contains(&rejection("PermissionDenied", "permission denied")), "{response}");
     assert!(
-        answer.ends_with("created:true}\n") && !answer.ends_with("canceled:true}\n"),
-        "{answer}"
+        response.ends_with("created:true}\n") && !response.ends_with("canceled:true}\n"),
+        "{response}"
     );
 }
 
 #[tokio::test]
-async fn another_password_ends_the_streams_of_its_user() {
-    let (server, mut root) = begin().await;
+async fn a_password_change_closes_the_streams_of_its_user() {
+    let (server, mut root) = start_with_auth().await;
     let mut eve = Connection::open(server.address).await;
     eve.call("Auth/Authenticate", "name: \"eve\" password: \"e\"").await.unwrap();
     let mut stream = eve.open_stream("Watch/Watch", "create_request: {key: \"b\"}").await.unwrap();
@@ -186,16 +186,16 @@ async fn another_password_ends_the_streams_of_its_user() {
         ("Auth/UserChangePassword", "name: \"eve\" password: \"new\""),
         ("KV/Put", "key: \"b\""),
     ] {
-        let answer = root.call(method, request).await.unwrap();
-        assert!(!answer.contains("error"), "{method}: {answer}");
+        let response = root.call(method, request).await.unwrap();
+        assert!(!response.contains("error"), "{method}: {response}");
     }
     assert_eq!(stream.next().await.unwrap(), None);
 }
 
 #[tokio::test]
-async fn every_method_needs_a_user_but_those_with_which_a_client_logs_in() {
-    let (server, _) = begin().await;
-    let mut nobody = Connection::open(server.address).await;
+async fn every_method_requires_a_user_except_the_login_methods() {
+    let (server, _) = start_with_auth().await;
+    let mut anonymous = Connection::open(server.address).await;
     for method in [
         "KV/Range",
         "KV/Put",
@@ -237,9 +237,9 @@ async fn every_method_needs_a_user_but_those_with_which_a_client_logs_in() {
         "Auth/RoleGrantPermission",
         "Auth/RoleRevokePermission",
     ] {
-        let answer = nobody.call(method, "").await.unwrap();
-        assert_eq!(answer, "error 3: etcdserver: user name is empty\n", "{method}");
+        let response = anonymous.call(method, "").await.unwrap();
+        assert_eq!(response, "error 3: etcdserver: user name is empty\n", "{method}");
     }
-    let status = nobody.call("Auth/AuthStatus", "").await.unwrap();
+    let status = anonymous.call("Auth/AuthStatus", "").await.unwrap();
     assert!(status.contains("enabled:true"), "{status}");
 }

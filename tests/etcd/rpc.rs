@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
-static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
+static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../../src/api/etcd/messages/descriptors.bin");
     DescriptorPool::decode(&bytes[..]).unwrap()
 });
@@ -35,7 +35,7 @@ pub(crate) struct Connection {
     /// Whether requests are compressed with gzip.
     pub(crate) is_compressed: bool,
     /// Remaining lease TTLs in responses are rounded up to a multiple of this many seconds.
-    pub(crate) time_grain_s: i64,
+    pub(crate) ttl_step_s: i64,
 }
 
 impl Connection {
@@ -43,17 +43,17 @@ impl Connection {
         let stream = TcpStream::connect(address).await.unwrap();
         // Disable Nagle's algorithm: the headers and the body of a request are separate packets.
         stream.set_nodelay(true).unwrap();
-        Connection::over(stream).await
+        Connection::from_stream(stream).await
     }
 
-    pub(crate) async fn over(
+    pub(crate) async fn from_stream(
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Connection {
-        Connection::with(&Builder::new(TokioExecutor::new()), stream).await
+        Connection::with_settings(&Builder::new(TokioExecutor::new()), stream).await
     }
 
     /// Creates a client on `stream` with custom HTTP/2 settings.
-    pub(crate) async fn with(
+    pub(crate) async fn with_settings(
         http: &Builder<TokioExecutor>,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> Connection {
@@ -65,7 +65,7 @@ impl Connection {
             token: None,
             timeout: None,
             is_compressed: false,
-            time_grain_s: 10,
+            ttl_step_s: 10,
         }
     }
 
@@ -93,9 +93,9 @@ impl Connection {
             Ok(messages_max) => (messages_max, &request[first.len()..]),
             Err(_) => (usize::MAX, request),
         };
-        let descriptor = find(method)?;
-        let response = self.begin(method, request).await?;
-        self.show_answer(&descriptor, response, messages_max).await
+        let descriptor = find_method(method)?;
+        let response = self.send(method, request).await?;
+        self.read_as_text(&descriptor, response, messages_max).await
     }
 
     /// Starts a call whose response messages are read one at a time.
@@ -103,17 +103,17 @@ impl Connection {
         &mut self,
         method: &str,
         request: &str,
-    ) -> Result<Answer, Box<dyn Error>> {
-        Ok(Answer::new(&find(method)?, self.begin(method, request).await?))
+    ) -> Result<ResponseStream, Box<dyn Error>> {
+        Ok(ResponseStream::new(&find_method(method)?, self.send(method, request).await?))
     }
 
     /// Sends a request (without a message count), and returns the response with its body unread.
-    pub(crate) async fn begin(
+    pub(crate) async fn send(
         &mut self,
         method: &str,
         request: &str,
     ) -> Result<Response<Incoming>, Box<dyn Error>> {
-        let method = find(method)?;
+        let method = find_method(method)?;
         let mut framed = Vec::new();
         for request in request.split("; ") {
             let message = DynamicMessage::parse_text_format(method.input(), request)?;
@@ -143,85 +143,85 @@ impl Connection {
         Ok(self.sender.send_request(request.body(Full::from(framed))?).await?)
     }
 
-    async fn show_answer(
+    async fn read_as_text(
         &mut self,
         method: &MethodDescriptor,
         response: Response<Incoming>,
         messages_max: usize,
     ) -> Result<String, Box<dyn Error>> {
-        let mut answer = Answer::new(method, response);
+        let mut stream = ResponseStream::new(method, response);
         let mut text = String::new();
         for _ in 0..messages_max {
-            let Some(mut message) = answer.next().await? else { break };
+            let Some(mut message) = stream.next().await? else { break };
             if let Some(Value::String(token)) = message.get_field_by_name_mut("token") {
                 self.token = Some(std::mem::replace(token, "some".to_owned()));
             }
-            text.push_str(&show(message, self.time_grain_s));
+            text.push_str(&format_message(message, self.ttl_step_s));
             text.push('\n');
         }
-        text.push_str(&answer.error());
+        text.push_str(&stream.error());
         Ok(text)
     }
 }
 
 /// The stream of response messages of one call.
-pub(crate) struct Answer {
+pub(crate) struct ResponseStream {
     method: MethodDescriptor,
     body: Incoming,
     /// Received bytes that have not been decoded into a message yet.
-    rest: Vec<u8>,
+    buffer: Vec<u8>,
     /// The response headers, and the trailers once they have arrived.
     status: HeaderMap,
 }
 
-impl Answer {
+impl ResponseStream {
     /// The gRPC error that closed the stream, or an empty string if there was none.
     pub(crate) fn error(&self) -> String {
         error(&self.status).unwrap_or_default()
     }
 
-    fn new(method: &MethodDescriptor, response: Response<Incoming>) -> Answer {
+    fn new(method: &MethodDescriptor, response: Response<Incoming>) -> ResponseStream {
         let (head, body) = response.into_parts();
-        Answer { method: method.clone(), body, rest: Vec::new(), status: head.headers }
+        ResponseStream { method: method.clone(), body, buffer: Vec::new(), status: head.headers }
     }
 
     /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<DynamicMessage>, Box<dyn Error>> {
         loop {
-            if let [0, a, b, c, d, rest @ ..] = &self.rest[..]
+            if let [0, a, b, c, d, rest @ ..] = &self.buffer[..]
                 && let length = u32::from_be_bytes([*a, *b, *c, *d]) as usize
                 && rest.len() >= length
             {
                 let message = DynamicMessage::decode(self.method.output(), &rest[..length])?;
-                self.rest.drain(..5 + length);
+                self.buffer.drain(..5 + length);
                 return Ok(Some(message));
             }
             let Some(frame) = self.body.frame().await else { return Ok(None) };
             match frame?.into_data() {
-                Ok(data) => self.rest.extend_from_slice(&data),
+                Ok(data) => self.buffer.extend_from_slice(&data),
                 Err(frame) => self.status.extend(frame.into_trailers().unwrap_or_default()),
             }
         }
     }
 }
 
-fn find(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
+fn find_method(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
     let (service, method) = name.split_once('/').ok_or("expected SERVICE/METHOD")?;
-    let found = MESSAGES.services().find(|found| found.name() == service);
+    let found = DESCRIPTORS.services().find(|found| found.name() == service);
     let found = found.and_then(|found| found.methods().find(|one| one.name() == method));
     found.ok_or_else(|| format!("no method {name}").into())
 }
 
 /// Formats a message as text, without the cluster ID, member ID and Raft term.
-pub(crate) fn show(mut message: DynamicMessage, time_grain_s: i64) -> String {
+pub(crate) fn format_message(mut message: DynamicMessage, ttl_step_s: i64) -> String {
     if let Some(Value::Message(header)) = message.get_field_by_name_mut("header") {
-        for own in ["cluster_id", "member_id", "raft_term"] {
-            header.clear_field_by_name(own);
+        for name in ["cluster_id", "member_id", "raft_term"] {
+            header.clear_field_by_name(name);
         }
     }
     // Round the remaining TTL, which differs from run to run.
-    if let Some(Value::I64(left @ 1..)) = message.get_field_by_name_mut("TTL") {
-        *left = (*left + time_grain_s - 1) / time_grain_s * time_grain_s;
+    if let Some(Value::I64(ttl @ 1..)) = message.get_field_by_name_mut("TTL") {
+        *ttl = (*ttl + ttl_step_s - 1) / ttl_step_s * ttl_step_s;
     }
     // etcd lists the keys of a lease in arbitrary order.
     if let Some(Value::List(keys)) = message.get_field_by_name_mut("keys") {

@@ -54,7 +54,7 @@ impl Server {
     }
 
     /// Returns the number of response bytes that the node has buffered for its clients.
-    pub(crate) async fn unread(&self) -> u64 {
+    pub(crate) async fn unread_bytes(&self) -> u64 {
         let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
         let nodes = cluster.client().await.status_all().await;
         nodes[0].status.as_ref().ok().unwrap().doors.reply_bytes

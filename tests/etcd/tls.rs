@@ -21,15 +21,15 @@ async fn dial(
     protocol: &str,
 ) -> TlsStream<TcpStream> {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
-    let judge = Arc::new(ServerVerifier::new(&credentials, None));
-    let settings = client(protocol.as_bytes(), &credentials, judge).unwrap();
+    let verifier = Arc::new(ServerVerifier::new(&credentials, None));
+    let settings = client(protocol.as_bytes(), &credentials, verifier).unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let name = address.ip().into();
     TlsConnector::from(Arc::new(settings)).connect(name, stream).await.unwrap()
 }
 
 #[tokio::test]
-async fn every_node_takes_requests_and_a_certificate_gives_its_rights() {
+async fn every_node_accepts_requests_with_the_permissions_of_the_certificate() {
     let mut cluster = Cluster::prepare(3, "");
     let addresses = [free_address(), free_address(), free_address()];
     for (i, address) in addresses.iter().enumerate() {
@@ -40,8 +40,10 @@ async fn every_node_takes_requests_and_a_certificate_gives_its_rights() {
     authority.issue_client("reader", Role::ReadOnly, Issue::default()).unwrap();
     let mut revision = 1;
     for address in addresses {
-        let mut admin = Connection::over(dial(&cluster, address, "client", "h2").await).await;
-        let mut reader = Connection::over(dial(&cluster, address, "reader", "h2").await).await;
+        let mut admin =
+            Connection::from_stream(dial(&cluster, address, "client", "h2").await).await;
+        let mut reader =
+            Connection::from_stream(dial(&cluster, address, "reader", "h2").await).await;
         let written = admin.call("KV/Put", "key: \"k\" value: \"v\"").await.unwrap();
         revision += 1;
         assert_eq!(written, format!("PutResponse {{header{{revision:{revision}}}}}\n"));
@@ -63,13 +65,13 @@ async fn assert_urls(admin: &mut Connection, addresses: &[Option<SocketAddr>]) {
     });
     let urls: Vec<String> = urls.collect();
     until("the URLs of all members", async || {
-        let answer = admin.call("Cluster/MemberList", "linearizable: true").await.ok()?;
-        let members: Vec<_> = answer.split("name:").skip(1).collect();
+        let response = admin.call("Cluster/MemberList", "linearizable: true").await.ok()?;
+        let members: Vec<_> = response.split("name:").skip(1).collect();
         let has = |(member, url): (&&str, &String)| {
             if url.is_empty() { !member.contains("clientURLs") } else { member.contains(url) }
         };
-        let is_as_wanted = members.len() == urls.len() && members.iter().zip(&urls).all(has);
-        is_as_wanted.then_some(())
+        let matches = members.len() == urls.len() && members.iter().zip(&urls).all(has);
+        matches.then_some(())
     })
     .await;
 }
@@ -83,7 +85,8 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
         cluster.spawn_with(i, &listen(i).each_ref().map(|word| &**word));
     }
     cluster.leader().await;
-    let mut admin = Connection::over(dial(&cluster, addresses[0], "client", "h2").await).await;
+    let mut admin =
+        Connection::from_stream(dial(&cluster, addresses[0], "client", "h2").await).await;
     assert_urls(&mut admin, &addresses.map(Some)).await;
 
     // After the restart, neither running node has been in contact with n3.
@@ -91,7 +94,8 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
     cluster.spawn_with(0, &listen(0).each_ref().map(|word| &**word));
     cluster.spawn(1);
     cluster.leader().await;
-    let mut admin = Connection::over(dial(&cluster, addresses[0], "client", "h2").await).await;
+    let mut admin =
+        Connection::from_stream(dial(&cluster, addresses[0], "client", "h2").await).await;
     assert_urls(&mut admin, &[Some(addresses[0]), None, Some(addresses[2])]).await;
 
     // A cluster restored from a backup must not advertise the URLs of the original cluster.
@@ -103,22 +107,23 @@ async fn the_url_of_a_member_that_is_down_stays_known_and_changes_with_its_confi
     let address = free_address();
     second.spawn_with(0, &["--etcd-listen", &address.to_string()]);
     until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
-    let mut admin = Connection::over(dial(&second, address, "client", "h2").await).await;
+    let mut admin = Connection::from_stream(dial(&second, address, "client", "h2").await).await;
     let members = admin.call("Cluster/MemberList", "").await.unwrap();
     let has = |address: SocketAddr| members.contains(&format!("https://{address}"));
     assert!(has(address) && !addresses.into_iter().any(has), "{members}");
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_lead_removes_a_member_too() {
+async fn a_member_can_be_removed_through_a_follower() {
     let mut cluster = Cluster::prepare(3, "");
     let addresses = [free_address(), free_address(), free_address()];
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string()]);
     }
     let leader = cluster.leader().await;
-    let (asked, gone) = ((leader + 1) % 3, (leader + 2) % 3);
-    let mut admin = Connection::over(dial(&cluster, addresses[asked], "client", "h2").await).await;
+    let (follower, gone) = ((leader + 1) % 3, (leader + 2) % 3);
+    let mut admin =
+        Connection::from_stream(dial(&cluster, addresses[follower], "client", "h2").await).await;
     let members = admin.call("Cluster/MemberList", "linearizable: true").await.unwrap();
     let (_, gone) = members.split_once(&format!("name:\"n{}\"", gone + 1)).unwrap_or_default();
     let before = &members[..members.len() - gone.len()];
@@ -131,29 +136,29 @@ async fn a_node_that_does_not_lead_removes_a_member_too() {
 }
 
 #[tokio::test]
-async fn a_certificate_of_nobody_known_names_no_user() {
+async fn a_certificate_without_a_matching_user_is_denied() {
     let address = free_address();
     let cluster = Cluster::start_with(1, &format!("etcd_listen = \"{address}\"\n")).await;
-    let mut client = Connection::over(dial(&cluster, address, "client", "h2").await).await;
+    let mut client = Connection::from_stream(dial(&cluster, address, "client", "h2").await).await;
     for (method, request) in [
         ("Auth/UserAdd", "name: \"root\" password: \"r\""),
         ("Auth/UserGrantRole", "user: \"root\" role: \"root\""),
         ("Auth/AuthEnable", ""),
     ] {
-        let answer = client.call(method, request).await.unwrap();
-        assert!(!answer.contains("error"), "{method}: {answer}");
+        let response = client.call(method, request).await.unwrap();
+        assert!(!response.contains("error"), "{method}: {response}");
     }
     for method in ["Auth/UserList", "KV/Compact", "Maintenance/Defragment", "Cluster/MemberRemove"]
     {
-        let answer = client.call(method, "").await.unwrap();
-        assert_eq!(answer, "error 9: etcdserver: user name not found\n", "{method}");
+        let response = client.call(method, "").await.unwrap();
+        assert_eq!(response, "error 9: etcdserver: user name not found\n", "{method}");
     }
     let denied = client.call("KV/Range", "key: \"k\"").await.unwrap();
     assert_eq!(denied, "error 7: etcdserver: permission denied\n");
 }
 
 #[tokio::test]
-async fn plain_http_is_answered_on_the_same_port() {
+async fn http_1_is_served_on_the_same_port() {
     let address = free_address();
     let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"server\"\n");
     let cluster = Cluster::start_with(1, &extra).await;
@@ -167,15 +172,18 @@ async fn plain_http_is_answered_on_the_same_port() {
         let request =
             format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
+        let mut response = String::new();
         // Ignore the error: the server may close the connection without a TLS `close_notify`.
-        let _ = stream.read_to_string(&mut answer).await;
-        assert!(answer.contains(expected), "{path}: {answer}");
+        let _ = stream.read_to_string(&mut response).await;
+        assert!(response.contains(expected), "{path}: {response}");
     }
     // A plaintext request gets a readable error message.
     let mut stream = TcpStream::connect(address).await.unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nhost: n1\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("use https://"), "{answer}");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    assert!(
+        response.starts_with("HTTP/1.1 400") && response.contains("use https://"),
+        "{response}"
+    );
 }

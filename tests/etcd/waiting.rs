@@ -5,23 +5,23 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
-use crate::rpc::{Answer, Connection, text};
+use crate::rpc::{Connection, ResponseStream, text};
 use crate::server::Server;
 
 /// A timeout far longer than any of these calls takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of keys, chosen so that their events do not fit in one watch response.
 const KEYS: usize = 9600;
 /// The number of keys that one transaction writes.
-const KEYS_AT_ONCE: usize = 120;
+const KEYS_PER_TXN: usize = 120;
 
 async fn call(connection: &mut Connection, method: &str, request: &str) -> String {
-    let answer = timeout(PATIENCE, connection.call(method, request)).await;
-    answer.expect("the call timed out").unwrap()
+    let response = timeout(TIMEOUT, connection.call(method, request)).await;
+    response.expect("the call timed out").unwrap()
 }
 
 #[tokio::test]
-async fn a_watch_reports_what_happens_later() {
+async fn a_watch_reports_later_changes() {
     let server = Server::start().await;
     let mut watcher = Connection::open(server.address).await;
     let watch = tokio::spawn(async move {
@@ -39,7 +39,7 @@ async fn a_watch_reports_what_happens_later() {
 }
 
 #[tokio::test]
-async fn progress_is_told_once_all_watches_of_a_stream_have_read_everything() {
+async fn progress_is_reported_once_all_watches_of_a_stream_have_caught_up() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     for _ in 0..3 {
@@ -47,20 +47,20 @@ async fn progress_is_told_once_all_watches_of_a_stream_have_read_everything() {
     }
     let request = "4 create_request: {key: \"a\" start_revision: 2}; create_request: {key: \"b\"}; \
                    progress_request: {}";
-    let answers = call(&mut client, "Watch/Watch", request).await;
-    let last = answers.lines().last().unwrap();
-    assert_eq!(last, "WatchResponse {header{revision:4},watch_id:-1}", "{answers}");
+    let responses = call(&mut client, "Watch/Watch", request).await;
+    let last = responses.lines().last().unwrap();
+    assert_eq!(last, "WatchResponse {header{revision:4},watch_id:-1}", "{responses}");
 }
 
 /// Returns the next response of a stream, which must still be open.
-async fn next(answers: &mut Answer) -> String {
-    text(&timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap())
+async fn next(responses: &mut ResponseStream) -> String {
+    text(&timeout(TIMEOUT, responses.next()).await.unwrap().unwrap().unwrap())
 }
 
 /// Writes `KEYS` keys, starting at revision 2.
 async fn write_all(client: &mut Connection) {
-    for first in (0..KEYS).step_by(KEYS_AT_ONCE) {
-        let keys = first..first + KEYS_AT_ONCE;
+    for first in (0..KEYS).step_by(KEYS_PER_TXN) {
+        let keys = first..first + KEYS_PER_TXN;
         let puts = keys.map(|key| format!("{{request_put: {{key: \"{key:05}\"}}}}"));
         let puts = puts.collect::<Vec<_>>().join(", ");
         call(client, "KV/Txn", &format!("success: [{puts}]")).await;
@@ -68,60 +68,60 @@ async fn write_all(client: &mut Connection) {
 }
 
 #[tokio::test]
-async fn progress_is_not_told_while_a_younger_watch_has_more_to_read() {
+async fn progress_is_not_reported_while_a_newer_watch_is_catching_up() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     write_all(&mut client).await;
     let watch = "create_request: {key: \"0\" range_end: \"9\" start_revision: 2}";
     let request = format!("{watch}; progress_request: {{}}; {watch}");
-    let mut answers = client.open_stream("Watch/Watch", &request).await.unwrap();
+    let mut responses = client.open_stream("Watch/Watch", &request).await.unwrap();
     let (mut watches, mut events) = (0, 0);
     while events < 2 * KEYS {
-        let answer = next(&mut answers).await;
-        let is_progress = answer.contains("watch_id:-1");
+        let response = next(&mut responses).await;
+        let is_progress = response.contains("watch_id:-1");
         assert!(!is_progress || events == watches * KEYS, "{watches} watches, {events} events");
-        watches += answer.matches("created:true").count();
-        events += answer.matches("create_revision").count();
+        watches += response.matches("created:true").count();
+        events += response.matches("create_revision").count();
     }
 }
 
 #[tokio::test]
-async fn nothing_comes_between_the_parts_of_a_long_revision() {
+async fn the_fragments_of_a_large_revision_are_not_interleaved() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     write_all(&mut client).await;
     call(&mut client, "KV/DeleteRange", "key: \"0\" range_end: \"9\"").await;
-    let from = 2 + KEYS / KEYS_AT_ONCE;
+    let from = 2 + KEYS / KEYS_PER_TXN;
     let keys = format!("key: \"0\" range_end: \"9\" start_revision: {from}");
     let watch = format!("create_request: {{{keys} fragment: true}}");
     let request = format!("{watch}; {watch}");
-    let mut answers = client.open_stream("Watch/Watch", &request).await.unwrap();
+    let mut responses = client.open_stream("Watch/Watch", &request).await.unwrap();
     let (mut events, mut unfinished) = (0, None);
     while events < 2 * KEYS {
-        let answer = next(&mut answers).await;
-        let is_second = answer.contains("watch_id:1");
+        let response = next(&mut responses).await;
+        let is_second = response.contains("watch_id:1");
         assert!(unfinished.is_none_or(|it| it == is_second), "fragments are interleaved");
-        unfinished = answer.contains("fragment:true").then_some(is_second);
-        events += answer.matches("type:DELETE").count();
+        unfinished = response.contains("fragment:true").then_some(is_second);
+        events += response.matches("type:DELETE").count();
     }
 }
 
 #[tokio::test]
-async fn a_watch_that_wants_no_parts_reads_a_long_revision_at_once() {
+async fn a_watch_without_fragmentation_gets_a_large_revision_in_one_response() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
     write_all(&mut client).await;
     call(&mut client, "KV/DeleteRange", "key: \"0\" range_end: \"9\"").await;
-    let from = 2 + KEYS / KEYS_AT_ONCE;
+    let from = 2 + KEYS / KEYS_PER_TXN;
     let watch = format!("create_request: {{key: \"0\" range_end: \"9\" start_revision: {from}}}");
     // No watch is partway through a revision when the progress request arrives, so it gets a reply.
     let request = format!("9 {watch}; {watch}; {watch}; {watch}; progress_request: {{}}");
-    let answers = call(&mut client, "Watch/Watch", &request).await;
-    assert!(answers.trim_end().ends_with("watch_id:-1}"));
+    let responses = call(&mut client, "Watch/Watch", &request).await;
+    assert!(responses.trim_end().ends_with("watch_id:-1}"));
 }
 
 #[tokio::test]
-async fn a_lock_passes_on_when_its_holder_gives_it_back_or_its_lease_ends() {
+async fn the_next_waiter_gets_a_lock_after_an_unlock_or_a_lease_revocation() {
     let server = Server::start().await;
     let mut first = Connection::open(server.address).await;
     for lease in 1..=3 {
@@ -136,8 +136,8 @@ async fn a_lock_passes_on_when_its_holder_gives_it_back_or_its_lease_ends() {
             call(&mut next, "Lock/Lock", &format!("name: \"l\" lease: {lease}")).await
         }));
         // Wait until this client is queued, so that the waiters are in lease order.
-        let waits = format!("key: \"l/{lease}\" count_only: true");
-        while !call(&mut first, "KV/Range", &waits).await.contains("count:1") {}
+        let waiter_key = format!("key: \"l/{lease}\" count_only: true");
+        while !call(&mut first, "KV/Range", &waiter_key).await.contains("count:1") {}
     }
     assert!(!waiting[0].is_finished() && !waiting[1].is_finished());
     call(&mut first, "Lock/Unlock", "key: \"l/1\"").await;
@@ -167,7 +167,7 @@ async fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue() {
 }
 
 #[tokio::test]
-async fn observers_hear_the_last_value_of_a_leader_that_resigns_at_once() {
+async fn observers_get_the_last_value_of_a_leader_that_resigns_immediately() {
     let server = Server::start_node().await;
     let mut leader = Connection::open(server.address).await;
     call(&mut leader, "Lease/LeaseGrant", "ID: 1 TTL: 600").await;
@@ -176,23 +176,23 @@ async fn observers_hear_the_last_value_of_a_leader_that_resigns_at_once() {
     let campaign = format!("name: \"e\" lease: 1 value: \"{value}\"");
     assert!(call(&mut leader, "Election/Campaign", &campaign).await.contains("rev:2"));
     let mut observer = Connection::open(server.address).await;
-    let mut body = observer.begin("Election/Observe", "name: \"e\"").await.unwrap().into_body();
+    let mut body = observer.send("Election/Observe", "name: \"e\"").await.unwrap().into_body();
     let mut next = async || {
-        let frame = timeout(PATIENCE, body.frame()).await.expect("the observer timed out");
+        let frame = timeout(TIMEOUT, body.frame()).await.expect("the observer timed out");
         frame.unwrap().unwrap().into_data().unwrap()
     };
     next().await;
-    let own = "leader: {name: \"e\" key: \"e/1\" rev: 2 lease: 1}";
-    call(&mut leader, "Election/Proclaim", &format!("{own} value: \"done\"")).await;
-    call(&mut leader, "Election/Resign", own).await;
+    let leader_key = "leader: {name: \"e\" key: \"e/1\" rev: 2 lease: 1}";
+    call(&mut leader, "Election/Proclaim", &format!("{leader_key} value: \"done\"")).await;
+    call(&mut leader, "Election/Resign", leader_key).await;
     while !next().await.windows(4).any(|part| part == b"done") {}
 }
 
 #[tokio::test]
-async fn a_lease_has_less_than_its_time_from_the_first_moment() {
+async fn the_remaining_ttl_of_a_new_lease_is_below_its_granted_ttl() {
     let server = Server::start().await;
     let mut client = Connection::open(server.address).await;
-    client.time_grain_s = 1;
+    client.ttl_step_s = 1;
     for id in 1..=20 {
         call(&mut client, "Lease/LeaseGrant", &format!("ID: {id} TTL: 90")).await;
         let left = call(&mut client, "Lease/LeaseTimeToLive", &format!("ID: {id}")).await;
@@ -201,7 +201,7 @@ async fn a_lease_has_less_than_its_time_from_the_first_moment() {
 }
 
 #[tokio::test]
-async fn keys_that_are_no_places_hold_up_no_lock_and_no_election() {
+async fn unrelated_keys_under_the_prefix_do_not_block_locks_or_elections() {
     let server = Server::start_node().await;
     let mut client = Connection::open(server.address).await;
     for lease in 1..=2 {

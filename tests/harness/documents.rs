@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{PATIENCE, QUICRAFT, without_variables};
+use super::{QUICRAFT, WAIT_TIMEOUT, clear_env};
 
 pub const START: &str = "cargo run --release -- cluster";
 const NODES: u16 = 3;
@@ -40,14 +40,14 @@ impl Supervisor {
     }
 
     /// Restarts the cluster with the existing data in `dir`.
-    pub fn start_again(dir: &Path) -> Self {
+    pub fn restart(dir: &Path) -> Self {
         Self::spawn(dir, None)
     }
 
     fn spawn(dir: &Path, base_port: Option<u16>) -> Self {
         let words: Vec<_> = START.split(' ').skip_while(|word| *word != "--").skip(1).collect();
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
+        clear_env(&mut command);
         command.args(words);
         if let Some(port) = base_port {
             command.env("QUICRAFT_BASE_PORT", port.to_string());
@@ -77,9 +77,9 @@ fn base_port() -> u16 {
     // This range does not overlap the ports of other tests.
     for base in (13_000 + (std::process::id() as u16 % 5) * 300..14_800).step_by(300) {
         let ports = (0..NODES).flat_map(|i| [base + i, base + 100 + i]);
-        let taken: Result<Vec<_>, _> =
+        let bound: Result<Vec<_>, _> =
             ports.map(|port| UdpSocket::bind(("127.0.0.1", port))).collect();
-        if taken.is_ok() {
+        if bound.is_ok() {
             return base;
         }
     }
@@ -91,7 +91,7 @@ pub fn shell(dir: &Path, line: &str) -> Command {
     let bin = Path::new(QUICRAFT).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new("sh");
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(["-c", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
     command
 }
@@ -104,12 +104,12 @@ pub fn run(dir: &Path, line: &str) -> (bool, String) {
 }
 
 /// Retries a command line until it succeeds and its output is accepted, then returns the output.
-pub fn run_until(dir: &Path, line: &str, fits: impl Fn(&str) -> bool) -> String {
+pub fn run_until(dir: &Path, line: &str, accept: impl Fn(&str) -> bool) -> String {
     // Success may depend on several events, each with its own timeout.
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
     loop {
-        let (done, output) = run(dir, line);
-        if done && fits(&output) {
+        let (succeeded, output) = run(dir, line);
+        if succeeded && accept(&output) {
             return output;
         }
         assert!(Instant::now() < deadline, "{line}: timed out: {output}");
@@ -140,16 +140,18 @@ pub fn without_numbers(line: &str) -> String {
 }
 
 /// Whether an output line matches the line in a document.
-fn is_like(is: &str, shown: &str) -> bool {
-    let (is, shown) = (without_numbers(is), without_numbers(shown));
-    let Some((begin, end)) = shown.split_once('…') else { return is == shown };
-    is.len() >= begin.len() + end.len() && is.starts_with(begin) && is.ends_with(end)
+fn line_matches(actual: &str, expected: &str) -> bool {
+    let (actual, expected) = (without_numbers(actual), without_numbers(expected));
+    let Some((prefix, suffix)) = expected.split_once('…') else { return actual == expected };
+    actual.len() >= prefix.len() + suffix.len()
+        && actual.starts_with(prefix)
+        && actual.ends_with(suffix)
 }
 
 /// A command in a transcript, with its expected output.
 struct Step<'a> {
     command: String,
-    shown: Vec<&'a str>,
+    expected: Vec<&'a str>,
 }
 
 fn steps<'a>(transcript: &[&'a str]) -> Vec<Step<'a>> {
@@ -157,11 +159,11 @@ fn steps<'a>(transcript: &[&'a str]) -> Vec<Step<'a>> {
     for line in transcript {
         match (line.strip_prefix("$ "), steps.last_mut()) {
             (Some(command), _) => {
-                steps.push(Step { command: command.to_owned(), shown: Vec::new() });
+                steps.push(Step { command: command.to_owned(), expected: Vec::new() });
             }
             (None, Some(step)) => match line.strip_prefix("> ") {
-                Some(more) if step.shown.is_empty() => step.command += &format!("\n{more}"),
-                _ => step.shown.push(line),
+                Some(more) if step.expected.is_empty() => step.command += &format!("\n{more}"),
+                _ => step.expected.push(line),
             },
             (None, None) => panic!("a transcript starts with a command, not with {line}"),
         }
@@ -170,26 +172,32 @@ fn steps<'a>(transcript: &[&'a str]) -> Vec<Step<'a>> {
 }
 
 /// Runs a transcript and checks that each command succeeds with the documented output.
-pub fn follow(dir: &Path, transcript: &[&str]) {
-    for Step { command, shown } in steps(transcript) {
-        let (done, output) = run(dir, &command);
-        assert!(done, "{command}: {output}");
-        if !shown.is_empty() {
-            let same = output.lines().count() == shown.len()
-                && output.lines().zip(&shown).all(|(is, shown)| is_like(is, shown));
-            assert!(same, "{command}: the document shows {shown:?}, but got {output:?}");
+pub fn run_transcript(dir: &Path, transcript: &[&str]) {
+    for Step { command, expected } in steps(transcript) {
+        let (succeeded, output) = run(dir, &command);
+        assert!(succeeded, "{command}: {output}");
+        if !expected.is_empty() {
+            let same = output.lines().count() == expected.len()
+                && output
+                    .lines()
+                    .zip(&expected)
+                    .all(|(actual, expected)| line_matches(actual, expected));
+            assert!(same, "{command}: the document shows {expected:?}, but got {output:?}");
         }
     }
 }
 
 /// Runs a `console sample` transcript, comparing only the first line of each output.
-pub fn follow_sample(dir: &Path, transcript: &[&str]) {
-    for Step { command, shown } in steps(transcript) {
+pub fn run_sample(dir: &Path, transcript: &[&str]) {
+    for Step { command, expected } in steps(transcript) {
         let (_, output) = run(dir, &command);
         let words = |line: Option<&str>| -> Vec<String> {
             line.unwrap_or_default().split_whitespace().map(without_numbers).collect()
         };
-        let (is, said) = (words(output.lines().next()), words(shown.first().copied()));
-        assert_eq!(is, said, "{command}: the first line differs from the document: {output}");
+        let (actual, documented) = (words(output.lines().next()), words(expected.first().copied()));
+        assert_eq!(
+            actual, documented,
+            "{command}: the first line differs from the document: {output}"
+        );
     }
 }

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use super::Cluster;
 
 /// A misbehaving client with a read-only certificate.
-pub struct Hostile {
+pub struct HostileClient {
     credentials: Credentials,
     endpoint: Endpoint,
     address: SocketAddr,
@@ -27,13 +27,13 @@ pub struct Hostile {
 /// Both halves of a QUIC stream, held to keep the stream open.
 pub type Stream = (SendStream, RecvStream);
 
-impl Hostile {
+impl HostileClient {
     /// Issues a certificate for a new principal, and creates a client that targets node `i`.
-    pub fn new(cluster: &Cluster, principal: &str, i: usize) -> Hostile {
+    pub fn new(cluster: &Cluster, principal: &str, i: usize) -> HostileClient {
         let certs = cluster.path("certs");
         let authority = Authority::load(&certs).unwrap();
         authority.issue_client(principal, Role::ReadOnly, Issue::default()).unwrap();
-        Hostile {
+        HostileClient {
             credentials: Credentials::load(&certs, principal).unwrap(),
             endpoint: client_endpoint().unwrap(),
             address: cluster.endpoint(i).parse().unwrap(),
@@ -50,16 +50,16 @@ impl Hostile {
     /// Sends `requests` on each stream of each connection, and never reads a response. Large values
     /// use the later streams, because the first stream of a connection is shared between requests.
     /// Writes run in the background, because they block once the node stops reading.
-    pub async fn ask(&self, connections: usize, streams: usize, questions: &[u8]) -> Flood {
-        let (mut flood, questions) = (Flood::default(), Arc::<[u8]>::from(questions));
+    pub async fn flood(&self, connections: usize, streams: usize, requests: &[u8]) -> Flood {
+        let (mut flood, requests) = (Flood::default(), Arc::<[u8]>::from(requests));
         for _ in 0..connections {
             let connection = self.connect().await.unwrap();
             for _ in 0..streams {
                 let (mut send, receive) = connection.open_bi().await.unwrap();
-                let questions = Arc::clone(&questions);
+                let requests = Arc::clone(&requests);
                 flood.streams.push(tokio::spawn(async move {
                     // The write fails when the flood is dropped.
-                    let _ = send.write_all(&questions).await;
+                    let _ = send.write_all(&requests).await;
                     (send, receive)
                 }));
             }
@@ -113,18 +113,18 @@ pub fn scan() -> Vec<u8> {
 }
 
 /// Encodes a frame that declares a body of `bytes` bytes but lacks the last byte.
-pub fn half_frame(bytes: usize) -> Vec<u8> {
+pub fn partial_frame(bytes: usize) -> Vec<u8> {
     let mut frame = encode_header(FrameKind::Get, 1, bytes).to_vec();
     frame.resize(frame.len() + bytes - 1, 1);
     frame
 }
 
 /// Captures the QUIC Initial packets of `count` different handshakes.
-pub async fn first_packets(hostile: &Hostile, count: usize) -> Vec<Vec<u8>> {
-    let trap = UdpSocket::bind("127.0.0.1:0").unwrap();
-    trap.set_nonblocking(true).unwrap();
-    let trap = tokio::net::UdpSocket::from_std(trap).unwrap();
-    let address = trap.local_addr().unwrap();
+pub async fn initial_packets(hostile: &HostileClient, count: usize) -> Vec<Vec<u8>> {
+    let sink = UdpSocket::bind("127.0.0.1:0").unwrap();
+    sink.set_nonblocking(true).unwrap();
+    let sink = tokio::net::UdpSocket::from_std(sink).unwrap();
+    let address = sink.local_addr().unwrap();
     let (mut packets, mut last) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let mut packet = vec![0; 2000];
@@ -132,7 +132,7 @@ pub async fn first_packets(hostile: &Hostile, count: usize) -> Vec<Vec<u8>> {
             dial(&hostile.endpoint, address, &hostile.name, &hostile.credentials, PortKind::Client);
         let received = async {
             loop {
-                let received = trap.recv(&mut packet).await.unwrap();
+                let received = sink.recv(&mut packet).await.unwrap();
                 // Skip the one-byte port probe that dialing also sends, and the close packet of the
                 // previous dial.
                 if received >= 1200 && packet[CONNECTION_ID] != last[..] {
@@ -152,13 +152,13 @@ pub async fn first_packets(hostile: &Hostile, count: usize) -> Vec<Vec<u8>> {
 }
 
 /// A thread that sends datagrams to a port in a tight loop until this value is dropped.
-pub struct Datagrams {
+pub struct DatagramFlood {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<u64>>,
 }
 
-impl Datagrams {
-    pub fn start(port: &str, datagrams: Vec<Vec<u8>>) -> Datagrams {
+impl DatagramFlood {
+    pub fn start(port: &str, datagrams: Vec<Vec<u8>>) -> DatagramFlood {
         let (stop, port) = (Arc::new(AtomicBool::new(false)), port.to_owned());
         let thread = std::thread::spawn({
             let stop = Arc::clone(&stop);
@@ -176,17 +176,17 @@ impl Datagrams {
                 sent
             }
         });
-        Datagrams { stop, thread: Some(thread) }
+        DatagramFlood { stop, thread: Some(thread) }
     }
 
     /// Stops the thread and returns the number of datagrams sent.
-    pub fn end(mut self) -> u64 {
+    pub fn finish(mut self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.take().unwrap().join().unwrap()
     }
 }
 
-impl Drop for Datagrams {
+impl Drop for DatagramFlood {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }

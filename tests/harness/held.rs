@@ -3,32 +3,32 @@
 use std::fs;
 
 /// A thread that stays suspended until this value is dropped. The other threads keep running.
-pub struct Held(libc::pid_t);
+pub struct SuspendedThread(libc::pid_t);
 
-impl Held {
+impl SuspendedThread {
     /// Suspends the named thread of process `pid`. Panics if the system does not allow ptrace.
-    pub fn take(pid: u32, thread: &str) -> Held {
+    pub fn new(pid: u32, thread: &str) -> SuspendedThread {
         let tasks = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-        let is_meant = |path: &std::path::PathBuf| {
+        let has_name = |path: &std::path::PathBuf| {
             fs::read_to_string(path.join("comm")).is_ok_and(|name| name.trim_end() == thread)
         };
         // Take the lowest ID: other threads may share the process name with the main thread.
-        let found = tasks.filter_map(|task| Some(task.ok()?.path())).filter(is_meant);
+        let found = tasks.filter_map(|task| Some(task.ok()?.path())).filter(has_name);
         let ids = found.filter_map(|path| path.file_name()?.to_str()?.parse().ok());
         let (task, mut status): (libc::pid_t, _) = (ids.min().expect("no thread has this name"), 0);
         let none = std::ptr::null_mut::<libc::c_void>();
         // SAFETY: these ptrace requests dereference no pointers, and `status` outlives the call.
-        let held = unsafe {
+        let suspended = unsafe {
             libc::ptrace(libc::PTRACE_SEIZE, task, none, none) == 0
                 && libc::ptrace(libc::PTRACE_INTERRUPT, task, none, none) == 0
                 && libc::waitpid(task, &raw mut status, libc::__WALL) == task
         };
-        assert!(held, "ptrace failed: {}", std::io::Error::last_os_error());
-        Held(task)
+        assert!(suspended, "ptrace failed: {}", std::io::Error::last_os_error());
+        SuspendedThread(task)
     }
 }
 
-impl Drop for Held {
+impl Drop for SuspendedThread {
     fn drop(&mut self) {
         let none = std::ptr::null_mut::<libc::c_void>();
         // SAFETY: `PTRACE_DETACH` dereferences no pointers.

@@ -6,14 +6,14 @@ use std::time::Instant;
 
 use quicraft::pki::{Authority, Issue};
 
-use super::{Cluster, PATIENCE, POLL, QUICRAFT, free_ports, until, without_variables};
+use super::{Cluster, POLL, QUICRAFT, WAIT_TIMEOUT, clear_env, free_ports, until};
 
 /// Runs a node that is expected to exit, and returns its output. A node that is still running after
 /// the timeout is killed, so that the test fails instead of hanging.
-pub fn output_in_time(command: &mut Command) -> Output {
+pub fn run_until_exit(command: &mut Command) -> Output {
     let mut node = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let end = Instant::now() + 2 * PATIENCE;
-    while node.try_wait().unwrap().is_none() && Instant::now() < end {
+    let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+    while node.try_wait().unwrap().is_none() && Instant::now() < deadline {
         std::thread::sleep(POLL);
     }
     // Has no effect if the node has already exited.
@@ -54,7 +54,7 @@ impl<'a> Joiner<'a> {
     /// Builds the `quicraft node` command for this node.
     pub fn command(&self, flags: &[&str]) -> Command {
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
+        clear_env(&mut command);
         command.args(["node", "--config", &format!("{}.toml", self.name)]).args(flags);
         command.current_dir(self.cluster.path("")).stdin(Stdio::null());
         command
@@ -75,7 +75,7 @@ impl<'a> Joiner<'a> {
     }
 
     /// Waits for the node to exit. Returns its exit code and its logs.
-    pub async fn end(&mut self) -> (Option<i32>, String) {
+    pub async fn wait(&mut self) -> (Option<i32>, String) {
         let child = self.child.as_mut().unwrap();
         let status = until("the node's exit", async || child.try_wait().unwrap()).await;
         self.child = None;

@@ -39,10 +39,10 @@ pub const QUICRAFT: &str = match option_env!("TEST_BINARY") {
 /// Whether the binary under test is optimized, and so can take the full load of a test.
 pub const IS_OPTIMIZED: bool = option_env!("TEST_BINARY").is_some() || !cfg!(debug_assertions);
 /// The timeout for any expected event, long enough for a slow and busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
 /// Attempts to start a cluster. Another process may bind a free port before the node does.
-pub const START_TRIES: usize = 3;
+pub const START_ATTEMPTS: usize = 3;
 
 /// A test cluster. Dropping it kills all its processes. Node indexes start at 0: node 0 is named
 /// `n1` and has member ID 1.
@@ -64,14 +64,14 @@ impl Cluster {
 
     /// Starts `n` nodes with `extra` settings in each configuration and waits for a leader.
     pub async fn start_with(n: usize, extra: &str) -> Self {
-        for _ in 0..START_TRIES {
+        for _ in 0..START_ATTEMPTS {
             let mut cluster = Self::prepare(n, extra);
             (0..n).for_each(|i| cluster.spawn(i));
             if cluster.leader_or_exit().await {
                 return cluster;
             }
         }
-        panic!("the cluster failed to start in {START_TRIES} attempts");
+        panic!("the cluster failed to start in {START_ATTEMPTS} attempts");
     }
 
     /// Starts `n` nodes whose peer traffic passes through a relay, and waits for a leader.
@@ -101,7 +101,7 @@ impl Cluster {
     pub fn prepare_empty(n: usize, extra: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let certs = dir.path().join("certs");
-        make_certs(&certs, n);
+        create_certs(&certs, n);
         let ports = free_ports(n);
         let children = (0..n).map(|_| None).collect();
         let cluster =
@@ -115,7 +115,7 @@ impl Cluster {
         let mut members = String::new();
         for (i, (client, peer)) in self.ports.iter().enumerate() {
             let id = i + 1;
-            let peer = self.relay.as_ref().map_or(*peer, |relay| relay.fronts[i]);
+            let peer = self.relay.as_ref().map_or(*peer, |relay| relay.front_ports[i]);
             members.push_str(&format!(
                 "\n[[members]]\nid = {id}\nname = \"n{id}\"\npeer = \"127.0.0.1:{peer}\"\n\
                  client = \"127.0.0.1:{client}\"\n"
@@ -144,9 +144,9 @@ impl Cluster {
     /// Waits for a leader and returns `true`. Returns `false` if a node exits during startup
     /// because its port is in use.
     pub async fn leader_or_exit(&mut self) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
-            if self.leader_now().await.is_some() {
+            if self.current_leader().await.is_some() {
                 return true;
             }
             for i in 0..self.len() {
@@ -159,7 +159,7 @@ impl Cluster {
             }
             tokio::time::sleep(POLL).await;
         }
-        panic!("no leader within {PATIENCE:?}");
+        panic!("no leader within {WAIT_TIMEOUT:?}");
     }
 
     pub fn len(&self) -> usize {
@@ -186,7 +186,7 @@ impl Cluster {
         let mut command = Command::new(QUICRAFT);
         command.arg("node").arg("--config").arg(format!("n{}.toml", i + 1));
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
-        without_variables(&mut command);
+        clear_env(&mut command);
         command
     }
 
@@ -197,12 +197,12 @@ impl Cluster {
 
     /// Whether node `i` was started and has not exited.
     pub fn is_running(&mut self, i: usize) -> bool {
-        let ended =
+        let exited =
             self.children[i].as_mut().is_none_or(|child| child.try_wait().unwrap().is_some());
-        if ended {
+        if exited {
             self.children[i] = None;
         }
-        !ended
+        !exited
     }
 
     /// Starts node `i`, which must not be running.
@@ -240,14 +240,14 @@ impl Cluster {
     /// Waits for node `i` to exit.
     pub async fn exit(&mut self, i: usize) -> ExitStatus {
         let mut child = self.children[i].take().expect("the node is not running");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some(status) = child.try_wait().unwrap() {
                 return status;
             }
             if Instant::now() > deadline {
                 self.children[i] = Some(child);
-                panic!("n{} did not exit within {PATIENCE:?}", i + 1);
+                panic!("n{} did not exit within {WAIT_TIMEOUT:?}", i + 1);
             }
             tokio::time::sleep(POLL).await;
         }
@@ -259,11 +259,11 @@ impl Cluster {
     }
 
     /// Pauses node `i` with SIGSTOP, and waits until the process has stopped.
-    pub async fn halt(&self, i: usize) {
+    pub async fn pause(&self, i: usize) {
         self.signal(i, Signal::STOP);
         let stat = format!("/proc/{}/stat", self.children[i].as_ref().unwrap().id());
-        let halted = || fs::read_to_string(&stat).map_or(true, |text| text.contains(") T "));
-        until("a paused process", async || halted().then_some(())).await;
+        let paused = || fs::read_to_string(&stat).map_or(true, |text| text.contains(") T "));
+        until("a paused process", async || paused().then_some(())).await;
     }
 
     /// Resumes a paused node with SIGCONT.
@@ -279,11 +279,11 @@ impl Cluster {
     /// Connects a client to the endpoints of all nodes.
     pub async fn client(&self) -> Client {
         let endpoints = (0..self.len()).map(|i| self.endpoint(i)).collect();
-        self.client_of(endpoints, PATIENCE).await
+        self.client_for(endpoints, WAIT_TIMEOUT).await
     }
 
     /// Connects a client with the given initial endpoints and request timeout.
-    pub async fn client_of(&self, endpoints: Vec<String>, timeout: Duration) -> Client {
+    pub async fn client_for(&self, endpoints: Vec<String>, timeout: Duration) -> Client {
         self.builder(endpoints, timeout).connect().await.unwrap()
     }
 
@@ -312,22 +312,22 @@ impl Cluster {
     }
 
     /// Returns the index of the leader that a majority currently follows, if any.
-    pub async fn leader_now(&mut self) -> Option<usize> {
+    pub async fn current_leader(&mut self) -> Option<usize> {
         let all = self.statuses().await;
         let leader = all.iter().filter(|s| s.role == RoleName::Leader).max_by_key(|s| s.term)?;
         let same = |s: &&Status| s.term == leader.term && s.leader == Some(leader.node_id);
-        let followed = all.iter().filter(same).count();
-        (followed > self.len() / 2).then(|| leader.node_id as usize - 1)
+        let followers = all.iter().filter(same).count();
+        (followers > self.len() / 2).then(|| leader.node_id as usize - 1)
     }
 
     /// Waits for a leader and returns its index.
     pub async fn leader(&mut self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
-            if let Some(leader) = self.leader_now().await {
+            if let Some(leader) = self.current_leader().await {
                 return leader;
             }
-            assert!(Instant::now() < deadline, "no leader within {PATIENCE:?}");
+            assert!(Instant::now() < deadline, "no leader within {WAIT_TIMEOUT:?}");
             tokio::time::sleep(POLL).await;
         }
     }
@@ -344,7 +344,7 @@ impl Cluster {
 
     /// Waits until all nodes have the same applied index, and checks that their state hashes match.
     pub async fn converge(&mut self) -> Status {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let all = self.statuses().await;
             for a in &all {
@@ -356,7 +356,7 @@ impl Cluster {
             if all.len() == self.len() && all.iter().all(|s| Some(s.applied_index) == index) {
                 return all.into_iter().next().unwrap();
             }
-            assert!(Instant::now() < deadline, "no convergence within {PATIENCE:?}: {all:#?}");
+            assert!(Instant::now() < deadline, "no convergence within {WAIT_TIMEOUT:?}: {all:#?}");
             tokio::time::sleep(POLL).await;
         }
     }
@@ -364,7 +364,7 @@ impl Cluster {
     /// Runs a `quicraft` command in the cluster's directory, as a user would.
     pub fn cli(&self, args: &[&str]) -> Output {
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
+        clear_env(&mut command);
         command.args(args).current_dir(self.dir.path()).stdin(Stdio::null()).output().unwrap()
     }
 }
@@ -387,7 +387,7 @@ impl Drop for Cluster {
 }
 
 /// Creates a CA, and issues certificates for `n` nodes and one admin client.
-pub fn make_certs(certs: &Path, n: usize) {
+pub fn create_certs(certs: &Path, n: usize) {
     let authority = Authority::create(certs, "test").unwrap();
     for i in 1..=n {
         let hosts = ["127.0.0.1".to_owned()];
@@ -398,18 +398,18 @@ pub fn make_certs(certs: &Path, n: usize) {
 
 /// Polls `probe` until it returns a value. On timeout, panics with `what` in the message.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         if let Some(found) = probe().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: timed out after {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: timed out after {WAIT_TIMEOUT:?}");
         tokio::time::sleep(POLL).await;
     }
 }
 
 /// Keeps the `QUICRAFT_*` environment variables of the test runner from reaching a child process.
-pub fn without_variables(command: &mut Command) {
+pub fn clear_env(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("QUICRAFT_") {
             command.env_remove(name);

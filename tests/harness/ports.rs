@@ -13,10 +13,10 @@ pub fn free_ports(n: usize) -> Vec<(u16, u16)> {
 
 /// Returns a port that is currently free for UDP and TCP, and unique within this test binary.
 pub fn free_port() -> u16 {
-    static GIVEN: AtomicU16 = AtomicU16::new(0);
+    static ALLOCATED: AtomicU16 = AtomicU16::new(0);
     // Offset by process ID, to avoid the ports of test binaries that run concurrently.
-    let begin = (std::process::id() * 500 % u32::from(PORTS)) as u16;
-    let next = || FIRST + (begin + GIVEN.fetch_add(1, Ordering::Relaxed) % PORTS) % PORTS;
+    let offset = (std::process::id() * 500 % u32::from(PORTS)) as u16;
+    let next = || FIRST + (offset + ALLOCATED.fetch_add(1, Ordering::Relaxed) % PORTS) % PORTS;
     let is_free = |port: &u16| {
         let address = (Ipv4Addr::LOCALHOST, *port);
         UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// A child process that is killed on drop.
-pub struct Running(pub Child);
+pub struct ChildGuard(pub Child);
 
-impl Running {
+impl ChildGuard {
     /// Spawns the command with its standard output piped.
-    pub fn start(command: &mut Command) -> Running {
+    pub fn start(command: &mut Command) -> ChildGuard {
         let command = command.stdout(Stdio::piped()).stderr(Stdio::null());
-        Running(command.spawn().unwrap())
+        ChildGuard(command.spawn().unwrap())
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
@@ -24,16 +24,16 @@ impl Drop for Running {
 }
 
 /// Reads the first line of a process's standard output.
-pub fn first_line(running: &mut Running) -> String {
-    let output = BufReader::new(running.0.stdout.as_mut().unwrap());
+pub fn first_line(child: &mut ChildGuard) -> String {
+    let output = BufReader::new(child.0.stdout.as_mut().unwrap());
     output.lines().next().unwrap().unwrap()
 }
 
 /// Builds an example (`cargo test --test NAME` does not), and returns a command to run it in `dir`.
-pub fn program(example: &str, dir: &Path) -> Command {
+pub fn example_command(example: &str, dir: &Path) -> Command {
     // The path of the test binary is TARGET/PROFILE/deps/NAME-HASH.
-    let own = current_exe().unwrap();
-    let [profile, target] = [2, 3].map(|up| own.ancestors().nth(up).unwrap());
+    let exe = current_exe().unwrap();
+    let [profile, target] = [2, 3].map(|up| exe.ancestors().nth(up).unwrap());
     let mut cargo = Command::new(var_os("CARGO").unwrap_or("cargo".into()));
     cargo.args(["build", "--quiet", "--example", example, "--target-dir"]).arg(target);
     cargo.args((!cfg!(debug_assertions)).then_some("--release"));
@@ -41,8 +41,8 @@ pub fn program(example: &str, dir: &Path) -> Command {
     // dependencies and then rebuild the whole library.
     for (name, _) in vars_os() {
         let name = name.to_string_lossy();
-        let is_of_package = name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-        if is_of_package || name == "OUT_DIR" {
+        let is_package_var = name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+        if is_package_var || name == "OUT_DIR" {
             cargo.env_remove(&*name);
         }
     }

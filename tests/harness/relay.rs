@@ -17,7 +17,7 @@ use rustix::net::sockopt;
 pub struct Relay {
     state: Arc<State>,
     /// For each node, the relay port at which its peers reach it.
-    pub fronts: Vec<u16>,
+    pub front_ports: Vec<u16>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -27,10 +27,10 @@ struct State {
     /// Whether packets are dropped on each directed link, indexed as `cuts[from][to]`.
     cuts: Vec<Vec<AtomicBool>>,
     /// The packet loss rate, in percent.
-    losses: AtomicU64,
+    loss_percent: AtomicU64,
     packets: AtomicU64,
     delay: Duration,
-    ends: AtomicBool,
+    stopped: AtomicBool,
 }
 
 impl Relay {
@@ -38,35 +38,36 @@ impl Relay {
     pub fn start(ports: &[u16], delay: Duration) -> Relay {
         let n = ports.len();
         let cuts = (0..n).map(|_| (0..n).map(|_| AtomicBool::new(false)).collect()).collect();
-        let ends = AtomicBool::new(false);
-        let (losses, packets) = Default::default();
-        let state = Arc::new(State { ports: ports.to_vec(), cuts, losses, packets, delay, ends });
-        let (mut fronts, mut threads) = (Vec::new(), Vec::new());
+        let stopped = AtomicBool::new(false);
+        let (loss_percent, packets) = Default::default();
+        let state =
+            Arc::new(State { ports: ports.to_vec(), cuts, loss_percent, packets, delay, stopped });
+        let (mut front_ports, mut threads) = (Vec::new(), Vec::new());
         for to in 0..n {
             let front = Arc::new(socket());
-            fronts.push(front.local_addr().unwrap().port());
+            front_ports.push(front.local_addr().unwrap().port());
             let backs: Vec<_> = (0..n).map(|_| Arc::new(socket())).collect();
-            let mut there = Vec::new();
+            let mut forward_links = Vec::new();
             for (from, back) in backs.iter().enumerate() {
-                let (forth, thread) = line(&state, back, ports[to]);
-                there.push(forth);
+                let (forward_link, thread) = new_link(&state, back, ports[to]);
+                forward_links.push(forward_link);
                 threads.extend(thread);
-                let (home, thread) = line(&state, &front, ports[from]);
+                let (return_link, thread) = new_link(&state, &front, ports[from]);
                 threads.extend(thread);
                 let (state, back) = (Arc::clone(&state), Arc::clone(back));
                 threads.push(thread::spawn(move || {
-                    state.carry(&back, |_| Some((to, from, &home)));
+                    state.forward(&back, |_| Some((to, from, &return_link)));
                 }));
             }
             let state = Arc::clone(&state);
             threads.push(thread::spawn(move || {
-                state.carry(&front, |port| {
+                state.forward(&front, |port| {
                     let from = state.ports.iter().position(|&known| known == port)?;
-                    Some((from, to, &there[from]))
+                    Some((from, to, &forward_links[from]))
                 });
             }));
         }
-        Relay { state, fronts, threads }
+        Relay { state, front_ports, threads }
     }
 
     /// Partitions `node` from all other nodes in both directions, or heals that partition.
@@ -83,14 +84,14 @@ impl Relay {
     }
 
     /// Sets the packet loss rate of all links, in percent.
-    pub fn lose(&self, percent: u64) {
-        self.state.losses.store(percent, Ordering::Relaxed);
+    pub fn set_loss(&self, percent: u64) {
+        self.state.loss_percent.store(percent, Ordering::Relaxed);
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.state.ends.store(true, Ordering::Relaxed);
+        self.state.stopped.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
             let _ = thread.join();
         }
@@ -99,39 +100,43 @@ impl Drop for Relay {
 
 impl State {
     /// Forwards packets until shutdown. `route` maps a source port to sender, receiver and link.
-    fn carry<'a>(&self, socket: &UdpSocket, way: impl Fn(u16) -> Option<(usize, usize, &'a Line)>) {
+    fn forward<'a>(
+        &self,
+        socket: &UdpSocket,
+        route: impl Fn(u16) -> Option<(usize, usize, &'a Link)>,
+    ) {
         let mut buffer = vec![0; 65_536];
-        while !self.ends.load(Ordering::Relaxed) {
+        while !self.stopped.load(Ordering::Relaxed) {
             // The error is a read timeout or an ICMP "port unreachable".
             let Ok((len, source)) = socket.recv_from(&mut buffer) else { continue };
-            let Some((from, to, line)) = way(source.port()) else { continue };
-            if !self.cuts[from][to].load(Ordering::Relaxed) && !self.loses_next() {
-                line.send(&buffer[..len]);
+            let Some((from, to, link)) = route(source.port()) else { continue };
+            if !self.cuts[from][to].load(Ordering::Relaxed) && !self.should_drop() {
+                link.send(&buffer[..len]);
             }
         }
     }
 
     /// Decides pseudo-randomly whether to drop the next packet.
-    fn loses_next(&self) -> bool {
+    fn should_drop(&self) -> bool {
         let number = self.packets.fetch_add(1, Ordering::Relaxed);
         let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(31);
-        let drawn = (mixed.wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 32) % 100;
-        drawn < self.losses.load(Ordering::Relaxed)
+        let roll = (mixed.wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 32) % 100;
+        roll < self.loss_percent.load(Ordering::Relaxed)
     }
 }
 
 /// The earliest time at which a queued packet may be sent, and its bytes.
-type Waiting = (Instant, Vec<u8>);
+type QueuedPacket = (Instant, Vec<u8>);
 
 /// A one-way link to a node, with a delay queue if the relay adds latency.
-struct Line {
+struct Link {
     socket: Arc<UdpSocket>,
     to: SocketAddr,
     delay: Duration,
-    queue: Option<SyncSender<Waiting>>,
+    queue: Option<SyncSender<QueuedPacket>>,
 }
 
-impl Line {
+impl Link {
     fn send(&self, packet: &[u8]) {
         match &self.queue {
             None => drop(self.socket.send_to(packet, self.to)),
@@ -141,19 +146,23 @@ impl Line {
     }
 }
 
-fn line(state: &Arc<State>, socket: &Arc<UdpSocket>, port: u16) -> (Line, Option<JoinHandle<()>>) {
+fn new_link(
+    state: &Arc<State>,
+    socket: &Arc<UdpSocket>,
+    port: u16,
+) -> (Link, Option<JoinHandle<()>>) {
     let (socket, to, delay) = (Arc::clone(socket), local(port), state.delay);
     if delay.is_zero() {
-        return (Line { socket, to, delay, queue: None }, None);
+        return (Link { socket, to, delay, queue: None }, None);
     }
-    let (queue, waiting) = sync_channel(PACKETS_MAX);
+    let (queue, receiver) = sync_channel(PACKETS_MAX);
     let out = Arc::clone(&socket);
-    let thread = thread::spawn(move || delayed(&waiting, &out, to));
-    (Line { socket, to, delay, queue: Some(queue) }, Some(thread))
+    let thread = thread::spawn(move || send_delayed(&receiver, &out, to));
+    (Link { socket, to, delay, queue: Some(queue) }, Some(thread))
 }
 
-fn delayed(waiting: &Receiver<Waiting>, socket: &UdpSocket, to: SocketAddr) {
-    while let Ok((due, packet)) = waiting.recv() {
+fn send_delayed(receiver: &Receiver<QueuedPacket>, socket: &UdpSocket, to: SocketAddr) {
+    while let Ok((due, packet)) = receiver.recv() {
         thread::sleep(due.saturating_duration_since(Instant::now()));
         let _ = socket.send_to(&packet, to);
     }

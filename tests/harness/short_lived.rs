@@ -20,13 +20,13 @@ pub fn shorten(certs: &Path, name: &str, lifetime: Duration) -> SystemTime {
     if old.is_for_servers {
         params.extended_key_usages.push(rcgen::ExtendedKeyUsagePurpose::ServerAuth);
     }
-    let end = SystemTime::now() + lifetime;
+    let expiry = SystemTime::now() + lifetime;
     params.not_before = (SystemTime::now() - Duration::from_secs(60)).into();
-    params.not_after = end.into();
+    params.not_after = expiry.into();
     let key = rcgen::KeyPair::from_pem(&read(&format!("{name}.key"))).unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
     replace(&certs.join(format!("{name}.crt")), certificate.pem().as_bytes());
-    end
+    expiry
 }
 
 fn parse(pem: &str) -> Certificate {
@@ -36,7 +36,7 @@ fn parse(pem: &str) -> Certificate {
 
 /// Replaces a file atomically, as an operator's tool would, so that no reader sees a partial file.
 pub fn replace(path: &Path, content: &[u8]) {
-    let fresh = path.with_extension("fresh");
-    fs::write(&fresh, content).unwrap();
-    fs::rename(&fresh, path).unwrap();
+    let temp = path.with_extension("fresh");
+    fs::write(&temp, content).unwrap();
+    fs::rename(&temp, path).unwrap();
 }

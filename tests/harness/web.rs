@@ -3,12 +3,12 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
-use super::PATIENCE;
+use super::WAIT_TIMEOUT;
 use super::ports::free_port;
 
 /// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     /// The status code.
     pub code: u16,
     /// The status line and the header lines.
@@ -22,19 +22,19 @@ pub fn free_address() -> SocketAddr {
 }
 
 /// Sends a GET request. Returns `None` if the connection fails or closes without a response.
-pub fn get(address: SocketAddr, path: &str) -> Option<Answer> {
-    ask(address, &format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n"))
+pub fn get(address: SocketAddr, path: &str) -> Option<Response> {
+    send_head(address, &format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n"))
 }
 
 /// Sends a request without a body, given its request line and headers.
-pub fn ask(address: SocketAddr, lines: &str) -> Option<Answer> {
+pub fn send_head(address: SocketAddr, lines: &str) -> Option<Response> {
     send(address, &format!("{lines}connection: close\r\n\r\n"))
 }
 
 /// Sends a complete request, which must make the server close the connection after responding.
-pub fn send(address: SocketAddr, request: &str) -> Option<Answer> {
+pub fn send(address: SocketAddr, request: &str) -> Option<Response> {
     let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream.write_all(request.as_bytes()).ok()?;
     let mut text = String::new();
     stream.read_to_string(&mut text).ok()?;
@@ -42,8 +42,8 @@ pub fn send(address: SocketAddr, request: &str) -> Option<Answer> {
 }
 
 /// Parses a response whose body extends to the end of the connection.
-pub fn parse(text: &str) -> Option<Answer> {
+pub fn parse(text: &str) -> Option<Response> {
     let (head, body) = text.split_once("\r\n\r\n")?;
     let code = head.split(' ').nth(1)?.parse().ok()?;
-    Some(Answer { code, head: head.to_owned(), body: body.to_owned() })
+    Some(Response { code, head: head.to_owned(), body: body.to_owned() })
 }

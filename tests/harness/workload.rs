@@ -16,7 +16,7 @@ const APPEND_EVERY: u64 = 10;
 
 /// The writes that one client attempted.
 #[derive(Default)]
-pub struct Record {
+pub struct History {
     /// The key and value of each put, and whether the put was acknowledged.
     puts: Vec<(String, String, bool)>,
     /// Tokens that were appended to the client's own key, in order, and whether each was
@@ -26,7 +26,7 @@ pub struct Record {
 
 /// A set of clients that write in the background.
 pub struct Workload {
-    tasks: Vec<JoinHandle<Record>>,
+    tasks: Vec<JoinHandle<History>>,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
 }
@@ -38,13 +38,13 @@ impl Workload {
         let mut all = Vec::new();
         for _ in 0..clients {
             let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
-            all.push(cluster.client_of(endpoints, timeout).await);
+            all.push(cluster.client_for(endpoints, timeout).await);
         }
-        Self::of(all, keys)
+        Self::with_clients(all, keys)
     }
 
     /// Starts the workload on existing clients.
-    pub fn of(clients: Vec<Client>, keys: u64) -> Self {
+    pub fn with_clients(clients: Vec<Client>, keys: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
         let start = |(c, client)| {
@@ -56,12 +56,12 @@ impl Workload {
     }
 
     /// Waits until `puts` more puts have been acknowledged.
-    pub async fn go_on(&self, puts: u64) {
-        self.reach(self.acknowledged.load(Ordering::Relaxed) + puts).await;
+    pub async fn wait_for_more(&self, puts: u64) {
+        self.wait_for_total(self.acknowledged.load(Ordering::Relaxed) + puts).await;
     }
 
     /// Waits until `puts` puts in total have been acknowledged. Times out only if progress stops.
-    pub async fn reach(&self, puts: u64) {
+    pub async fn wait_for_total(&self, puts: u64) {
         let mut seen = self.acknowledged.load(Ordering::Relaxed);
         while seen < puts {
             let before = seen;
@@ -78,12 +78,12 @@ impl Workload {
     }
 
     /// Waits for all clients to finish, and returns their histories.
-    pub async fn finish(self) -> Vec<Record> {
-        let mut records = Vec::new();
+    pub async fn finish(self) -> Vec<History> {
+        let mut histories = Vec::new();
         for task in self.tasks {
-            records.push(task.await.unwrap());
+            histories.push(task.await.unwrap());
         }
-        records
+        histories
     }
 }
 
@@ -93,49 +93,49 @@ async fn write(
     keys: u64,
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
-) -> Record {
-    let mut record = Record::default();
+) -> History {
+    let mut history = History::default();
     for k in 0..keys {
         if stop.load(Ordering::Relaxed) {
             break;
         }
         let (key, value) = (format!("key/{c}/{k:08}"), format!("value {k} of {c}"));
-        let done = client.put(&key, &value).await.is_ok();
-        acknowledged.fetch_add(u64::from(done), Ordering::Relaxed);
-        record.puts.push((key, value, done));
+        let acked = client.put(&key, &value).await.is_ok();
+        acknowledged.fetch_add(u64::from(acked), Ordering::Relaxed);
+        history.puts.push((key, value, acked));
         if k % APPEND_EVERY == 0 {
             let token = format!("<{c}.{k}>");
-            let done = client.append(format!("tokens/{c}"), &token).await.is_ok();
-            record.tokens.push((token, done));
+            let acked = client.append(format!("tokens/{c}"), &token).await.is_ok();
+            history.tokens.push((token, acked));
         }
     }
-    record
+    history
 }
 
 /// Checks the cluster's data against the recorded writes. Returns the number of acknowledged puts.
-pub async fn check(cluster: &mut Cluster, records: &[Record]) -> usize {
+pub async fn check(cluster: &mut Cluster, histories: &[History]) -> usize {
     // A node that has just started is not listening yet, and a new client would fail immediately.
     cluster.leader().await;
     let client = cluster.client().await;
     let rows = rows(&client, "key/").await;
     let mut acknowledged = 0;
     let mut known = 0;
-    for (key, value, done) in records.iter().flat_map(|record| &record.puts) {
+    for (key, value, acked) in histories.iter().flat_map(|history| &history.puts) {
         match rows.get(key.as_bytes()) {
             Some(found) => {
                 assert_eq!(found, value.as_bytes(), "wrong value for {key}");
                 known += 1;
             }
-            None => assert!(!done, "acknowledged, but lost: {key}"),
+            None => assert!(!acked, "acknowledged, but lost: {key}"),
         }
-        acknowledged += usize::from(*done);
+        acknowledged += usize::from(*acked);
     }
     assert_eq!(known, rows.len(), "found keys that no client wrote");
     let tokens = self::rows(&client, "tokens/").await;
-    for (c, record) in records.iter().enumerate() {
+    for (c, history) in histories.iter().enumerate() {
         let empty = Vec::new();
         let text = tokens.get(format!("tokens/{c}").as_bytes()).unwrap_or(&empty);
-        check_tokens(&String::from_utf8_lossy(text), &record.tokens);
+        check_tokens(&String::from_utf8_lossy(text), &history.tokens);
     }
     cluster.converge().await;
     acknowledged
@@ -145,13 +145,13 @@ pub async fn check(cluster: &mut Cluster, records: &[Record]) -> usize {
 /// tokens appear at most once.
 fn check_tokens(text: &str, tokens: &[(String, bool)]) {
     let mut found: Vec<String> = text.split_inclusive('>').map(str::to_owned).collect();
-    for (token, done) in tokens {
+    for (token, acked) in tokens {
         let times = found.iter().filter(|other| *other == token).count();
         assert!(times <= 1, "{token} was applied {times} times in {text}");
-        assert!(!done || times == 1, "{token} was acknowledged, but is not in {text}");
+        assert!(!acked || times == 1, "{token} was acknowledged, but is not in {text}");
     }
-    found.retain(|token| tokens.iter().any(|(other, done)| *done && other == token));
-    let acknowledged = tokens.iter().filter(|(_, done)| *done).map(|(token, _)| token);
+    found.retain(|token| tokens.iter().any(|(other, acked)| *acked && other == token));
+    let acknowledged = tokens.iter().filter(|(_, acked)| *acked).map(|(token, _)| token);
     assert!(found.iter().eq(acknowledged), "acknowledged tokens out of order in {text}");
 }
 

@@ -9,7 +9,7 @@ use quicraft::proto::command::Outcome;
 
 /// A response, or the value read with its read view.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Outcome(Outcome),
     Value(Vec<u8>),
     NotFound,
@@ -19,14 +19,14 @@ pub(crate) enum Answer {
 
 /// The responses of one node.
 #[derive(Default)]
-pub(crate) struct Answers {
+pub(crate) struct Responses {
     mailbox: Arc<Mailbox>,
     /// The keys of pending reads, by request number.
     keys: BTreeMap<u64, Vec<u8>>,
-    pub(crate) given: BTreeMap<u64, Answer>,
+    pub(crate) given: BTreeMap<u64, Response>,
 }
 
-impl Answers {
+impl Responses {
     /// Builds a request whose response is collected here.
     pub(crate) fn request(&self, number: u64, body: RequestBody) -> Request {
         Request { responder: self.mailbox.responder(number), body }
@@ -39,7 +39,7 @@ impl Answers {
     }
 
     /// Simulates a crash: pending requests never get a response.
-    pub(crate) fn cut_off(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         self.mailbox = Arc::default();
     }
 
@@ -47,22 +47,22 @@ impl Answers {
     pub(crate) fn collect(&mut self) {
         let mut mail = Vec::new();
         self.mailbox.take(&mut mail);
-        for (number, answer) in mail {
-            let answer = match answer {
-                node::Response::Applied(outcome) => Answer::Outcome(outcome),
-                node::Response::Refused(refusal) => Answer::Refused(refusal),
-                node::Response::ReadView(ticket) => self.read(number, &ticket),
-                _ => Answer::Other,
+        for (number, response) in mail {
+            let response = match response {
+                node::Response::Applied(outcome) => Response::Outcome(outcome),
+                node::Response::Refused(refusal) => Response::Refused(refusal),
+                node::Response::ReadView(view) => self.read(number, &view),
+                _ => Response::Other,
             };
-            let doubled = self.given.insert(number, answer);
+            let doubled = self.given.insert(number, response);
             assert_eq!(doubled, None, "request {number} got two responses");
         }
     }
 
-    fn read(&self, number: u64, ticket: &ReadView) -> Answer {
-        match ticket.reader.get(&self.keys[&number], ticket.at) {
-            Some(found) => Answer::Value(found.value.to_vec()),
-            None => Answer::NotFound,
+    fn read(&self, number: u64, view: &ReadView) -> Response {
+        match view.reader.get(&self.keys[&number], view.at) {
+            Some(found) => Response::Value(found.value.to_vec()),
+            None => Response::NotFound,
         }
     }
 }

@@ -17,19 +17,19 @@ use quicraft::raft::{Body, Bootstrap, Config, DataId, Index, Message, NodeId, Re
 use quicraft::store;
 use quicraft::wal::{self, Batch, Writer};
 
-use crate::answers::{Answer, Answers};
+use crate::answers::{Response, Responses};
 use crate::snapshots::{Lost, checkpoint, compact};
 
-pub(crate) struct Cell {
+pub(crate) struct TestNode {
     pub(crate) disk: MemDisk,
     pub(crate) dir: PathBuf,
     pub(crate) running: Option<(Node, Writer)>,
     pub(crate) input: Input,
-    pub(crate) answers: Answers,
+    pub(crate) responses: Responses,
 }
 
 pub(crate) struct Cluster {
-    pub(crate) cells: Vec<Cell>,
+    pub(crate) cells: Vec<TestNode>,
     pub(crate) isolated: Option<usize>,
     /// The node whose disk hangs.
     hung: Option<usize>,
@@ -51,7 +51,7 @@ pub(crate) struct Cluster {
     /// The feature levels that each node knows.
     pub(crate) levels: Vec<Levels>,
     /// The IDs of all read index requests that followers sent.
-    pub(crate) reads_asked: Vec<ReadId>,
+    pub(crate) read_ids: Vec<ReadId>,
 }
 
 pub(crate) fn disk(disk: &MemDisk) -> Arc<dyn Disk> {
@@ -62,7 +62,7 @@ pub(crate) const CLUSTER: [u8; 16] = *b"cluster of tests";
 pub(crate) const STORE: store::Options = store::Options::new(256 << 20, 7);
 
 /// The bootstrap configuration of a cluster of `size` nodes.
-pub(crate) fn founding(size: usize) -> Bootstrap {
+pub(crate) fn bootstrap(size: usize) -> Bootstrap {
     Bootstrap::of((1..=size as u64).map(|id| (NodeId(id), format!("n{id}"))))
 }
 
@@ -80,12 +80,12 @@ impl Cluster {
         snapshot_log_bytes: u64,
         store_bytes_max: u64,
     ) -> Cluster {
-        let cells = (0..size).map(|node| Cell {
+        let cells = (0..size).map(|node| TestNode {
             disk: MemDisk::new(),
             dir: PathBuf::from(format!("n{}", node + 1)),
             running: None,
             input: Input::default(),
-            answers: Answers::default(),
+            responses: Responses::default(),
         });
         let mut cluster = Cluster {
             cells: cells.collect(),
@@ -102,11 +102,11 @@ impl Cluster {
             unknown: None,
             level: None,
             levels: vec![Levels::OWN; size],
-            reads_asked: Vec::new(),
+            read_ids: Vec::new(),
         };
         for node in 0..size {
             let options = cluster.options(node);
-            node::init(&options, founding(size)).unwrap();
+            node::init(&options, bootstrap(size)).unwrap();
             cluster.start(node);
         }
         cluster
@@ -177,7 +177,7 @@ impl Cluster {
     /// Power cut: unsynced writes are lost.
     pub(crate) fn crash(&mut self, node: usize) {
         let cell = &mut self.cells[node];
-        cell.answers.cut_off();
+        cell.responses.disconnect();
         cell.running = None;
         cell.input = Input::default();
         cell.disk.crash();
@@ -201,11 +201,11 @@ impl Cluster {
         self.cells[node].dir = self.cells[node].dir.with_extension(format!("broken{nth}"));
         let size = self.cells.len();
         self.cells[node].disk.fail_sync(nth);
-        let broke = node::init(&self.options(node), founding(size)).is_err();
+        let broke = node::init(&self.options(node), bootstrap(size)).is_err();
         self.starts += 1;
         self.cells[node].disk.crash();
         if broke {
-            node::init(&self.options(node), founding(size))
+            node::init(&self.options(node), bootstrap(size))
                 .unwrap_or_else(|e| panic!("{nth}: {e}"));
         }
         self.start(node);
@@ -275,12 +275,12 @@ impl Cluster {
             cell.input.persisted.push(writer.write_and_sync(work).unwrap());
         }
         node.step_out(&mut output);
-        cell.answers.collect();
+        cell.responses.collect();
         assert!(output.failure.is_none() && output.conflicts.is_empty());
         self.unknown = output.unknown.or(self.unknown);
         self.level = output.level.or(self.level);
-        if let Some(part) = output.catch_up.take() {
-            cell.input.compacted.push(Some(part.run()));
+        if let Some(shard) = output.catch_up.take() {
+            cell.input.compacted.push(Some(shard.run()));
         }
         let term = node.term();
         if let Some(job) = output.compaction.take() {
@@ -304,7 +304,7 @@ impl Cluster {
             return;
         }
         if let Body::ReadIndex { id } = message.body {
-            self.reads_asked.push(id);
+            self.read_ids.push(id);
         }
         // Use the real wire encoding.
         let mut bytes = Vec::new();
@@ -316,34 +316,34 @@ impl Cluster {
         self.cells[to].input.messages.push(decoded);
     }
 
-    pub(crate) fn ask(&mut self, node: usize, body: RequestBody) -> u64 {
+    pub(crate) fn send(&mut self, node: usize, body: RequestBody) -> u64 {
         let request_id = self.next_request;
         self.next_request += 1;
         let cell = &mut self.cells[node];
-        cell.input.requests.push(cell.answers.request(request_id, body));
+        cell.input.requests.push(cell.responses.request(request_id, body));
         request_id
     }
 
-    pub(crate) fn ask_write(&mut self, node: usize, command: &Command<'_>) -> u64 {
-        self.ask_write_as(node, Principal(1), command)
+    pub(crate) fn send_write(&mut self, node: usize, command: &Command<'_>) -> u64 {
+        self.send_write_as(node, Principal(1), command)
     }
 
-    pub(crate) fn ask_get(&mut self, node: usize, key: &str) -> u64 {
+    pub(crate) fn send_get(&mut self, node: usize, key: &str) -> u64 {
         let request_id = self.next_request;
         self.next_request += 1;
         let cell = &mut self.cells[node];
-        cell.input.requests.push(cell.answers.get(request_id, key));
+        cell.input.requests.push(cell.responses.get(request_id, key));
         request_id
     }
 
-    pub(crate) fn answer(&self, node: usize, request: u64) -> Option<Answer> {
-        self.cells[node].answers.given.get(&request).cloned()
+    pub(crate) fn response(&self, node: usize, request: u64) -> Option<Response> {
+        self.cells[node].responses.given.get(&request).cloned()
     }
 
-    pub(crate) fn wait(&mut self, node: usize, request: u64) -> Answer {
+    pub(crate) fn wait(&mut self, node: usize, request: u64) -> Response {
         for _ in 0..200 {
-            if let Some(answer) = self.answer(node, request) {
-                return answer;
+            if let Some(response) = self.response(node, request) {
+                return response;
             }
             self.run(1);
         }
@@ -351,15 +351,15 @@ impl Cluster {
     }
 
     pub(crate) fn write(&mut self, node: usize, command: &Command<'_>) -> Outcome {
-        let request = self.ask_write(node, command);
+        let request = self.send_write(node, command);
         match self.wait(node, request) {
-            Answer::Outcome(outcome) => outcome,
-            answer => panic!("{answer:?}"),
+            Response::Outcome(outcome) => outcome,
+            response => panic!("{response:?}"),
         }
     }
 
-    pub(crate) fn get(&mut self, node: usize, key: &str) -> Answer {
-        let request = self.ask_get(node, key);
+    pub(crate) fn get(&mut self, node: usize, key: &str) -> Response {
+        let request = self.send_get(node, key);
         self.wait(node, request)
     }
 

@@ -11,7 +11,7 @@ use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::peer::SnapshotHeader;
 use quicraft::raft::{Index, NodeId, Term};
 
-use crate::answers::Answer;
+use crate::answers::Response;
 use crate::cluster::{Cluster, disk};
 use crate::put;
 use crate::snapshots::Lost;
@@ -30,7 +30,7 @@ impl Cluster {
                 return;
             }
             let leader = self.elect();
-            self.ask_write(leader, &put(session, seq, "k", &value));
+            self.send_write(leader, &put(session, seq, "k", &value));
             self.run(2);
         }
         panic!("the disks of {nodes:?} are never full");
@@ -66,7 +66,7 @@ impl Cluster {
     }
 
     /// Asserts that this node is the leader and accepts new data.
-    fn expect_room(&mut self, leader: usize) {
+    fn expect_writable(&mut self, leader: usize) {
         assert_eq!(self.elect(), leader);
         let session = self.open_session(leader);
         let written = self.write(leader, &put(session, 1, "new", "data"));
@@ -75,33 +75,33 @@ impl Cluster {
 }
 
 #[test]
-fn a_leader_hands_on_each_time_it_leads_with_a_full_disk() {
+fn a_leader_with_a_full_disk_always_transfers_leadership() {
     let mut cluster = Cluster::new(2);
     let full = cluster.elect();
     let other = 1 - full;
     cluster.fill(&[full]);
     for _ in 0..3 {
         cluster.pass(2);
-        cluster.expect_room(other);
+        cluster.expect_writable(other);
         cluster.cells[other].input.transfer = true;
         assert_eq!(cluster.pass(1), 2, "there and back");
     }
-    cluster.expect_room(other);
+    cluster.expect_writable(other);
 }
 
 #[test]
-fn a_full_leader_refuses_nothing_for_good_before_it_hands_on() {
+fn a_full_leader_responds_busy_until_it_transfers_leadership() {
     let mut cluster = Cluster::new(3);
     let full = cluster.elect();
     // The next voter has not responded yet, or lacks an entry.
     cluster.isolate((full + 1) % 3);
     cluster.fill(&[full]);
     let session = SessionId(u64::MAX);
-    let asked = cluster.ask_write(full, &put(session, 1, "new", "data"));
-    assert_eq!(cluster.wait(full, asked), Answer::Refused(Refusal::BUSY));
+    let request = cluster.send_write(full, &put(session, 1, "new", "data"));
+    assert_eq!(cluster.wait(full, request), Response::Refused(Refusal::BUSY));
     cluster.now_ms += 1000;
     cluster.run(10);
-    cluster.expect_room((full + 2) % 3);
+    cluster.expect_writable((full + 2) % 3);
 }
 
 /// Leaves `bytes` of free space on each disk, and writes until a write is rejected.
@@ -114,8 +114,8 @@ fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
     let value = "x".repeat(8 << 10);
     for seq in 1..10_000 {
         let leader = cluster.elect();
-        let asked = cluster.ask_write(leader, &put(session, seq, &format!("key{seq}"), &value));
-        if cluster.wait(leader, asked) == Answer::Refused(Refusal::NoSpace) {
+        let request = cluster.send_write(leader, &put(session, seq, &format!("key{seq}"), &value));
+        if cluster.wait(leader, request) == Response::Refused(Refusal::NoSpace) {
             return seq;
         }
     }
@@ -123,7 +123,7 @@ fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
 }
 
 #[test]
-fn a_disk_that_the_log_has_filled_gets_room_when_keys_are_deleted() {
+fn deleting_keys_frees_a_disk_that_the_wal_has_filled() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size);
         let count = fill_small_disks(&mut cluster, 2 << 20);
@@ -132,8 +132,8 @@ fn a_disk_that_the_log_has_filled_gets_room_when_keys_are_deleted() {
         }
         let leader = cluster.elect();
         let session = cluster.open_session(leader);
-        let asked = cluster.ask_write(leader, &put(session, 1, "more", "data"));
-        assert_eq!(cluster.wait(leader, asked), Answer::Refused(Refusal::NoSpace), "{size}");
+        let request = cluster.send_write(leader, &put(session, 1, "more", "data"));
+        assert_eq!(cluster.wait(leader, request), Response::Refused(Refusal::NoSpace), "{size}");
         for seq in 1..count {
             let leader = cluster.elect();
             let key = format!("key{seq}");
@@ -149,14 +149,14 @@ fn a_disk_that_the_log_has_filled_gets_room_when_keys_are_deleted() {
             cluster.idle();
         }
         let leader = cluster.elect();
-        cluster.expect_room(leader);
+        cluster.expect_writable(leader);
         // Each node can also restart with the little space that it has.
         for node in 0..size {
             cluster.crash(node);
             cluster.start(node);
         }
         let leader = cluster.elect();
-        cluster.expect_room(leader);
+        cluster.expect_writable(leader);
     }
 }
 
@@ -173,7 +173,7 @@ fn node_with_a_snapshot() -> (Cluster, usize) {
 }
 
 #[test]
-fn a_disk_without_room_for_a_snapshot_is_freed_by_the_one_that_it_has() {
+fn a_full_disk_purges_the_log_up_to_the_existing_snapshot() {
     let (mut cluster, leader) = node_with_a_snapshot();
     let before = cluster.segments(leader);
     cluster.fill(&[leader]);
@@ -182,12 +182,12 @@ fn a_disk_without_room_for_a_snapshot_is_freed_by_the_one_that_it_has() {
     assert!(after < before, "{after} segments of {before}");
     cluster.cells[leader].disk.set_capacity(None);
     cluster.idle();
-    cluster.expect_room(leader);
+    cluster.expect_writable(leader);
 }
 
 /// The log must be kept: without it the node could not restart from a corrupt snapshot.
 #[test]
-fn a_full_disk_keeps_the_log_while_the_snapshot_is_damaged() {
+fn a_full_disk_keeps_the_log_while_the_snapshot_is_corrupt() {
     let (mut cluster, leader) = node_with_a_snapshot();
     let before = cluster.segments(leader);
     cluster.lost = Lost::Failed;
@@ -206,9 +206,9 @@ fn a_full_disk_keeps_the_log_while_the_snapshot_is_damaged() {
 }
 
 #[test]
-fn a_snapshot_that_was_damaged_when_a_client_asked_for_it_is_written_again() {
+fn a_snapshot_found_corrupt_by_a_client_is_rewritten() {
     let (mut cluster, leader) = node_with_a_snapshot();
-    cluster.damage_newest_snapshot(leader);
+    cluster.corrupt_newest_snapshot(leader);
     let cell = &mut cluster.cells[leader];
     let dir = node::snapshots_dir(&disk(&cell.disk), &cell.dir);
     assert!(dir.verify(&dir.list().unwrap()[0].1).is_err());
@@ -220,7 +220,7 @@ fn a_snapshot_that_was_damaged_when_a_client_asked_for_it_is_written_again() {
 }
 
 #[test]
-fn a_snapshot_that_the_disk_has_no_room_for_is_refused_before_its_first_piece() {
+fn a_snapshot_too_large_for_the_disk_is_rejected_up_front() {
     let memory = MemDisk::new();
     let dir = node::snapshots_dir(&disk(&memory), Path::new("n1"));
     dir.create().unwrap();
@@ -232,7 +232,7 @@ fn a_snapshot_that_the_disk_has_no_room_for_is_refused_before_its_first_piece() 
 }
 
 #[test]
-fn a_disk_that_is_full_of_old_values_gets_room_by_itself() {
+fn a_disk_full_of_old_values_recovers_automatically() {
     let mut cluster = Cluster::new(3);
     for cell in &cluster.cells {
         cell.disk.set_capacity(Some(cell.disk.used_bytes() + (2 << 20)));
@@ -248,8 +248,9 @@ fn a_disk_that_is_full_of_old_values_gets_room_by_itself() {
             0 => Op::Compact { revision: cluster.status(leader).revision },
             _ => Op::Put { key: b"key", value: value.as_bytes() },
         };
-        let asked = cluster.ask_write(leader, &Command::Write { session, seq, acked_below: 0, op });
-        if cluster.wait(leader, asked) == Answer::Refused(Refusal::NoSpace) {
+        let request =
+            cluster.send_write(leader, &Command::Write { session, seq, acked_below: 0, op });
+        if cluster.wait(leader, request) == Response::Refused(Refusal::NoSpace) {
             refused += 1;
             cluster.idle();
         }
@@ -258,21 +259,21 @@ fn a_disk_that_is_full_of_old_values_gets_room_by_itself() {
 }
 
 #[test]
-fn a_leader_hands_on_again_soon_if_the_new_leader_was_lost() {
+fn a_leader_transfers_again_soon_if_the_new_leader_was_lost() {
     let mut cluster = Cluster::new(3);
     let full = cluster.elect();
     cluster.fill(&[full]);
     cluster.run(10);
-    let heir = cluster.elect();
-    assert_ne!(heir, full);
-    cluster.crash(heir);
+    let transferee = cluster.elect();
+    assert_ne!(transferee, full);
+    cluster.crash(transferee);
     // The third node's leader times out, and then the node with the full disk campaigns.
-    cluster.cells[3 - full - heir].input.ticks = 10;
+    cluster.cells[3 - full - transferee].input.ticks = 10;
     cluster.turns();
     cluster.cells[full].input.ticks = 20;
     cluster.turns();
     assert_eq!(cluster.elect(), full);
-    cluster.start(heir);
+    cluster.start(transferee);
     cluster.pass(2);
     assert_ne!(cluster.elect(), full);
 }
@@ -289,29 +290,32 @@ fn full_disks_on_all_nodes_change_the_leader_rarely() {
     let news = writer.idle().unwrap().expect("there is space");
     cluster.cells[1].input.persisted.push(news);
     cluster.pass(16);
-    cluster.expect_room(1);
+    cluster.expect_writable(1);
     assert_eq!(cluster.pass(60), 0);
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_takes_no_more_than_it_can_hold() {
+fn a_leader_with_a_hung_disk_limits_its_unsynced_writes() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     cluster.hang_disk(leader);
     let value = "v".repeat(1 << 20);
-    let mut asked = Vec::new();
+    let mut requests = Vec::new();
     for seq in 1..=80 {
-        asked.push(cluster.ask_write(leader, &put(session, seq, "k", &value)));
+        requests.push(cluster.send_write(leader, &put(session, seq, "k", &value)));
         cluster.turns();
     }
     cluster.turns();
-    let answers: Vec<_> = asked.iter().map(|&ask| cluster.answer(leader, ask)).collect();
+    let responses: Vec<_> =
+        requests.iter().map(|&request| cluster.response(leader, request)).collect();
     // The followers form a quorum, so accepted writes are acknowledged.
-    let is_done = |a: &&Option<Answer>| matches!(a, Some(Answer::Outcome(Outcome::Written { .. })));
-    let is_busy = |a: &&Option<Answer>| matches!(a, Some(Answer::Refused(Refusal::Busy { .. })));
+    let is_done =
+        |a: &&Option<Response>| matches!(a, Some(Response::Outcome(Outcome::Written { .. })));
+    let is_busy =
+        |a: &&Option<Response>| matches!(a, Some(Response::Refused(Refusal::Busy { .. })));
     let (done, busy) =
-        (answers.iter().filter(is_done).count(), answers.iter().filter(is_busy).count());
+        (responses.iter().filter(is_done).count(), responses.iter().filter(is_busy).count());
     assert!((60..70).contains(&done) && done + busy == 80, "{done} applied, {busy} held back");
     // After an election timeout, another node is the leader.
     cluster.run(20);

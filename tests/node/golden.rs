@@ -12,7 +12,7 @@ use quicraft::proto::client::Manage;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::raft::{Index, NodeId};
 
-use crate::answers::Answer;
+use crate::answers::Response;
 use crate::cluster::Cluster;
 use crate::{append, put};
 
@@ -39,13 +39,13 @@ fn make() {
         stays: true,
         rejoins: false,
     };
-    let asked = cluster.ask(leader, RequestBody::Manage { manage: learner, client: None });
-    assert_eq!(cluster.wait(leader, asked), Answer::Other);
+    let request = cluster.send(leader, RequestBody::Manage { manage: learner, client: None });
+    assert_eq!(cluster.wait(leader, request), Response::Other);
     for seq in 1..LAST {
         let (key, value) = (format!("key{:02}", seq % 20), format!("value {seq}"));
         cluster.write(leader, &put(SESSION, seq, &key, &value));
         if seq == 40 {
-            let saved = cluster.ask(leader, RequestBody::Snapshot);
+            let saved = cluster.send(leader, RequestBody::Snapshot);
             cluster.wait(leader, saved);
         }
     }
@@ -81,7 +81,7 @@ fn copy(from: &Path, disk: &MemDisk, to: &Path) {
 }
 
 #[test]
-fn a_data_directory_of_the_first_version_is_gone_on_with() {
+fn a_data_directory_of_the_first_version_still_works() {
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         make();
     }
@@ -102,9 +102,9 @@ fn a_data_directory_of_the_first_version_is_gone_on_with() {
     for number in 1..20 {
         let last = (1..LAST).rfind(|seq| seq % 20 == number).unwrap();
         let value = format!("value {last}").into_bytes();
-        assert_eq!(cluster.get(leader, &format!("key{number:02}")), Answer::Value(value));
+        assert_eq!(cluster.get(leader, &format!("key{number:02}")), Response::Value(value));
     }
-    assert_eq!(cluster.get(leader, "key00"), Answer::Value(b"value 60 and more".to_vec()));
+    assert_eq!(cluster.get(leader, "key00"), Response::Value(b"value 60 and more".to_vec()));
 
     // The client never received the outcomes of its last writes, and retries them.
     let revision = |write: u64| write + 1;

@@ -7,7 +7,7 @@ use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 
-use crate::answers::Answer;
+use crate::answers::Response;
 use crate::cluster::Cluster;
 
 const ID: LeaseId = LeaseId(7);
@@ -30,9 +30,9 @@ impl Cluster {
     }
 
     /// Sends a keep-alive, as if forwarded by another node.
-    fn ask_alive(&mut self, node: usize) -> u64 {
+    fn send_keep_alive(&mut self, node: usize) -> u64 {
         let request = LeaseRequest::KeepAlive { id: ID };
-        self.ask(node, RequestBody::Lease { request, client: None })
+        self.send(node, RequestBody::Lease { request, client: None })
     }
 
     /// Advances time without any requests.
@@ -45,15 +45,15 @@ impl Cluster {
 }
 
 #[test]
-fn a_cluster_to_which_nobody_writes_ends_leases_and_then_rests() {
+fn an_idle_cluster_expires_leases_and_then_stops_writing() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size);
         let leader = cluster.elect();
         cluster.grant(leader);
         cluster.rest(TTL_S * 1000);
-        assert_eq!(cluster.get(leader, "k"), Answer::Value(b"v".to_vec()));
+        assert_eq!(cluster.get(leader, "k"), Response::Value(b"v".to_vec()));
         cluster.rest(1000);
-        assert_eq!(cluster.get(leader, "k"), Answer::NotFound);
+        assert_eq!(cluster.get(leader, "k"), Response::NotFound);
         cluster.expect_equal_states();
         // The outcomes of the writes are retained for a minute.
         cluster.rest(130_000);
@@ -64,15 +64,15 @@ fn a_cluster_to_which_nobody_writes_ends_leases_and_then_rests() {
 }
 
 #[test]
-fn a_lease_has_its_time_after_each_sign_of_life_also_when_all_nodes_restart() {
+fn a_keep_alive_grants_the_full_ttl_across_restarts() {
     let mut cluster = Cluster::new(3);
     let mut leader = cluster.elect();
     cluster.grant(leader);
     for round in 0..4 {
         cluster.rest(TTL_S * 1000 - 1000);
-        let ask = cluster.ask_alive(leader);
-        let alive = Answer::Outcome(Outcome::LeaseGranted { ttl_s: TTL_S });
-        assert_eq!(cluster.wait(leader, ask), alive, "round {round}");
+        let request = cluster.send_keep_alive(leader);
+        let alive = Response::Outcome(Outcome::LeaseGranted { ttl_s: TTL_S });
+        assert_eq!(cluster.wait(leader, request), alive, "round {round}");
         let lost = if round % 2 == 0 { vec![leader] } else { vec![0, 1, 2] };
         lost.iter().for_each(|&node| cluster.crash(node));
         if lost.len() == 3 {
@@ -84,10 +84,10 @@ fn a_lease_has_its_time_after_each_sign_of_life_also_when_all_nodes_restart() {
                 cluster.start(node);
             }
         });
-        assert_eq!(cluster.get(leader, "k"), Answer::Value(b"v".to_vec()), "round {round}");
+        assert_eq!(cluster.get(leader, "k"), Response::Value(b"v".to_vec()), "round {round}");
     }
     cluster.rest(TTL_S * 1000 + 1000);
-    assert_eq!(cluster.get(leader, "k"), Answer::NotFound);
+    assert_eq!(cluster.get(leader, "k"), Response::NotFound);
 }
 
 #[test]
@@ -96,34 +96,35 @@ fn a_deposed_leader_renews_nothing() {
     let old = cluster.elect();
     cluster.grant(old);
     cluster.isolate(old);
-    let asked = cluster.ask_alive(old);
+    let request = cluster.send_keep_alive(old);
     let new = cluster.elect();
     assert_ne!(new, old);
     cluster.rest(TTL_S * 1000 + 1000);
-    assert_eq!(cluster.get(new, "k"), Answer::NotFound);
-    let later = cluster.ask_alive(old);
+    assert_eq!(cluster.get(new, "k"), Response::NotFound);
+    let later = cluster.send_keep_alive(old);
     cluster.run(50);
-    for ask in [asked, later] {
-        let answer = cluster.answer(old, ask);
-        let is_refused = matches!(answer, Some(Answer::Refused(Refusal::NotLeader { .. })));
-        assert!(is_refused, "{answer:?}");
+    for request in [request, later] {
+        let response = cluster.response(old, request);
+        let is_refused = matches!(response, Some(Response::Refused(Refusal::NotLeader { .. })));
+        assert!(is_refused, "{response:?}");
     }
     cluster.heal();
     cluster.expect_equal_states();
 }
 
 #[test]
-fn requests_about_leases_that_make_no_sense_are_refused() {
+fn invalid_lease_requests_are_rejected() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let session = SessionId(77);
     for (id, ttl_s) in [(LeaseId(0), 5), (ID, u64::MAX)] {
         let op = Op::GrantLease { id, ttl_s };
-        let ask = cluster.ask_write(0, &Command::Write { session, seq: 1, acked_below: 1, op });
-        assert!(matches!(cluster.wait(0, ask), Answer::Refused(Refusal::Invalid { .. })));
+        let request =
+            cluster.send_write(0, &Command::Write { session, seq: 1, acked_below: 1, op });
+        assert!(matches!(cluster.wait(0, request), Response::Refused(Refusal::Invalid { .. })));
     }
-    let ask = cluster.ask_alive(0);
-    assert_eq!(cluster.wait(0, ask), Answer::Outcome(Outcome::LeaseUnknown));
+    let request = cluster.send_keep_alive(0);
+    assert_eq!(cluster.wait(0, request), Response::Outcome(Outcome::LeaseUnknown));
     // The largest ID is valid.
     let op = || Op::GrantLease { id: LeaseId(u64::MAX), ttl_s: 0 };
     assert_eq!(cluster.once(0, op()), Outcome::LeaseGranted { ttl_s: 2 });
@@ -151,8 +152,8 @@ fn a_transaction_does_not_visit_the_same_keys_hundreds_of_times() {
     };
     let session = cluster.open_session(0);
     let command = Command::Write { session, seq: 1, acked_below: 1, op: runs(6) };
-    let ask = cluster.ask_write(0, &command);
-    assert!(matches!(cluster.wait(0, ask), Answer::Refused(Refusal::Invalid { .. })));
+    let request = cluster.send_write(0, &command);
+    assert!(matches!(cluster.wait(0, request), Response::Refused(Refusal::Invalid { .. })));
     assert_eq!(cluster.status(0).keys, 2000);
     assert!(matches!(cluster.once(0, runs(1)), Outcome::Transacted { has_changed: true, .. }));
     assert_eq!(cluster.status(0).keys, 0);

@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::put;
 
 #[test]
-fn a_node_without_descriptors_says_so_and_takes_nothing_for_lost() {
+fn running_out_of_descriptors_is_reported_and_loses_nothing() {
     let mut cluster = Cluster::with_snapshots_every(1, 20_000);
     cluster.elect();
     let session = cluster.open_session(0);
@@ -20,29 +20,29 @@ fn a_node_without_descriptors_says_so_and_takes_nothing_for_lost() {
     assert!(cluster.status(0).snapshot_index > 0);
     let last = cluster.status(0).last_log_index;
     cluster.crash(0);
-    for looks in 0.. {
+    for opens in 0.. {
         let disk = cluster.cells[0].disk.fork();
         let open = || {
             let disk = Arc::new(disk.clone());
             // With peers, it could wrongly start a repair if it took unreadable files for lost.
             node::open(OpenOptions { disk, has_others: true, ..cluster.options(0) })
         };
-        disk.fail_reads_after(Some(looks));
+        disk.fail_reads_after(Some(opens));
         let is_enough = match open() {
             Ok(Opening::Ready(_)) => true,
-            Ok(Opening::Repair(repair)) => panic!("{looks} looks: {:?}", repair.corruptions()),
+            Ok(Opening::Repair(repair)) => panic!("{opens} looks: {:?}", repair.corruptions()),
             Err(error) => {
                 let error = error.to_string();
-                assert!(error.contains("Too many open files"), "{looks} looks: {error}");
+                assert!(error.contains("Too many open files"), "{opens} looks: {error}");
                 false
             }
         };
         disk.fail_reads_after(None);
         disk.kill();
-        let Ok(Opening::Ready(opened)) = open() else { panic!("{looks} looks left something") };
-        assert!(opened.node.core().last_index().0 >= last, "after {looks} looks");
+        let Ok(Opening::Ready(opened)) = open() else { panic!("{opens} looks left something") };
+        assert!(opened.node.core().last_index().0 >= last, "after {opens} looks");
         if is_enough {
-            assert!(looks > 10, "{looks} looks are enough");
+            assert!(opens > 10, "{opens} looks are enough");
             return;
         }
     }

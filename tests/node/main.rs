@@ -12,7 +12,7 @@ mod sessions;
 mod snapshots;
 mod upkeep;
 
-use answers::Answer;
+use answers::Response;
 use cluster::Cluster;
 use quicraft::proto::client::{Refusal, Status};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
@@ -30,15 +30,15 @@ fn append<'a>(session: SessionId, seq: u64, key: &'a str, value: &'a str) -> Com
 }
 
 #[test]
-fn every_size_of_cluster_elects_and_answers() {
+fn clusters_of_every_size_elect_a_leader_and_serve_requests() {
     for size in [1, 2, 3, 5, 7] {
         let mut cluster = Cluster::new(size);
         let leader = cluster.elect();
         let session = cluster.open_session(leader);
         let written = cluster.write(leader, &put(session, 1, "greeting", "hello"));
         assert!(matches!(written, Outcome::Written { existed: false, .. }), "{size}: {written:?}");
-        assert_eq!(cluster.get(leader, "greeting"), Answer::Value(b"hello".to_vec()));
-        assert_eq!(cluster.get(leader, "nothing"), Answer::NotFound);
+        assert_eq!(cluster.get(leader, "greeting"), Response::Value(b"hello".to_vec()));
+        assert_eq!(cluster.get(leader, "nothing"), Response::NotFound);
     }
 }
 
@@ -49,13 +49,13 @@ fn a_follower_serves_linearizable_reads() {
     let session = cluster.open_session(leader);
     cluster.write(leader, &put(session, 1, "k", "v"));
     let follower = (leader + 1) % 3;
-    assert_eq!(cluster.get(follower, "k"), Answer::Value(b"v".to_vec()));
+    assert_eq!(cluster.get(follower, "k"), Response::Value(b"v".to_vec()));
 }
 
 /// A response meant for the previous process may still be in flight, and its read index would be
 /// stale for a new request.
 #[test]
-fn a_restarted_follower_asks_for_reads_under_new_names() {
+fn a_restarted_follower_uses_new_read_ids() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
@@ -69,11 +69,11 @@ fn a_restarted_follower_asks_for_reads_under_new_names() {
         cluster.start(follower);
         cluster.run(5);
     }
-    let asked = &mut cluster.reads_asked;
-    let count = asked.len();
-    asked.sort_unstable();
-    asked.dedup();
-    assert!(count >= 15 && asked.len() == count, "{count} requests, {} IDs", asked.len());
+    let ids = &mut cluster.read_ids;
+    let count = ids.len();
+    ids.sort_unstable();
+    ids.dedup();
+    assert!(count >= 15 && ids.len() == count, "{count} requests, {} IDs", ids.len());
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn a_retried_append_applies_once_also_at_another_leader() {
     cluster.crash(leader);
     let next = cluster.elect();
     assert_eq!(cluster.write(next, &append(session, 1, "log", "x")), first);
-    assert_eq!(cluster.get(next, "log"), Answer::Value(b"x".to_vec()));
+    assert_eq!(cluster.get(next, "log"), Response::Value(b"x".to_vec()));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn acknowledged_writes_survive_the_power_cut_of_all_nodes() {
         }
         let leader = cluster.elect();
         for key in &keys {
-            assert_eq!(cluster.get(leader, key), Answer::Value(key.as_bytes().to_vec()), "{key}");
+            assert_eq!(cluster.get(leader, key), Response::Value(key.as_bytes().to_vec()), "{key}");
         }
         cluster.expect_equal_states();
     }
@@ -136,24 +136,24 @@ fn a_follower_that_missed_the_log_catches_up_by_snapshot() {
 }
 
 #[test]
-fn a_leader_without_a_majority_confirms_nothing_and_serves_no_read() {
+fn a_leader_without_a_quorum_serves_no_writes_or_reads() {
     let mut cluster = Cluster::new(3);
     let old = cluster.elect();
     let session = cluster.open_session(old);
     cluster.write(old, &put(session, 1, "k", "old"));
     cluster.isolate(old);
-    let write = cluster.ask_write(old, &put(session, 2, "k", "lost"));
-    let read = cluster.ask_get(old, "k");
+    let write = cluster.send_write(old, &put(session, 2, "k", "lost"));
+    let read = cluster.send_get(old, "k");
     let new = cluster.elect();
     assert_ne!(new, old);
     cluster.write(new, &put(session, 3, "k", "new"));
     cluster.run(200);
-    assert_eq!(cluster.answer(old, write), Some(Answer::Refused(Refusal::Unknown)));
-    let refused = Some(Answer::Refused(Refusal::NotLeader { leader: None }));
-    assert_eq!(cluster.answer(old, read), refused);
+    assert_eq!(cluster.response(old, write), Some(Response::Refused(Refusal::Unknown)));
+    let refused = Some(Response::Refused(Refusal::NotLeader { leader: None }));
+    assert_eq!(cluster.response(old, read), refused);
     cluster.heal();
     cluster.expect_equal_states();
-    assert_eq!(cluster.get(new, "k"), Answer::Value(b"new".to_vec()));
+    assert_eq!(cluster.get(new, "k"), Response::Value(b"new".to_vec()));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn a_node_without_its_data_does_not_come_back() {
 }
 
 #[test]
-fn a_node_that_was_half_made_can_be_made_again() {
+fn an_interrupted_init_can_be_retried() {
     let mut cluster = Cluster::new(1);
     let broken = (1..).take_while(|&nth| cluster.start_after_broken_init(0, nth)).count();
     assert!(broken >= 4, "creation took only {broken} fsyncs");
@@ -175,24 +175,28 @@ fn a_node_that_was_half_made_can_be_made_again() {
 /// Each append creates a new version of the whole value. Hundreds of them in one turn must not
 /// exceed the available memory, because committed entries must be applied.
 #[test]
-fn appends_to_a_long_value_are_held_back_by_the_room_for_their_versions() {
+fn appends_to_a_large_value_are_limited_by_store_capacity() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     cluster.write(leader, &put(session, 1, "long", &"v".repeat((1 << 20) - 1000)));
-    let asked: Vec<u64> =
-        (2..400).map(|seq| cluster.ask_write(leader, &append(session, seq, "long", "x"))).collect();
+    let requests: Vec<u64> = (2..400)
+        .map(|seq| cluster.send_write(leader, &append(session, seq, "long", "x")))
+        .collect();
     cluster.run(20);
-    let answers: Vec<_> = asked.iter().map(|&ask| cluster.answer(leader, ask)).collect();
-    let is_done = |a: &&Option<Answer>| matches!(a, Some(Answer::Outcome(Outcome::Written { .. })));
-    let is_busy = |a: &&Option<Answer>| matches!(a, Some(Answer::Refused(Refusal::Busy { .. })));
+    let responses: Vec<_> =
+        requests.iter().map(|&request| cluster.response(leader, request)).collect();
+    let is_done =
+        |a: &&Option<Response>| matches!(a, Some(Response::Outcome(Outcome::Written { .. })));
+    let is_busy =
+        |a: &&Option<Response>| matches!(a, Some(Response::Refused(Refusal::Busy { .. })));
     let (done, busy) =
-        (answers.iter().filter(is_done).count(), answers.iter().filter(is_busy).count());
+        (responses.iter().filter(is_done).count(), responses.iter().filter(is_busy).count());
     assert!(done > 100 && busy > 100 && done + busy == 398, "{done} applied, {busy} held back");
-    let ask = cluster.ask_write(leader, &append(session, 1000, "long", "x"));
+    let request = cluster.send_write(leader, &append(session, 1000, "long", "x"));
     cluster.run(20);
-    let answer = cluster.answer(leader, ask);
-    assert!(is_busy(&&answer), "only old versions fill the store: {answer:?}");
+    let response = cluster.response(leader, request);
+    assert!(is_busy(&&response), "only old versions fill the store: {response:?}");
     cluster.now_ms += 1000;
     cluster.run(200);
     let written = cluster.write(leader, &append(session, 1001, "long", "x"));
@@ -201,14 +205,14 @@ fn appends_to_a_long_value_are_held_back_by_the_room_for_their_versions() {
 
 /// The second corruption hits the snapshot that was taken after the first.
 #[test]
-fn the_newest_snapshot_may_be_damaged_once_and_once_again() {
+fn a_node_survives_repeated_corruption_of_its_newest_snapshot() {
     // With the longer log, startup skips the part that the newest snapshot covers.
     for bytes in [20_000, 300_000] {
-        damage_newest_snapshots(bytes);
+        corrupt_newest_snapshots(bytes);
     }
 }
 
-fn damage_newest_snapshots(snapshots_every: u64) {
+fn corrupt_newest_snapshots(snapshots_every: u64) {
     let mut cluster = Cluster::with_snapshots_every(1, snapshots_every);
     let value = "v".repeat(500);
     let mut written = 0;
@@ -223,18 +227,18 @@ fn damage_newest_snapshots(snapshots_every: u64) {
             }
         }
         cluster.crash(0);
-        cluster.damage_newest_snapshot(0);
+        cluster.corrupt_newest_snapshot(0);
         cluster.start(0);
     }
     cluster.elect();
     for key in 1..=written {
         let found = cluster.get(0, &format!("key{key}"));
-        assert!(found == Answer::Value(value.clone().into()), "key{key}: {found:?}");
+        assert!(found == Response::Value(value.clone().into()), "key{key}: {found:?}");
     }
 }
 
 #[test]
-fn a_snapshot_that_is_not_due_waits_until_nobody_reads_either() {
+fn an_idle_snapshot_waits_until_reads_stop_too() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let session = cluster.open_session(0);
@@ -244,7 +248,7 @@ fn a_snapshot_that_is_not_due_waits_until_nobody_reads_either() {
     }
     for _ in 0..400 {
         cluster.run(1);
-        assert!(matches!(cluster.get(0, "key"), Answer::Value(_)));
+        assert!(matches!(cluster.get(0, "key"), Response::Value(_)));
     }
     assert_eq!(cluster.status(0).snapshot_index, 0, "reads defer the snapshot");
     cluster.run(400);
@@ -261,11 +265,11 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     let value = "v".repeat(1 << 20);
     let mut taken = Vec::new();
     for seq in 1..=400 {
-        let ask = cluster.ask_write(0, &put(session, seq, "k", &value));
+        let request = cluster.send_write(0, &put(session, seq, "k", &value));
         cluster.run(1);
-        taken.push(match cluster.answer(0, ask) {
-            Some(Answer::Outcome(Outcome::Written { .. })) => true,
-            Some(Answer::Refused(Refusal::Busy { .. })) => false,
+        taken.push(match cluster.response(0, request) {
+            Some(Response::Outcome(Outcome::Written { .. })) => true,
+            Some(Response::Refused(Refusal::Busy { .. })) => false,
             other => panic!("{other:?}"),
         });
     }
@@ -274,7 +278,7 @@ fn writes_wait_for_a_checkpoint_that_they_outrun() {
     assert!((64..90).contains(&ample), "{ample} MiB were accepted at first");
     let in_each_fifty: Vec<_> = taken[ample..]
         .chunks_exact(50)
-        .map(|asked| asked.iter().filter(|&&taken| taken).count())
+        .map(|chunk| chunk.iter().filter(|&&taken| taken).count())
         .collect();
     assert!(in_each_fifty.is_sorted_by(|a, b| a >= b), "{in_each_fifty:?}");
     assert!((20..50).contains(&in_each_fifty[0]), "{in_each_fifty:?}");
@@ -322,7 +326,7 @@ fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
     cluster.elect();
     for last in seq - 99..=seq {
         let found = cluster.get(0, &format!("key{}", last % 100));
-        assert!(found == Answer::Value(value_of(last).into()), "write {last} of {seq}");
+        assert!(found == Response::Value(value_of(last).into()), "write {last} of {seq}");
     }
     let session = cluster.open_session(0);
     for seq in 1..=1000 {
@@ -343,10 +347,10 @@ fn commands_that_clients_may_not_send_are_refused() {
         put(session, 1, &long, "long key"),
         put(session, 1, "large", &"v".repeat(2 << 20)),
     ] {
-        let ask = cluster.ask_write(leader, &command);
+        let request = cluster.send_write(leader, &command);
         cluster.run(20);
-        let answer = cluster.answer(leader, ask);
-        assert!(matches!(answer, Some(Answer::Refused(_))), "{answer:?}");
+        let response = cluster.response(leader, request);
+        assert!(matches!(response, Some(Response::Refused(_))), "{response:?}");
     }
     let unknown = cluster.write(leader, &put(SessionId(77), 1, "k", "v"));
     assert_eq!(unknown, Outcome::SessionUnknown);

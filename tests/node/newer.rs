@@ -10,7 +10,7 @@ use quicraft::proto::level::{self, Levels};
 use quicraft::raft::{EntryKind, HardState, NodeId};
 use quicraft::wal::{self, BatchBuilder};
 
-use crate::answers::Answer;
+use crate::answers::Response;
 use crate::cluster::{Cluster, disk};
 
 #[test]
@@ -98,16 +98,16 @@ fn raised(snapshot_log_bytes: u64) -> (Cluster, usize) {
 }
 
 #[test]
-fn the_level_rises_when_all_members_have_said_that_they_support_it() {
+fn the_level_rises_once_all_members_advertise_support() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.restart_as(&[NEW; 3]);
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     cluster.announce(others[0]);
     cluster.run(50);
     assert_eq!(cluster.level(leader), Level(1), "one member has not advertised");
-    let asked = cluster.ask_write(leader, &once(1));
+    let request = cluster.send_write(leader, &once(1));
     let refusal = Refusal::LevelTooLow { needed: Level(2), level: Level(1) };
-    assert_eq!(cluster.wait(leader, asked), Answer::Refused(refusal));
+    assert_eq!(cluster.wait(leader, request), Response::Refused(refusal));
     cluster.crash(others[1]);
     cluster.run(20);
     cluster.announce(others[1]);
@@ -130,9 +130,12 @@ fn a_member_of_the_older_version_keeps_the_level_low() {
     let leader = cluster.restart_as(&[NEW, NEW, OLD]);
     (0..3).for_each(|node| cluster.announce(node));
     cluster.run(100);
-    let asked = cluster.ask_write(leader, &Command::RaiseLevel { to: Level(2) });
-    let answer = cluster.wait(leader, asked);
-    assert!(matches!(answer, Answer::Refused(Refusal::Invalid { .. })), "clients: {answer:?}");
+    let request = cluster.send_write(leader, &Command::RaiseLevel { to: Level(2) });
+    let response = cluster.wait(leader, request);
+    assert!(
+        matches!(response, Response::Refused(Refusal::Invalid { .. })),
+        "clients: {response:?}"
+    );
     assert_eq!(cluster.level(leader), Level(1));
     assert_eq!((cluster.level, cluster.unknown), (None, None));
 }
@@ -184,7 +187,7 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
 }
 
 #[test]
-fn an_older_node_does_not_take_in_a_snapshot_of_a_higher_level() {
+fn an_older_node_does_not_install_a_snapshot_of_a_higher_level() {
     let (mut cluster, leader) = raised(100);
     let behind = (leader + 1) % 3;
     cluster.crash(behind);

@@ -12,7 +12,7 @@ use quicraft::raft::{Index, Term};
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
 use quicraft::store::{Options, Pace, Store};
 
-use crate::cluster::{Cluster, founding};
+use crate::cluster::{Cluster, bootstrap};
 
 const SKIPPED: u64 = 1000;
 
@@ -47,9 +47,9 @@ fn assert_restored(disk: &MemDisk) {
 }
 
 #[test]
-fn a_restore_that_is_cut_off_anywhere_is_done_or_can_be_done_again() {
+fn an_interrupted_restore_is_complete_or_can_be_retried() {
     let (from, path) = snapshot();
-    let members = || founding(1).members;
+    let members = || bootstrap(1).members;
     let restore =
         |disk: &MemDisk| node::restore(&options(disk), members(), (&from, &path), SKIPPED);
     for changes in 0.. {
@@ -79,8 +79,8 @@ fn a_restore_that_is_cut_off_anywhere_is_done_or_can_be_done_again() {
 fn a_directory_with_data_is_not_restored_into() {
     let (from, path) = snapshot();
     let disk = MemDisk::new();
-    node::init(&options(&disk), founding(1)).unwrap();
-    let members = founding(1).members;
+    node::init(&options(&disk), bootstrap(1)).unwrap();
+    let members = bootstrap(1).members;
     let error = node::restore(&options(&disk), members, (&from, &path), SKIPPED).unwrap_err();
     assert!(matches!(error, Error::NotEmpty(_)), "{error}");
 }

@@ -8,7 +8,7 @@ use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId, decod
 use quicraft::proto::limits::SESSION_IDLE_MS_MAX;
 use quicraft::raft::{EntryKind, Index};
 
-use crate::answers::Answer;
+use crate::answers::Response;
 use crate::cluster::Cluster;
 
 const DAY_MS: i64 = 24 * 3_600_000;
@@ -18,7 +18,7 @@ fn delete(session: SessionId, seq: u64) -> Command<'static> {
 }
 
 impl Cluster {
-    pub(crate) fn ask_write_as(
+    pub(crate) fn send_write_as(
         &mut self,
         node: usize,
         owner: Principal,
@@ -26,14 +26,14 @@ impl Cluster {
     ) -> u64 {
         let mut bytes = Vec::new();
         proto::encode(command, &mut bytes);
-        self.ask(node, RequestBody::Write { owner, command: bytes.into() })
+        self.send(node, RequestBody::Write { owner, command: bytes.into() })
     }
 
     fn write_as(&mut self, node: usize, owner: Principal, command: &Command<'_>) -> Outcome {
-        let request = self.ask_write_as(node, owner, command);
+        let request = self.send_write_as(node, owner, command);
         match self.wait(node, request) {
-            Answer::Outcome(outcome) => outcome,
-            answer => panic!("{answer:?}"),
+            Response::Outcome(outcome) => outcome,
+            response => panic!("{response:?}"),
         }
     }
 
@@ -81,7 +81,7 @@ fn another_client_neither_uses_nor_closes_a_session() {
 }
 
 #[test]
-fn a_clock_that_is_days_ahead_ends_no_session_and_no_history() {
+fn a_clock_that_is_days_ahead_expires_no_session_or_history() {
     let mut cluster = Cluster::new(3);
     let first = cluster.elect();
     let (session, mut seq) = (cluster.open_session(first), 0);
@@ -138,7 +138,7 @@ fn the_first_clock_entry_is_the_wall_clocks() {
 }
 
 #[test]
-fn the_logs_time_comes_near_the_wall_clock() {
+fn log_time_converges_on_the_wall_clock() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let (session, mut seq) = (cluster.open_session(0), 0);
@@ -150,7 +150,7 @@ fn the_logs_time_comes_near_the_wall_clock() {
 }
 
 #[test]
-fn idle_sessions_end_while_the_wall_clock_stands_still() {
+fn idle_sessions_expire_while_the_wall_clock_stands_still() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let idle = cluster.open_session(0);
@@ -168,7 +168,7 @@ fn idle_sessions_end_while_the_wall_clock_stands_still() {
 
 /// A newly elected leader may have clock entries in its log that it has not applied yet.
 #[test]
-fn a_leader_counts_on_from_the_newest_clock_entry() {
+fn log_time_continues_from_the_newest_clock_entry() {
     let mut cluster = Cluster::new(3);
     let first = cluster.elect();
     let (session, mut seq) = (cluster.open_session(first), 0);
@@ -188,7 +188,7 @@ fn a_leader_counts_on_from_the_newest_clock_entry() {
 
 /// The clock entries that a node missed are only in its snapshot, including after a restart.
 #[test]
-fn a_leader_counts_on_from_the_snapshot_that_it_got() {
+fn log_time_continues_from_a_received_snapshot() {
     for restarts in [false, true] {
         let mut cluster = Cluster::with_snapshots_every(3, 20_000);
         let first = cluster.elect();
@@ -226,7 +226,7 @@ fn a_leader_counts_on_from_the_snapshot_that_it_got() {
 }
 
 #[test]
-fn unanswered_outcomes_take_room_of_the_store() {
+fn unacknowledged_outcomes_count_toward_the_store_size() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let before = cluster.status(0).store_bytes;
@@ -245,17 +245,17 @@ fn unanswered_outcomes_take_room_of_the_store() {
 }
 
 #[test]
-fn sessions_end_though_nobody_writes_and_then_the_cluster_rests() {
+fn an_idle_cluster_expires_sessions_and_then_stops_writing() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     cluster.open_session(leader);
-    let begun = cluster.log_time_ms(leader);
+    let start_ms = cluster.log_time_ms(leader);
     let mut minutes = |count| {
         for _ in 0..count {
             cluster.now_ms += 60_000;
             cluster.run(3);
         }
-        (cluster.log_time_ms(leader) - begun, cluster.status(leader).last_log_index)
+        (cluster.log_time_ms(leader) - start_ms, cluster.status(leader).last_log_index)
     };
     let (moved_ms, last) = minutes(90);
     assert!((3_600_000..3_900_000).contains(&moved_ms), "the log's time moved by {moved_ms} ms");

@@ -10,7 +10,7 @@ use quicraft::raft::NodeId;
 use quicraft::store::{self, Pace, Store};
 use quicraft::{proto, raft};
 
-use crate::cluster::{CLUSTER, Cell, Cluster, STORE, disk};
+use crate::cluster::{CLUSTER, Cluster, STORE, TestNode, disk};
 
 /// Which jobs of the checkpoint thread never succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(crate) enum Lost {
 }
 
 /// Runs a compaction as the checkpoint thread would.
-pub(crate) fn compact(cell: &mut Cell, job: CompactionJob, lost: Lost) {
+pub(crate) fn compact(cell: &mut TestNode, job: CompactionJob, lost: Lost) {
     match lost {
         Lost::All => {}
         Lost::Failed => cell.input.compacted.push(None),
@@ -36,7 +36,7 @@ pub(crate) fn compact(cell: &mut Cell, job: CompactionJob, lost: Lost) {
 }
 
 /// Writes a snapshot as the checkpoint thread would.
-pub(crate) fn checkpoint(cell: &mut Cell, job: CheckpointJob, lost: Lost) {
+pub(crate) fn checkpoint(cell: &mut TestNode, job: CheckpointJob, lost: Lost) {
     match lost {
         Lost::All | Lost::Files => {}
         Lost::Failed => cell.input.checkpoints.push(None),
@@ -52,7 +52,7 @@ pub(crate) fn checkpoint(cell: &mut Cell, job: CheckpointJob, lost: Lost) {
 
 impl Cluster {
     /// Corrupts a node's newest snapshot.
-    pub(crate) fn damage_newest_snapshot(&mut self, node: usize) {
+    pub(crate) fn corrupt_newest_snapshot(&mut self, node: usize) {
         let cell = &self.cells[node];
         let dir = cell.dir.join("snapshots");
         let names = cell.disk.list(&dir).unwrap();

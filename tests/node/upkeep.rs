@@ -5,7 +5,7 @@
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 
-use crate::answers::Answer;
+use crate::answers::Response;
 use crate::cluster::Cluster;
 use crate::snapshots::Lost;
 
@@ -36,12 +36,12 @@ impl Cluster {
             let name = format!("fill/{key:06}");
             let op = Op::Put { key: name.as_bytes(), value: &value };
             let put = Command::Write { session, seq: *seq, acked_below: *seq, op };
-            let asked = self.ask_write(leader, &put);
-            match self.wait(leader, asked) {
-                Answer::Outcome(Outcome::Written { .. }) => {}
-                Answer::Refused(Refusal::NoSpace) => return key,
+            let request = self.send_write(leader, &put);
+            match self.wait(leader, request) {
+                Response::Outcome(Outcome::Written { .. }) => {}
+                Response::Refused(Refusal::NoSpace) => return key,
                 // A snapshot is in progress.
-                Answer::Refused(Refusal::Busy { .. }) => self.seconds_pass(1),
+                Response::Refused(Refusal::Busy { .. }) => self.seconds_pass(1),
                 other => panic!("{other:?}"),
             }
         }
@@ -49,15 +49,15 @@ impl Cluster {
     }
 
     /// The seconds until a put is accepted. Nothing else is written.
-    fn seconds_until_room(&mut self, leader: usize, session: SessionId, seq: &mut u64) -> u64 {
+    fn seconds_until_writable(&mut self, leader: usize, session: SessionId, seq: &mut u64) -> u64 {
         for seconds in 0..7200 {
             *seq += 1;
             let op = Op::Put { key: b"new", value: b"1" };
             let put = Command::Write { session, seq: *seq, acked_below: *seq, op };
-            let asked = self.ask_write(leader, &put);
-            match self.wait(leader, asked) {
-                Answer::Outcome(Outcome::Written { .. }) => return seconds,
-                Answer::Refused(Refusal::NoSpace | Refusal::Busy { .. }) => self.seconds_pass(1),
+            let request = self.send_write(leader, &put);
+            match self.wait(leader, request) {
+                Response::Outcome(Outcome::Written { .. }) => return seconds,
+                Response::Refused(Refusal::NoSpace | Refusal::Busy { .. }) => self.seconds_pass(1),
                 other => panic!("{other:?}"),
             }
         }
@@ -66,7 +66,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_full_store_takes_writes_soon_after_keys_were_removed() {
+fn a_full_store_accepts_writes_soon_after_keys_are_deleted() {
     // Delete all, half or a few of the keys, with large and with small values.
     for (size, bytes, removed) in [(1, 20_000, 1), (3, 20_000, 2), (3, 200, 1), (1, 30, 20)] {
         let mut cluster = Cluster::with_limits(size, u64::MAX, 1 << 20);
@@ -81,14 +81,14 @@ fn a_full_store_takes_writes_soon_after_keys_were_removed() {
             let delete = Command::Write { session, seq, acked_below: seq, op };
             cluster.write(leader, &delete);
         }
-        let seconds = cluster.seconds_until_room(leader, session, &mut seq);
+        let seconds = cluster.seconds_until_writable(leader, session, &mut seq);
         assert!(seconds <= 3, "{size} nodes, {keys} keys of {bytes} bytes: {seconds} s");
         cluster.expect_equal_states();
     }
 }
 
 #[test]
-fn the_memory_of_ended_history_goes_back_without_further_writes() {
+fn compacted_history_is_freed_without_further_writes() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 30);
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
@@ -99,16 +99,16 @@ fn the_memory_of_ended_history_goes_back_without_further_writes() {
         write(&mut cluster, seq, Op::Put { key: b"hot", value: &[7; 10_000] });
     }
     cluster.seconds_pass(40);
-    let held = cluster.status(leader);
-    assert!(held.store_bytes > 6_000_000, "readable history is retained");
-    write(&mut cluster, 601, Op::Compact { revision: held.revision });
+    let before = cluster.status(leader);
+    assert!(before.store_bytes > 6_000_000, "readable history is retained");
+    write(&mut cluster, 601, Op::Compact { revision: before.revision });
     cluster.seconds_pass(1);
     let left = cluster.status(leader).store_bytes;
     assert!(left < 100_000, "{left} bytes");
 }
 
 #[test]
-fn a_full_store_of_live_keys_says_so_and_keeps_its_history() {
+fn a_store_full_of_live_keys_rejects_writes_and_keeps_its_history() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
     let leader = cluster.elect();
     let (session, mut seq) = (cluster.open_session(leader), 0);
@@ -118,18 +118,18 @@ fn a_full_store_of_live_keys_says_so_and_keeps_its_history() {
     assert_eq!(cluster.status(leader).oldest_revision, before.oldest_revision);
     let op = Op::Put { key: b"new", value: b"1" };
     let put = Command::Write { session, seq: seq + 1, acked_below: 1, op };
-    let asked = cluster.ask_write(leader, &put);
-    assert_eq!(cluster.wait(leader, asked), Answer::Refused(Refusal::NoSpace));
+    let request = cluster.send_write(leader, &put);
+    assert_eq!(cluster.wait(leader, request), Response::Refused(Refusal::NoSpace));
 }
 
 #[test]
-fn a_store_that_is_full_of_remembered_writes_takes_others_a_minute_later() {
+fn a_store_full_of_retained_outcomes_recovers_within_a_minute() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
     let leader = cluster.elect();
     let (session, mut seq) = (cluster.open_session(leader), 0);
     let is_refused = |cluster: &mut Cluster, id| {
-        let asked = cluster.ask_write(leader, &once(id, Op::Put { key: b"k", value: b"v" }));
-        matches!(cluster.wait(leader, asked), Answer::Refused(_))
+        let request = cluster.send_write(leader, &once(id, Op::Put { key: b"k", value: b"v" }));
+        matches!(cluster.wait(leader, request), Response::Refused(_))
     };
     // Old values of the key are removed within a second.
     let is_full = (1..10_000).any(|id| {
@@ -139,7 +139,7 @@ fn a_store_that_is_full_of_remembered_writes_takes_others_a_minute_later() {
         }
     });
     assert!(is_full);
-    let seconds = cluster.seconds_until_room(leader, session, &mut seq);
+    let seconds = cluster.seconds_until_writable(leader, session, &mut seq);
     assert!((30..=50).contains(&seconds), "{seconds} s");
 }
 
@@ -158,12 +158,12 @@ fn a_failed_compaction_of_a_full_store_is_tried_again() {
     }
     cluster.seconds_pass(5);
     cluster.lost = Lost::Nothing;
-    let seconds = cluster.seconds_until_room(leader, session, &mut seq);
+    let seconds = cluster.seconds_until_writable(leader, session, &mut seq);
     assert!(seconds <= 31, "{seconds} s");
 }
 
 #[test]
-fn a_quiet_cluster_forgets_in_time_and_then_writes_nothing() {
+fn an_idle_cluster_expires_old_state_and_then_stops_writing() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();
     for id in 1..=100 {

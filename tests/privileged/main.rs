@@ -17,13 +17,14 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use harness::workload::{self, Workload};
-use harness::{Cluster, PATIENCE, until};
+use harness::{Cluster, WAIT_TIMEOUT, until};
 use libtest_mimic::{Arguments, Completion, Trial};
 use mounts::{
-    BTRFS, EXT4, EXT4_PACKED, EXT4_STRUCTURES, LARGE_BLOCKS, Mount, System, TMPFS, XFS, fill, run,
+    BTRFS, EXT4, EXT4_METADATA_SIZE, EXT4_PACKED, FileSystem, LARGE_BLOCKS, Mount, TMPFS, XFS,
+    fill, run,
 };
 use quicraft::client::{Client, Error};
-use room::{filled_by_others, filled_by_the_log, large_blocks, without_room};
+use room::{filled_by_others, filled_by_the_wal, large_blocks, no_space_for_snapshot};
 
 /// The number of node kills, and of power cuts, for each `log_io` mode.
 const KILLS: usize = 200;
@@ -33,23 +34,24 @@ const LOG_IO: [(&str, &str); 2] =
 
 fn main() -> ExitCode {
     let mut trials = Vec::new();
-    let mut add = |name: &str, needs: Option<&'static System>, test: fn(&'static str) -> Test| {
-        for (mode, setting) in LOG_IO {
-            trials.push(trial(format!("{name}::{mode}"), needs, move || test(setting)));
-        }
-    };
-    add("kills_under_load", None, |way| Box::pin(kills(way)));
-    add("power_cuts", Some(&EXT4), |way| Box::pin(power_cuts(way)));
-    add("full_disk_of_the_leader", Some(&EXT4), |way| Box::pin(full_disk(way)));
-    add("writeback_errors", Some(&EXT4), |way| Box::pin(writeback_errors(way)));
-    add("slow_disk", Some(&EXT4), |way| Box::pin(slow_disk(way)));
-    add("filled_by_the_wal", Some(&EXT4), |way| Box::pin(filled_by_the_log(way)));
-    add("no_space_for_a_snapshot", Some(&EXT4), |way| Box::pin(without_room(way)));
-    add("large_blocks", Some(&LARGE_BLOCKS), |way| Box::pin(large_blocks(way)));
-    add("filled_ext4", Some(&EXT4), |way| Box::pin(filled_by_others(&EXT4, way)));
-    add("filled_xfs", Some(&XFS), |way| Box::pin(filled_by_others(&XFS, way)));
-    add("filled_btrfs", Some(&BTRFS), |way| Box::pin(filled_by_others(&BTRFS, way)));
-    add("filled_tmpfs", Some(&TMPFS), |way| Box::pin(filled_by_others(&TMPFS, way)));
+    let mut add =
+        |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {
+            for (mode, setting) in LOG_IO {
+                trials.push(trial(format!("{name}::{mode}"), needs, move || test(setting)));
+            }
+        };
+    add("kills_under_load", None, |log_io| Box::pin(kills(log_io)));
+    add("power_cuts", Some(&EXT4), |log_io| Box::pin(power_cuts(log_io)));
+    add("full_disk_of_the_leader", Some(&EXT4), |log_io| Box::pin(full_leader_disk(log_io)));
+    add("writeback_errors", Some(&EXT4), |log_io| Box::pin(writeback_errors(log_io)));
+    add("slow_disk", Some(&EXT4), |log_io| Box::pin(slow_disk(log_io)));
+    add("filled_by_the_wal", Some(&EXT4), |log_io| Box::pin(filled_by_the_wal(log_io)));
+    add("no_space_for_a_snapshot", Some(&EXT4), |log_io| Box::pin(no_space_for_snapshot(log_io)));
+    add("large_blocks", Some(&LARGE_BLOCKS), |log_io| Box::pin(large_blocks(log_io)));
+    add("filled_ext4", Some(&EXT4), |log_io| Box::pin(filled_by_others(&EXT4, log_io)));
+    add("filled_xfs", Some(&XFS), |log_io| Box::pin(filled_by_others(&XFS, log_io)));
+    add("filled_btrfs", Some(&BTRFS), |log_io| Box::pin(filled_by_others(&BTRFS, log_io)));
+    add("filled_tmpfs", Some(&TMPFS), |log_io| Box::pin(filled_by_others(&TMPFS, log_io)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
@@ -58,11 +60,11 @@ type Test = Pin<Box<dyn Future<Output = ()>>>;
 /// Creates a test that is reported as ignored if its required file system cannot be mounted.
 fn trial(
     name: String,
-    needs: Option<&'static System>,
+    needs: Option<&'static FileSystem>,
     test: impl FnOnce() -> Test + Send + 'static,
 ) -> Trial {
     Trial::ignorable_test(name, move || {
-        if let Some(Err(reason)) = needs.map(System::probe) {
+        if let Some(Err(reason)) = needs.map(FileSystem::probe) {
             return Ok(Completion::ignored_with(reason));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -72,16 +74,16 @@ fn trial(
 }
 
 /// Kills and restarts nodes under load.
-async fn kills(way: &str) {
+async fn kills(log_io: &str) {
     for nodes in [1, 3] {
         let mut cluster = Cluster::start_with(
             nodes,
-            &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"),
+            &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{log_io}"),
         )
         .await;
-        let load = Workload::start(&cluster, 4, 1 << 30, PATIENCE).await;
+        let load = Workload::start(&cluster, 4, 1 << 30, WAIT_TIMEOUT).await;
         for kill in 0..KILLS / 2 {
-            load.reach(20 * (kill as u64 + 1)).await;
+            load.wait_for_total(20 * (kill as u64 + 1)).await;
             cluster.kill9(kill % nodes);
             cluster.spawn(kill % nodes);
         }
@@ -91,15 +93,15 @@ async fn kills(way: &str) {
 }
 
 /// Simulates repeated power cuts on a single node's file system under load.
-async fn power_cuts(way: &str) {
+async fn power_cuts(log_io: &str) {
     let mut cluster =
-        Cluster::prepare(1, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"));
+        Cluster::prepare(1, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{log_io}"));
     let disk = Mount::under(&cluster, 0, &EXT4);
     cluster.spawn(0);
     cluster.leader().await;
-    let load = Workload::start(&cluster, 4, 1 << 30, PATIENCE).await;
+    let load = Workload::start(&cluster, 4, 1 << 30, WAIT_TIMEOUT).await;
     for cut in 0..POWER_CUTS {
-        load.reach(20 * (cut as u64 + 1)).await;
+        load.wait_for_total(20 * (cut as u64 + 1)).await;
         disk.cut_power();
         if cluster.is_running(0) {
             cluster.kill9(0);
@@ -114,8 +116,8 @@ async fn power_cuts(way: &str) {
 }
 
 /// Fills the leader's disk, then all disks, and frees them again.
-async fn full_disk(way: &str) {
-    let mut cluster = Cluster::prepare(3, &format!("segment = \"1MiB\"\n{way}"));
+async fn full_leader_disk(log_io: &str) {
+    let mut cluster = Cluster::prepare(3, &format!("segment = \"1MiB\"\n{log_io}"));
     let mut disks = Vec::new();
     for i in 0..3 {
         disks.push(Mount::under(&cluster, i, &EXT4));
@@ -131,7 +133,7 @@ async fn full_disk(way: &str) {
     };
     put(&client).await.unwrap();
     // The cluster stays available when the leader's disk is full.
-    let other_file = |i: usize| disks[i].at.join("of-another-program");
+    let other_file = |i: usize| disks[i].path.join("of-another-program");
     fill(&other_file(leader));
     for _ in 0..40 {
         put(&client).await.unwrap();
@@ -142,8 +144,8 @@ async fn full_disk(way: &str) {
     // A snapshot may free some space on one node. If that node is the leader, writes block on the
     // followers and time out until they have used that space up.
     let endpoints = (0..3).map(|i| cluster.endpoint(i)).collect();
-    let hasty = cluster.client_of(endpoints, Duration::from_millis(300)).await;
-    until("a rejected write", async || match put(&hasty).await {
+    let short_timeout = cluster.client_for(endpoints, Duration::from_millis(300)).await;
+    until("a rejected write", async || match put(&short_timeout).await {
         Ok(()) | Err(Error::Timeout { .. }) => None,
         Err(Error::NoSpace) => Some(()),
         Err(error) => panic!("{error}"),
@@ -163,24 +165,24 @@ async fn full_disk(way: &str) {
 }
 
 /// Makes the device under a single node's file system fail during page cache writeback.
-async fn writeback_errors(way: &str) {
-    let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{way}"));
+async fn writeback_errors(log_io: &str) {
+    let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{log_io}"));
     let backing = cluster.path("backing");
     fs::create_dir(&backing).unwrap();
     let resize = |size| {
         run(Command::new("mount").args(["-o", &format!("remount,size={size}M")]).arg(&backing));
     };
-    let _tmpfs = Mount::make(&TMPFS, &backing, &backing).unwrap();
+    let _tmpfs = Mount::create(&TMPFS, &backing, &backing).unwrap();
     resize(24);
     // The sparse image is larger than the tmpfs that backs it, so device writes eventually fail.
     // Preallocate the blocks of ext4's metadata, because ext4 may lose metadata, and whole files
     // with it, without reporting an error.
     let image = backing.join("disk");
     let disk = Mount::with_image(&cluster, 0, &EXT4_PACKED, &image);
-    run(Command::new("fallocate").args(["--length", EXT4_STRUCTURES]).arg(&image));
+    run(Command::new("fallocate").args(["--length", EXT4_METADATA_SIZE]).arg(&image));
     cluster.spawn(0);
     cluster.leader().await;
-    let client = cluster.client_of(vec![cluster.endpoint(0)], Duration::from_secs(5)).await;
+    let client = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(5)).await;
     let mut acknowledged = 0;
     while client.put(format!("key{}", acknowledged + 1), vec![b'v'; 100_000]).await.is_ok() {
         acknowledged += 1;
@@ -188,8 +190,8 @@ async fn writeback_errors(way: &str) {
     }
     // The file system may report the error either as a full disk or as a device failure.
     if cluster.is_running(0) {
-        let is_told = async || cluster.log(0).contains("is full: ").then_some(());
-        until("the full-disk log message", is_told).await;
+        let is_logged = async || cluster.log(0).contains("is full: ").then_some(());
+        until("the full-disk log message", is_logged).await;
         cluster.kill9(0);
     } else {
         assert!(cluster.log(0).contains("the log failed, the node stops"), "{}", cluster.log(0));
@@ -208,8 +210,8 @@ async fn writeback_errors(way: &str) {
 }
 
 /// Freezes a single node's disk for 330 ms of every second. The logs must report the slow disk.
-async fn slow_disk(way: &str) {
-    let mut cluster = Cluster::prepare(1, way);
+async fn slow_disk(log_io: &str) {
+    let mut cluster = Cluster::prepare(1, log_io);
     let disk = Mount::under(&cluster, 0, &EXT4);
     cluster.spawn(0);
     cluster.leader().await;
@@ -227,12 +229,15 @@ async fn slow_disk(way: &str) {
         slow += 1;
         tokio::time::sleep(Duration::from_millis(670)).await;
     }
-    let fine = "the disk of n1 is fine again after";
-    until("disk recovery", async || cluster.log(0).contains(fine).then_some(())).await;
+    let recovered = "the disk of n1 is fine again after";
+    until("disk recovery", async || cluster.log(0).contains(recovered).then_some(())).await;
     let log = cluster.log(0);
-    let named = log.lines().filter(|line| line.contains("slow put"));
-    let named = named.filter(|line| line.contains("cause=disk at=n1 ")).count();
-    assert!(named >= slow - 1, "{slow} slow writes, but {named} lines blame the disk: {log}");
+    let disk_lines = log.lines().filter(|line| line.contains("slow put"));
+    let disk_lines = disk_lines.filter(|line| line.contains("cause=disk at=n1 ")).count();
+    assert!(
+        disk_lines >= slow - 1,
+        "{slow} slow writes, but {disk_lines} lines blame the disk: {log}"
+    );
     cluster.kill9(0);
     drop(disk);
 }

@@ -6,25 +6,29 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, WAIT_TIMEOUT};
 
 /// A file system type and the size with which the tests create it.
-pub(crate) struct System {
+pub(crate) struct FileSystem {
     pub(crate) name: &'static str,
     /// The `mkfs` command and its flags; empty for tmpfs.
-    make: &'static [&'static str],
+    mkfs: &'static [&'static str],
     mebibytes: u64,
     /// The logical block size of the loop device.
     block_bytes: u32,
 }
 
-const fn system(name: &'static str, make: &'static [&'static str], mebibytes: u64) -> System {
-    System { name, make, mebibytes, block_bytes: 512 }
+const fn file_system(
+    name: &'static str,
+    mkfs: &'static [&'static str],
+    mebibytes: u64,
+) -> FileSystem {
+    FileSystem { name, mkfs, mebibytes, block_bytes: 512 }
 }
 
-pub(crate) const EXT4: System = system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
+pub(crate) const EXT4: FileSystem = file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
 /// An ext4 with all its metadata in the first `EXT4_METADATA_SIZE` bytes of the device.
-pub(crate) const EXT4_PACKED: System = system(
+pub(crate) const EXT4_PACKED: FileSystem = file_system(
     "ext4",
     &[
         "mkfs.ext4",
@@ -37,68 +41,73 @@ pub(crate) const EXT4_PACKED: System = system(
     ],
     48,
 );
-pub(crate) const EXT4_STRUCTURES: &str = "8MiB";
-pub(crate) const XFS: System = system("XFS", &["mkfs.xfs", "-q"], 300);
-pub(crate) const BTRFS: System = system("btrfs", &["mkfs.btrfs", "-q"], 128);
-pub(crate) const TMPFS: System = system("tmpfs", &[], 48);
+pub(crate) const EXT4_METADATA_SIZE: &str = "8MiB";
+pub(crate) const XFS: FileSystem = file_system("XFS", &["mkfs.xfs", "-q"], 300);
+pub(crate) const BTRFS: FileSystem = file_system("btrfs", &["mkfs.btrfs", "-q"], 128);
+pub(crate) const TMPFS: FileSystem = file_system("tmpfs", &[], 48);
 /// XFS with 16 KiB blocks. Mounting it requires Linux 6.12, and its loop device Linux 6.15.
-pub(crate) const LARGE_BLOCKS: System = System {
+pub(crate) const LARGE_BLOCKS: FileSystem = FileSystem {
     block_bytes: 16 << 10,
-    ..system("XFS", &["mkfs.xfs", "-q", "-b", "size=16384", "-s", "size=16384"], 300)
+    ..file_system("XFS", &["mkfs.xfs", "-q", "-b", "size=16384", "-s", "size=16384"], 300)
 };
 
-impl System {
+impl FileSystem {
     /// Checks that this machine can create and mount the file system.
     pub(crate) fn probe(&self) -> Result<(), String> {
         let dir = tempfile::tempdir().unwrap();
-        let at = dir.path().join("mount");
-        fs::create_dir(&at).unwrap();
-        Mount::make(self, &dir.path().join("image"), &at).map(drop)
+        let mount_point = dir.path().join("mount");
+        fs::create_dir(&mount_point).unwrap();
+        Mount::create(self, &dir.path().join("image"), &mount_point).map(drop)
     }
 }
 
 /// A mounted file system. Dropping it unmounts the file system.
 pub(crate) struct Mount {
-    pub(crate) at: PathBuf,
+    pub(crate) path: PathBuf,
     /// The path of the loop device (`Ok`), or the size of a tmpfs in MiB (`Err`).
     device: Result<String, u64>,
 }
 
 impl Mount {
     /// Creates a file system and mounts it on a node's data directory, preserving the data.
-    pub(crate) fn under(cluster: &Cluster, node: usize, system: &System) -> Mount {
-        Mount::with_image(cluster, node, system, &cluster.path(&format!("disk{node}")))
+    pub(crate) fn under(cluster: &Cluster, node: usize, fs_type: &FileSystem) -> Mount {
+        Mount::with_image(cluster, node, fs_type, &cluster.path(&format!("disk{node}")))
     }
 
     /// Like `under`, but stores the file system in the given image file.
     pub(crate) fn with_image(
         cluster: &Cluster,
         node: usize,
-        system: &System,
+        fs_type: &FileSystem,
         image: &Path,
     ) -> Mount {
         let data = cluster.path(&format!("data/n{}", node + 1));
         let aside = data.with_extension("aside");
         fs::rename(&data, &aside).unwrap();
         fs::create_dir(&data).unwrap();
-        let mount = Mount::make(system, image, &data).unwrap();
+        let mount = Mount::create(fs_type, image, &data).unwrap();
         run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(data));
-        run(Command::new("sync").arg("--file-system").arg(&mount.at));
+        run(Command::new("sync").arg("--file-system").arg(&mount.path));
         mount
     }
 
     /// Creates a file system and mounts it on an empty directory.
-    pub(crate) fn make(system: &System, image: &Path, at: &Path) -> Result<Mount, String> {
-        let mount = match system.make {
-            [] => Mount { at: at.to_owned(), device: Err(system.mebibytes) },
+    pub(crate) fn create(
+        fs_type: &FileSystem,
+        image: &Path,
+        mount_point: &Path,
+    ) -> Result<Mount, String> {
+        let mount = match fs_type.mkfs {
+            [] => Mount { path: mount_point.to_owned(), device: Err(fs_type.mebibytes) },
             [program, flags @ ..] => {
                 let file = fs::File::create(image).unwrap();
-                file.set_len(system.mebibytes << 20).unwrap();
-                let sectors = format!("--sector-size={}", system.block_bytes);
+                file.set_len(fs_type.mebibytes << 20).unwrap();
+                let sectors = format!("--sector-size={}", fs_type.block_bytes);
                 let device = try_run(
                     Command::new("losetup").args(["--find", "--show", &sectors]).arg(image),
                 )?;
-                let mount = Mount { at: at.to_owned(), device: Ok(device.trim().to_owned()) };
+                let mount =
+                    Mount { path: mount_point.to_owned(), device: Ok(device.trim().to_owned()) };
                 try_run(Command::new(program).args(flags).arg(device.trim()))?;
                 mount
             }
@@ -119,14 +128,14 @@ impl Mount {
                 command.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}M"), "none"])
             }
         };
-        try_run(command.arg(&self.at)).map(drop)
+        try_run(command.arg(&self.path)).map(drop)
     }
 
     /// Unmounts the file system, retrying while a process still uses it.
     pub(crate) fn unmount(&self) {
-        let deadline = Instant::now() + PATIENCE;
-        while let Err(why) = try_run(Command::new("umount").arg(&self.at)) {
-            assert!(Instant::now() < deadline, "{why}");
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while let Err(error) = try_run(Command::new("umount").arg(&self.path)) {
+            assert!(Instant::now() < deadline, "{error}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -134,18 +143,18 @@ impl Mount {
     /// Freezes the file system, which blocks all writes, or unfreezes it.
     pub(crate) fn freeze(&self, is_frozen: bool) {
         let how = if is_frozen { "--freeze" } else { "--unfreeze" };
-        run(Command::new("fsfreeze").arg(how).arg(&self.at));
+        run(Command::new("fsfreeze").arg(how).arg(&self.path));
     }
 
     /// Simulates a power cut: everything that the file system has not written to its device is
     /// lost, including unflushed journal entries.
     pub(crate) fn cut_power(&self) {
-        let root = fs::File::open(&self.at).unwrap();
+        let root = fs::File::open(&self.path).unwrap();
         let no_log_flush: u32 = 2;
         // SAFETY: FS_IOC_SHUTDOWN reads one u32 through the pointer, which refers to a live local.
-        let done =
+        let result =
             unsafe { libc::ioctl(root.as_raw_fd(), FS_IOC_SHUTDOWN, &raw const no_log_flush) };
-        assert_eq!(done, 0, "{}", std::io::Error::last_os_error());
+        assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
     }
 }
 
@@ -154,7 +163,7 @@ const FS_IOC_SHUTDOWN: libc::c_ulong = 0x8004_587d;
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.at).output();
+        let _ = Command::new("umount").arg("-l").arg(&self.path).output();
         if let Ok(device) = &self.device {
             let _ = Command::new("losetup").arg("--detach").arg(device).output();
         }

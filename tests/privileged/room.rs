@@ -9,10 +9,10 @@ use std::time::Duration;
 use quicraft::client::{Client, Error};
 
 use crate::harness::{Cluster, until};
-use crate::mounts::{BTRFS, EXT4, LARGE_BLOCKS, Mount, System, fill, run};
+use crate::mounts::{BTRFS, EXT4, FileSystem, LARGE_BLOCKS, Mount, fill, run};
 
 /// A single-node cluster on a dedicated file system.
-struct Single {
+struct SingleNode {
     cluster: Cluster,
     disk: Mount,
     client: Client,
@@ -20,15 +20,15 @@ struct Single {
     keys: Vec<String>,
 }
 
-impl Single {
-    async fn start(system: &System, way: &str) -> Single {
-        let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{way}"));
-        let disk = Mount::under(&cluster, 0, system);
+impl SingleNode {
+    async fn start(fs_type: &FileSystem, log_io: &str) -> SingleNode {
+        let mut cluster = Cluster::prepare(1, &format!("segment = \"1MiB\"\n{log_io}"));
+        let disk = Mount::under(&cluster, 0, fs_type);
         cluster.spawn(0);
         cluster.leader().await;
         let endpoints = vec![cluster.endpoint(0)];
-        let client = cluster.client_of(endpoints, Duration::from_secs(2)).await;
-        Single { cluster, disk, client, keys: Vec::new() }
+        let client = cluster.client_for(endpoints, Duration::from_secs(2)).await;
+        SingleNode { cluster, disk, client, keys: Vec::new() }
     }
 
     async fn put(&mut self) -> Result<(), Error> {
@@ -49,12 +49,12 @@ impl Single {
     }
 
     fn other_file(&self) -> PathBuf {
-        self.disk.at.join("of-another-program")
+        self.disk.path.join("of-another-program")
     }
 
     /// The total size of the WAL segments.
-    fn log_bytes(&self) -> u64 {
-        let files = fs::read_dir(self.disk.at.join("wal")).unwrap().map(|entry| entry.unwrap());
+    fn wal_bytes(&self) -> u64 {
+        let files = fs::read_dir(self.disk.path.join("wal")).unwrap().map(|entry| entry.unwrap());
         let segments = files.filter(|file| file.path().extension().is_some_and(|it| it == "wal"));
         segments.map(|file| file.metadata().unwrap().len()).sum()
     }
@@ -74,61 +74,64 @@ impl Single {
 }
 
 /// Fills a node's file system with another program's file, and frees it again.
-pub(crate) async fn filled_by_others(system: &System, way: &str) {
+pub(crate) async fn filled_by_others(fs_type: &FileSystem, log_io: &str) {
     // A btrfs snapshot shares all WAL blocks, so overwriting one needs space for a copy.
-    let is_shared = [false, true].into_iter().filter(|it| !it || system.name == BTRFS.name);
+    let is_shared = [false, true].into_iter().filter(|it| !it || fs_type.name == BTRFS.name);
     for is_shared in is_shared {
-        let mut single = Single::start(system, way).await;
+        let mut node = SingleNode::start(fs_type, log_io).await;
         for _ in 0..10 {
-            single.put().await.unwrap();
+            node.put().await.unwrap();
         }
         if is_shared {
-            let at = &single.disk.at;
+            let mount_point = &node.disk.path;
             let mut command = Command::new("btrfs");
-            run(command.args(["subvolume", "snapshot", "-r"]).arg(at).arg(at.join("copy")));
+            run(command
+                .args(["subvolume", "snapshot", "-r"])
+                .arg(mount_point)
+                .arg(mount_point.join("copy")));
         }
-        fill(&single.other_file());
-        let refused = single.fill().await;
-        assert!(single.cluster.is_running(0), "{}: {refused}", system.name);
-        single.expect_all_keys().await;
-        fs::remove_file(single.other_file()).unwrap();
-        until("a successful put", async || single.put().await.ok()).await;
-        single.restart().await;
-        single.expect_all_keys().await;
-        single.cluster.kill9(0);
+        fill(&node.other_file());
+        let error = node.fill().await;
+        assert!(node.cluster.is_running(0), "{}: {error}", fs_type.name);
+        node.expect_all_keys().await;
+        fs::remove_file(node.other_file()).unwrap();
+        until("a successful put", async || node.put().await.ok()).await;
+        node.restart().await;
+        node.expect_all_keys().await;
+        node.cluster.kill9(0);
     }
 }
 
 /// Fills a small disk with keys, and deletes them.
-pub(crate) async fn filled_by_the_log(way: &str) {
-    let mut single = Single::start(&EXT4, way).await;
-    let refused = single.fill().await;
-    assert!(matches!(refused, Error::NoSpace), "{refused}");
-    single.restart().await;
-    let used = single.log_bytes();
+pub(crate) async fn filled_by_the_wal(log_io: &str) {
+    let mut node = SingleNode::start(&EXT4, log_io).await;
+    let error = node.fill().await;
+    assert!(matches!(error, Error::NoSpace), "{error}");
+    node.restart().await;
+    let used = node.wal_bytes();
     for _ in 0..10 {
-        single.restart().await;
+        node.restart().await;
     }
-    let grown = single.log_bytes().saturating_sub(used);
+    let grown = node.wal_bytes().saturating_sub(used);
     assert!(grown < 256 << 10, "ten restarts grew the WAL by {grown} bytes");
-    single.expect_all_keys().await;
-    let keys = std::mem::take(&mut single.keys);
+    node.expect_all_keys().await;
+    let keys = std::mem::take(&mut node.keys);
     let mut last = None;
     for key in &keys {
-        last = Some(until("a deletion", async || single.client.delete(key).await.ok()).await);
+        last = Some(until("a deletion", async || node.client.delete(key).await.ok()).await);
     }
     let revision = last.expect("no keys were written").revision;
-    until("a compaction", async || single.client.compact(revision).await.ok()).await;
-    until("a successful put", async || single.put().await.ok()).await;
-    single.restart().await;
-    single.expect_all_keys().await;
-    single.cluster.kill9(0);
+    until("a compaction", async || node.client.compact(revision).await.ok()).await;
+    until("a successful put", async || node.put().await.ok()).await;
+    node.restart().await;
+    node.expect_all_keys().await;
+    node.cluster.kill9(0);
 }
 
 /// Makes a follower fall behind while another program fills its disk, so that no snapshot fits.
-pub(crate) async fn without_room(way: &str) {
+pub(crate) async fn no_space_for_snapshot(log_io: &str) {
     let mut cluster =
-        Cluster::prepare(3, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{way}"));
+        Cluster::prepare(3, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{log_io}"));
     let disk = Mount::under(&cluster, 2, &EXT4);
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
@@ -139,7 +142,7 @@ pub(crate) async fn without_room(way: &str) {
     for key in 0..200 {
         client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
     }
-    let other = disk.at.join("of-another-program");
+    let other = disk.path.join("of-another-program");
     fill(&other);
     cluster.spawn(2);
     let lines =
@@ -156,12 +159,12 @@ pub(crate) async fn without_room(way: &str) {
 }
 
 /// Runs a node on a device whose logical blocks are larger than 4 KiB.
-pub(crate) async fn large_blocks(way: &str) {
-    let mut single = Single::start(&LARGE_BLOCKS, way).await;
+pub(crate) async fn large_blocks(log_io: &str) {
+    let mut node = SingleNode::start(&LARGE_BLOCKS, log_io).await;
     for _ in 0..100 {
-        single.put().await.unwrap();
+        node.put().await.unwrap();
     }
-    single.restart().await;
-    single.expect_all_keys().await;
-    single.cluster.kill9(0);
+    node.restart().await;
+    node.expect_all_keys().await;
+    node.cluster.kill9(0);
 }

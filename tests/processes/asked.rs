@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 use quicraft::client::{Client, Consistency, Error, ScanRequest};
 use quicraft::pki::{Authority, Issue};
 
@@ -19,26 +19,27 @@ impl Drop for Node {
 }
 
 /// Starts a node that takes over the addresses of node 4 and joins the cluster as `name`.
-fn successor(cluster: &Cluster, name: &str, flags: &[&str]) -> Node {
+fn spawn_successor(cluster: &Cluster, name: &str, flags: &[&str]) -> Node {
     let config = fs::read_to_string(cluster.path("n4.toml")).unwrap();
-    let own = config.split("[[members]]").next().unwrap();
-    let text = own.replace("\"n4\"", &format!("\"{name}\"")).replace("data/n4", "data/successor");
+    let settings = config.split("[[members]]").next().unwrap();
+    let text =
+        settings.replace("\"n4\"", &format!("\"{name}\"")).replace("data/n4", "data/successor");
     fs::write(cluster.path("successor.toml"), text).unwrap();
     let log = File::create(cluster.path("successor.log")).unwrap();
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(["node", "--config", "successor.toml", "--join", &cluster.endpoint(0)]);
     command.args(flags).current_dir(cluster.path("")).stdin(Stdio::null());
     Node(command.stderr(log).spawn().unwrap())
 }
 
 /// Sends each kind of node-specific request to node 4 and returns the errors.
-async fn answers(client: &Client) -> Vec<Error> {
+async fn request_errors(client: &Client) -> Vec<Error> {
     let scan =
         ScanRequest { node: Some(4), consistency: Consistency::Local, ..ScanRequest::default() };
-    let Err(scanned) = client.scan(scan).await else { panic!("node 4 is gone") };
+    let Err(scan_error) = client.scan(scan).await else { panic!("node 4 is gone") };
     let mut errors = vec![
-        scanned,
+        scan_error,
         client.get_local("key", Some(4)).await.expect_err("node 4 is gone"),
         client.status(4).await.expect_err("node 4 is gone"),
     ];
@@ -50,7 +51,7 @@ async fn answers(client: &Client) -> Vec<Error> {
 }
 
 #[tokio::test]
-async fn a_successor_of_another_name_does_not_answer_for_the_node() {
+async fn a_new_node_at_the_same_address_is_not_mistaken_for_the_old_one() {
     let mut cluster = Cluster::start(4).await;
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
@@ -59,14 +60,14 @@ async fn a_successor_of_another_name_does_not_answer_for_the_node() {
     assert!(cluster.cli(&["member", "remove", "n4"]).status.success());
     let authority = Authority::load(&cluster.path("certs")).unwrap();
     authority.issue_node("n5", &["127.0.0.1".to_owned()], Issue::default()).unwrap();
-    let _n5 = successor(&cluster, "n5", &[]);
+    let _n5 = spawn_successor(&cluster, "n5", &[]);
     let log = cluster.path("successor.log");
     until("n5 is ready", async || {
         fs::read_to_string(&log).unwrap().contains("ready: ").then_some(())
     })
     .await;
 
-    let errors = answers(&client).await;
+    let errors = request_errors(&client).await;
     assert_eq!(errors.len(), 4, "{errors:?}");
     for error in errors {
         assert!(matches!(error, Error::WrongNode { .. }), "{error:?}");
@@ -79,12 +80,12 @@ async fn a_successor_of_another_name_does_not_answer_for_the_node() {
 }
 
 #[tokio::test]
-async fn a_successor_of_the_same_name_does_not_answer_for_the_node() {
+async fn a_rejoined_node_with_the_same_name_is_not_mistaken_for_the_old_one() {
     let mut cluster = Cluster::start(4).await;
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
     cluster.kill9(3);
-    let _n4 = successor(&cluster, "n4", &["--rejoin"]);
+    let _n4 = spawn_successor(&cluster, "n4", &["--rejoin"]);
     let log = cluster.path("successor.log");
     until("the successor is ready", async || {
         fs::read_to_string(&log).unwrap().contains("ready: ").then_some(())
@@ -96,7 +97,7 @@ async fn a_successor_of_the_same_name_does_not_answer_for_the_node() {
     assert!(matches!(error, Error::WrongNode { .. }), "{error:?}");
     let text = error.to_string();
     assert!(text.contains("node 5 (n4)") && text.contains("node 4 (n4)"), "{text}");
-    for error in answers(&client).await {
+    for error in request_errors(&client).await {
         let text = error.to_string();
         assert!(text.contains("node 5 (n4)") || text.contains("no node 4"), "{error:?}");
     }

@@ -12,28 +12,28 @@ use serde_json::Value as Json;
 const SHORT: [&str; 4] = ["--duration", "1s", "--warmup", "100ms"];
 
 fn bench(cluster: &Cluster, args: &[&str]) -> Json {
-    let words = [&["bench", "-o", "json", "--keys", "200"], &SHORT[..], args].concat();
-    let output = cluster.cli(&words);
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let argv = [&["bench", "-o", "json", "--keys", "200"], &SHORT[..], args].concat();
+    let output = cluster.cli(&argv);
+    assert!(output.status.success(), "{argv:?}: {}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
 #[tokio::test]
-async fn every_kind_of_work_runs_without_errors() {
+async fn every_workload_runs_without_errors() {
     let cluster = Cluster::start(3).await;
     let others = ["txn", "lease", "lock", "watch", "watch-keys"];
-    for work in ["put", "get", "scan", "mixed", "append"].into_iter().chain(others) {
-        let report = bench(&cluster, &[work, "--clients", "8", "--conns", "2", "--rows", "10"]);
+    for workload in ["put", "get", "scan", "mixed", "append"].into_iter().chain(others) {
+        let report = bench(&cluster, &[workload, "--clients", "8", "--conns", "2", "--rows", "10"]);
         assert!(report["operations"].as_u64().unwrap() > 0, "{report}");
         assert_eq!(report["errors"].as_object().unwrap().len(), 0, "{report}");
         assert!(report["latency_ms"]["p50"].as_f64().unwrap() > 0.0, "{report}");
         let nodes = report["cpu_us_per_operation"]["nodes"].as_object().unwrap();
         assert_eq!(nodes.keys().collect::<Vec<_>>(), ["n1", "n2", "n3"], "{report}");
     }
-    assert_eq!(keys(&cluster), 0);
+    assert_eq!(key_count(&cluster), 0);
 }
 
-fn keys(cluster: &Cluster) -> u64 {
+fn key_count(cluster: &Cluster) -> u64 {
     let count = cluster.cli(&["scan", "--prefix", "bench/", "--count"]);
     String::from_utf8_lossy(&count.stdout).trim().parse().unwrap()
 }
@@ -43,13 +43,13 @@ async fn a_run_removes_what_it_wrote_and_nothing_else() {
     let cluster = Cluster::start(1).await;
     assert!(cluster.cli(&["put", "bench/mine", "x"]).status.success());
     bench(&cluster, &["get", "--keep", "--clients", "4", "--conns", "1"]);
-    assert_eq!(keys(&cluster), 201);
+    assert_eq!(key_count(&cluster), 201);
     assert!(cluster.cli(&["del", "bench/mine"]).status.success());
     // The keys already exist, so this run writes none and removes none.
     bench(&cluster, &["get", "--clients", "4", "--conns", "1"]);
-    assert_eq!(keys(&cluster), 200);
+    assert_eq!(key_count(&cluster), 200);
     bench(&cluster, &["put", "--clients", "4", "--conns", "1"]);
-    assert_eq!(keys(&cluster), 0);
+    assert_eq!(key_count(&cluster), 0);
 }
 
 #[tokio::test]
@@ -57,21 +57,21 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
     let cluster = Cluster::start(1).await;
     for signal in [Signal::INT, Signal::TERM] {
         let mut command = Command::new(harness::QUICRAFT);
-        harness::without_variables(&mut command);
+        harness::clear_env(&mut command);
         command.args(["bench", "put", "--keys", "200", "--duration", "1h"]);
         command.current_dir(cluster.path("")).stdout(Stdio::piped()).stderr(Stdio::piped());
         let child = command.spawn().unwrap();
-        harness::until("the first keys", async || (keys(&cluster) > 0).then_some(())).await;
+        harness::until("the first keys", async || (key_count(&cluster) > 0).then_some(())).await;
         kill_process(Pid::from_child(&child), signal).unwrap();
         let output = child.wait_with_output().unwrap();
         let message = String::from_utf8_lossy(&output.stderr);
         assert_eq!((output.status.code(), &*message), (Some(130), "error: interrupted\n"));
-        assert_eq!(keys(&cluster), 0);
+        assert_eq!(key_count(&cluster), 0);
     }
 }
 
 #[tokio::test]
-async fn only_errors_are_no_success() {
+async fn a_run_with_only_errors_fails() {
     let cluster = Cluster::start_with(1, "value_max = 100").await;
     let too_long = ["--no-load", "--keys", "9", "--value-size", "101"];
     let output = cluster.cli(&[&["bench", "put"], &too_long[..], &SHORT[..]].concat());
@@ -81,7 +81,7 @@ async fn only_errors_are_no_success() {
 }
 
 #[tokio::test]
-async fn an_open_loop_offers_its_rate_and_no_more() {
+async fn an_open_loop_run_does_not_exceed_its_rate() {
     let cluster = Cluster::start(1).await;
     let args = ["put", "--rate", "100", "--clients", "4", "--conns", "1"];
     let report = bench(&cluster, &args);
@@ -94,7 +94,7 @@ async fn an_open_loop_offers_its_rate_and_no_more() {
 }
 
 #[tokio::test]
-async fn arguments_that_make_no_sense_are_refused() {
+async fn invalid_arguments_are_rejected() {
     let cluster = Cluster::start(1).await;
     for (args, word) in [
         (&["--conns", "9", "--clients", "8"][..], "--conns"),

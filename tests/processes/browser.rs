@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::harness::Cluster;
-use crate::harness::web::{Answer, ask, free_address, get, parse};
+use crate::harness::web::{Response, free_address, get, parse, send_head};
 
 async fn start(more: &str) -> (Cluster, SocketAddr) {
     let address = free_address();
@@ -22,11 +22,11 @@ async fn start(more: &str) -> (Cluster, SocketAddr) {
 }
 
 #[tokio::test]
-async fn data_needs_the_token_of_a_client() {
+async fn the_data_api_requires_a_ui_token() {
     let (cluster, address) = start("").await;
     let whoami = |headers: &str| {
         let lines = format!("GET /api/v1/whoami HTTP/1.1\r\nhost: {address}\r\n{headers}");
-        ask(address, &lines).unwrap()
+        send_head(address, &lines).unwrap()
     };
     for headers in ["", "authorization: Bearer qct_0\r\n", "authorization: Basic YTpi\r\n"] {
         let refused = whoami(headers);
@@ -44,7 +44,7 @@ async fn data_needs_the_token_of_a_client() {
 }
 
 #[tokio::test]
-async fn a_name_of_somebody_else_reads_nothing() {
+async fn an_unknown_host_header_is_rejected() {
     let (_cluster, address) = start("http_hosts = \"db.example\"").await;
     for (host, code) in [
         ("localhost", 200),
@@ -53,21 +53,22 @@ async fn a_name_of_somebody_else_reads_nothing() {
         ("evil.example", 421),
         ("db.example.evil", 421),
     ] {
-        let answer = ask(address, &format!("GET /livez HTTP/1.1\r\nhost: {host}\r\n")).unwrap();
-        assert_eq!(answer.code, code, "{host}");
+        let reply =
+            send_head(address, &format!("GET /livez HTTP/1.1\r\nhost: {host}\r\n")).unwrap();
+        assert_eq!(reply.code, code, "{host}");
         for header in ["content-security-policy: default-src 'none'", "nosniff", "no-referrer"] {
-            assert!(answer.head.contains(header), "{answer:?}");
+            assert!(reply.head.contains(header), "{reply:?}");
         }
     }
-    let written = ask(address, &format!("POST /livez HTTP/1.1\r\nhost: {address}\r\n")).unwrap();
-    assert!(written.code == 405 && written.head.contains("allow: GET"), "{written:?}");
+    let post = send_head(address, &format!("POST /livez HTTP/1.1\r\nhost: {address}\r\n")).unwrap();
+    assert!(post.code == 405 && post.head.contains("allow: GET"), "{post:?}");
     assert_eq!(get(address, "/nothing").unwrap().code, 404);
     let long = format!("GET /livez HTTP/1.1\r\nhost: localhost\r\nx: {}\r\n", "x".repeat(40_000));
-    assert!(ask(address, &long).is_none_or(|answer| answer.code == 431));
+    assert!(send_head(address, &long).is_none_or(|reply| reply.code == 431));
 }
 
 #[tokio::test]
-async fn metrics_need_their_token_if_there_is_one() {
+async fn metrics_require_the_metrics_token_if_one_is_configured() {
     let address = free_address();
     let mut cluster = Cluster::prepare(1, "metrics_token = \"scraper\"");
     let private = fs::File::options().create_new(true).write(true).mode(0o600).clone();
@@ -77,7 +78,7 @@ async fn metrics_need_their_token_if_there_is_one() {
     cluster.leader().await;
     let code = |headers: &str| {
         let lines = format!("GET /metrics HTTP/1.1\r\nhost: {address}\r\n{headers}");
-        ask(address, &lines).unwrap().code
+        send_head(address, &lines).unwrap().code
     };
     assert_eq!(code(""), 401);
     assert_eq!(code("authorization: Bearer 0123456789abcde\r\n"), 401);
@@ -85,11 +86,11 @@ async fn metrics_need_their_token_if_there_is_one() {
 }
 
 #[tokio::test]
-async fn over_tls_the_certificate_of_a_client_is_enough() {
+async fn a_client_certificate_authenticates_over_tls() {
     let (cluster, address) = start("http_tls = true").await;
     let credentials = Credentials::load(&cluster.path("certs"), "client").unwrap();
-    let judge = Arc::new(ServerVerifier::new(&credentials, None));
-    let settings = client(b"http/1.1", &credentials, judge).unwrap();
+    let verifier = Arc::new(ServerVerifier::new(&credentials, None));
+    let settings = client(b"http/1.1", &credentials, verifier).unwrap();
     let stream = TcpStream::connect(address).await.unwrap();
     let connector = TlsConnector::from(Arc::new(settings));
     let mut stream = connector.connect(address.ip().into(), stream).await.unwrap();
@@ -99,7 +100,7 @@ async fn over_tls_the_certificate_of_a_client_is_enough() {
     let mut text = String::new();
     // Ignore the error: the server may close the connection without `close_notify`.
     let _ = stream.read_to_string(&mut text).await;
-    let Answer { code, body, .. } = parse(&text).unwrap();
+    let Response { code, body, .. } = parse(&text).unwrap();
     assert!(code == 200 && body.contains("\"client\""), "{text}");
     let printed = String::from_utf8(cluster.cli(&["ui"]).stdout).unwrap();
     assert!(printed.starts_with(&format!("https://{address}/#token=qct_")), "{printed}");

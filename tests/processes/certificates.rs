@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use crate::harness::short_lived::{replace, shorten};
-use crate::harness::{Cluster, PATIENCE, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
 use quicraft::pki::Credentials;
 use quicraft::quic::{PortKind, client_endpoint, dial};
 use rustix::process::{Pid, Signal, kill_process};
@@ -16,29 +16,29 @@ use serde_json::Value;
 const SHORT: Duration = Duration::from_secs(12);
 
 /// Waits until a certificate has expired.
-async fn pass(end: SystemTime) {
-    while let Ok(left) = end.duration_since(SystemTime::now()) {
+async fn wait_for_expiry(expiry: SystemTime) {
+    while let Ok(left) = expiry.duration_since(SystemTime::now()) {
         tokio::time::sleep(left + Duration::from_millis(10)).await;
     }
     // A certificate is still valid during its last second.
     tokio::time::sleep(Duration::from_secs(1)).await;
 }
 
-async fn says(cluster: &Cluster, node: usize, text: &str) {
+async fn wait_for_log(cluster: &Cluster, node: usize, text: &str) {
     until(text, async || cluster.log(node).contains(text).then_some(())).await;
 }
 
 #[tokio::test]
-async fn a_renewed_node_goes_on_and_one_that_was_forgotten_is_cut_off() {
+async fn a_renewed_node_stays_connected_and_an_expired_one_is_disconnected() {
     let mut cluster = Cluster::prepare(3, "");
     let certs = cluster.path("certs");
     shorten(&certs, "n2", SHORT);
-    let end = shorten(&certs, "n3", SHORT);
+    let expiry = shorten(&certs, "n3", SHORT);
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
     let client = cluster.client().await;
     client.put("before", "1").await.unwrap();
-    says(&cluster, 1, "n2's certificate expires today").await;
+    wait_for_log(&cluster, 1, "n2's certificate expires today").await;
     assert!(!cluster.log(0).contains("expires"), "{}", cluster.log(0));
     let text = String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
     assert!(text.contains("n2's certificate expires today"), "{text}");
@@ -51,10 +51,10 @@ async fn a_renewed_node_goes_on_and_one_that_was_forgotten_is_cut_off() {
     let renewed = cluster.cli(&["cert", "renew", "n2"]);
     assert!(renewed.status.success(), "{renewed:?}");
     cluster.signal(1, Signal::HUP);
-    says(&cluster, 1, "new certificates are in use").await;
-    pass(end).await;
+    wait_for_log(&cluster, 1, "new certificates are in use").await;
+    wait_for_expiry(expiry).await;
 
-    says(&cluster, 2, "n3's certificate has expired").await;
+    wait_for_log(&cluster, 2, "n3's certificate has expired").await;
     // n1 and n2 form a quorum without n3, and n2 was never restarted.
     client.put("after", "2").await.unwrap();
     let n1_and_n2 = async || {
@@ -74,7 +74,7 @@ async fn a_renewed_node_goes_on_and_one_that_was_forgotten_is_cut_off() {
 
     // Without SIGHUP, n3 still detects its renewed certificate and reconnects.
     assert!(cluster.cli(&["cert", "renew", "n3", "--new-key"]).status.success());
-    says(&cluster, 2, "new certificates are in use").await;
+    wait_for_log(&cluster, 2, "new certificates are in use").await;
     let fresh = cluster.client().await;
     until("n3 is back", async || fresh.get_local("after", Some(3)).await.ok()?).await;
     // The data directory stays valid after the node's private key has changed.
@@ -84,11 +84,11 @@ async fn a_renewed_node_goes_on_and_one_that_was_forgotten_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_clients_connection_ends_with_its_certificate_and_a_renewed_client_goes_on() {
+async fn a_client_is_disconnected_on_expiry_and_reconnects_after_renewal() {
     let cluster = Cluster::start(1).await;
     let certs = cluster.path("certs");
     let lifetime = Duration::from_secs(5);
-    let end = shorten(&certs, "client", lifetime);
+    let expiry = shorten(&certs, "client", lifetime);
     let credentials = Credentials::load(&certs, "client").unwrap();
     let endpoint = client_endpoint().unwrap();
     let address = cluster.endpoint(0).parse().unwrap();
@@ -96,12 +96,12 @@ async fn a_clients_connection_ends_with_its_certificate_and_a_renewed_client_goe
     let client = cluster.client().await;
     client.put("key", "1").await.unwrap();
 
-    let reason = tokio::time::timeout(PATIENCE, connection.closed()).await.unwrap().to_string();
-    let late = SystemTime::now().duration_since(end - Duration::from_secs(1));
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap().to_string();
+    let late = SystemTime::now().duration_since(expiry - Duration::from_secs(1));
     assert!(late.is_ok(), "the connection was closed before the certificate expired");
     assert!(reason.contains("certificate of client has expired"), "{reason}");
     // Log lines are written asynchronously.
-    says(&cluster, 0, "certificate of client has expired").await;
+    wait_for_log(&cluster, 0, "certificate of client has expired").await;
 
     // New connections are rejected too, and repeated attempts are logged only once.
     for _ in 0..3 {
@@ -109,7 +109,7 @@ async fn a_clients_connection_ends_with_its_certificate_and_a_renewed_client_goe
             refused.closed().await;
         }
     }
-    says(&cluster, 0, "refused by this side: ").await;
+    wait_for_log(&cluster, 0, "refused by this side: ").await;
     assert_eq!(cluster.log(0).matches("refused by this side").count(), 1, "{}", cluster.log(0));
 
     assert!(cluster.cli(&["cert", "renew", "client"]).status.success());
@@ -118,13 +118,13 @@ async fn a_clients_connection_ends_with_its_certificate_and_a_renewed_client_goe
 }
 
 #[tokio::test]
-async fn certificates_that_cannot_be_used_change_nothing_and_are_named_once() {
+async fn invalid_certificates_are_not_reloaded_and_are_logged_once() {
     let cluster = Cluster::start(1).await;
     let path = cluster.path("certs/n1.crt");
     let good = fs::read(&path).unwrap();
     replace(&path, b"no certificate");
     cluster.signal(0, Signal::HUP);
-    says(&cluster, 0, "are not reloaded, the old ones stay").await;
+    wait_for_log(&cluster, 0, "are not reloaded, the old ones stay").await;
     let client = cluster.client().await;
     client.put("key", "1").await.unwrap();
     // Later polls of the certificate files do not log the error again.
@@ -133,11 +133,11 @@ async fn certificates_that_cannot_be_used_change_nothing_and_are_named_once() {
     assert_eq!(log.matches("are not reloaded").count(), 1, "{log}");
     assert!(log.contains("n1.crt"), "{log}");
     replace(&path, &good);
-    says(&cluster, 0, "the certificates are the same as before").await;
+    wait_for_log(&cluster, 0, "the certificates are the same as before").await;
 }
 
 #[tokio::test]
-async fn an_authority_that_is_not_trusted_any_more_ends_connections() {
+async fn removing_a_ca_closes_the_connections_that_depend_on_it() {
     let cluster = Cluster::start(1).await;
     let certs = cluster.path("certs");
     let credentials = Credentials::load(&certs, "client").unwrap();
@@ -168,22 +168,22 @@ async fn an_authority_that_is_not_trusted_any_more_ends_connections() {
     replace(&certs.join("ca.crt"), format!("{new}{old}").as_bytes());
     shorten(&certs, "n1", Duration::from_secs(3600));
     cluster.signal(0, Signal::HUP);
-    says(&cluster, 0, "new certificates are in use").await;
+    wait_for_log(&cluster, 0, "new certificates are in use").await;
     assert!(connection.close_reason().is_none(), "{:?}", connection.close_reason());
     assert_ne!(old_key, key_pem);
 
     replace(&certs.join("ca.crt"), new.as_bytes());
     cluster.signal(0, Signal::HUP);
-    let reason = tokio::time::timeout(PATIENCE, connection.closed()).await.unwrap().to_string();
+    let reason = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap().to_string();
     assert!(reason.contains("not trusted any more"), "{reason}");
 }
 
 #[tokio::test]
-async fn sighup_does_not_end_a_node_that_joins() {
+async fn sighup_does_not_stop_a_joining_node() {
     let cluster = Cluster::prepare_empty(1, "");
     let log = cluster.path("n1.log");
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(["node", "--config", "n1.toml", "--join", "127.0.0.1:9"]);
     command.current_dir(cluster.path("")).stdin(Stdio::null());
     let mut child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
@@ -191,8 +191,8 @@ async fn sighup_does_not_end_a_node_that_joins() {
         fs::read_to_string(&log).unwrap().contains("not yet joined").then_some(())
     })
     .await;
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(1) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(1) {
         kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
         assert!(child.try_wait().unwrap().is_none(), "the node exited on SIGHUP");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -203,7 +203,7 @@ async fn sighup_does_not_end_a_node_that_joins() {
 }
 
 #[tokio::test]
-async fn an_expired_authority_beside_a_good_one_is_named_and_stops_nobody() {
+async fn an_expired_ca_next_to_a_valid_one_only_causes_a_warning() {
     let mut cluster = Cluster::prepare(1, "");
     let path = cluster.path("certs/ca.crt");
     let good = fs::read_to_string(&path).unwrap();
@@ -218,7 +218,7 @@ async fn an_expired_authority_beside_a_good_one_is_named_and_stops_nobody() {
     replace(&path, format!("{old}{good}").as_bytes());
     cluster.spawn(0);
     cluster.leader().await;
-    says(&cluster, 0, "certificate 1 in certs/ca.crt").await;
+    wait_for_log(&cluster, 0, "certificate 1 in certs/ca.crt").await;
     let put = cluster.cli(&["put", "key", "1"]);
     let warning = String::from_utf8(put.stderr).unwrap();
     assert!(put.status.success(), "{warning}");
@@ -229,6 +229,6 @@ async fn an_expired_authority_beside_a_good_one_is_named_and_stops_nobody() {
     // A reload also warns about the expired CA, here in second position in the file.
     replace(&path, format!("{good}{old}").as_bytes());
     cluster.signal(0, Signal::HUP);
-    says(&cluster, 0, "certificate 2 in certs/ca.crt").await;
+    wait_for_log(&cluster, 0, "certificate 2 in certs/ca.crt").await;
     assert!(cluster.cli(&["get", "key"]).status.success());
 }

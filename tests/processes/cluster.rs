@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::harness::{QUICRAFT, without_variables};
+use crate::harness::{QUICRAFT, clear_env};
 
 /// A `quicraft cluster` process running in a temporary directory. It is killed on drop.
 struct Cluster {
@@ -18,7 +18,7 @@ struct Cluster {
 /// 100 and 200.
 fn base_port() -> u16 {
     // The tests in this file run concurrently, so each call tries a different range.
-    static TAKEN: AtomicU16 = AtomicU16::new(0);
+    static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
     let is_free = |port: u16| {
         let address = ("127.0.0.1", port);
         std::net::UdpSocket::bind(address).is_ok() && std::net::TcpListener::bind(address).is_ok()
@@ -26,14 +26,14 @@ fn base_port() -> u16 {
     let start = (std::process::id() % 200) as u16 * 200;
     (0..100)
         // Stay below the port range of the harness.
-        .map(|_| 20_000 + (start + TAKEN.fetch_add(1, Relaxed) * 210) % 7800)
+        .map(|_| 20_000 + (start + NEXT_RANGE.fetch_add(1, Relaxed) * 210) % 7800)
         .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
         .expect("no free port range")
 }
 
 fn supervise(program: &Path, dir: &Path, args: &[&str]) -> Child {
     let mut command = Command::new(program);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.arg("cluster").args(args).current_dir(dir).stdout(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let stdout = child.stdout.take().unwrap();
@@ -73,7 +73,7 @@ impl Cluster {
 
     fn run(&self, args: &[&str]) -> Output {
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
+        clear_env(&mut command);
         command.args(args).current_dir(self.dir.path()).output().unwrap()
     }
 
@@ -116,7 +116,7 @@ impl Drop for Cluster {
 }
 
 #[test]
-fn what_is_acknowledged_survives_the_leader_all_nodes_and_a_restart() {
+fn acknowledged_writes_survive_killed_nodes_and_a_restart() {
     let mut cluster = Cluster::start();
     cluster.expect(&["put", "greeting", "hello"]);
     cluster.expect(&["append", "greeting", ", world"]);
@@ -150,7 +150,7 @@ fn what_is_acknowledged_survives_the_leader_all_nodes_and_a_restart() {
 }
 
 #[test]
-fn nodes_start_from_the_program_that_runs_also_when_its_file_was_replaced() {
+fn nodes_start_from_the_running_binary_even_if_its_file_was_replaced() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("quicraft");
     // Copy in a subprocess: a file that this process holds open for writing cannot be executed.
@@ -177,7 +177,7 @@ fn nodes_start_from_the_program_that_runs_also_when_its_file_was_replaced() {
 }
 
 #[test]
-fn one_command_runs_the_nodes_of_a_file() {
+fn members_from_starts_the_nodes_listed_in_a_file() {
     for n in [3, 5] {
         let dir = tempfile::tempdir().unwrap();
         let base = base_port();
@@ -191,8 +191,8 @@ fn one_command_runs_the_nodes_of_a_file() {
         let members = list["members"].as_array().unwrap();
         let addresses: Vec<_> =
             members.iter().map(|member| member["client_address"].clone()).collect();
-        let wanted: Vec<_> = (0..n).map(|i| format!("127.0.0.1:{}", base + i)).collect();
-        assert_eq!(addresses, wanted);
+        let expected: Vec<_> = (0..n).map(|i| format!("127.0.0.1:{}", base + i)).collect();
+        assert_eq!(addresses, expected);
         cluster.stop();
         cluster.supervisor = supervise(QUICRAFT.as_ref(), cluster.dir.path(), &args);
         assert_eq!(cluster.expect(&["get", "greeting"]), "hello");
@@ -200,7 +200,7 @@ fn one_command_runs_the_nodes_of_a_file() {
 }
 
 #[test]
-fn a_cluster_whose_port_is_taken_moves_with_its_data() {
+fn a_cluster_keeps_its_data_when_its_base_port_changes() {
     let mut cluster = Cluster::start();
     cluster.expect(&["put", "greeting", "hello"]);
     cluster.stop();
@@ -214,7 +214,7 @@ fn a_cluster_whose_port_is_taken_moves_with_its_data() {
 }
 
 #[test]
-fn one_command_makes_a_new_cluster_out_of_a_snapshot() {
+fn restore_bootstraps_a_new_cluster_from_a_backup() {
     let start = |args: &[&str]| {
         let port = base_port().to_string();
         let args = [&["--base-port", &port], args].concat();
@@ -235,10 +235,10 @@ fn one_command_makes_a_new_cluster_out_of_a_snapshot() {
     second.stop();
 
     let port = base_port().to_string();
-    let refused = |cluster: &Cluster, more: &[&str], part: &str| {
+    let refused = |cluster: &Cluster, more: &[&str], needle: &str| {
         let output = cluster.run(&[&["cluster"], &restore[..], more].concat());
         let text = String::from_utf8(output.stderr).unwrap();
-        assert!(text.contains(part), "{text}");
+        assert!(text.contains(needle), "{text}");
         output.status.code().unwrap()
     };
     assert_eq!(refused(&second, &[], "leave --restore out"), 2);

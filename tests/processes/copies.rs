@@ -9,39 +9,39 @@ use crate::harness::{Cluster, until};
 use quicraft::client::{Error, prefix};
 
 /// Returns the exit code, standard output and standard error of a command.
-fn told(output: Output) -> (Option<i32>, String, String) {
+fn outcome(output: Output) -> (Option<i32>, String, String) {
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
 #[tokio::test]
-async fn a_copy_leaves_out_keys_with_a_lease_and_says_how_many() {
+async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
     let first = Cluster::start(1).await;
     let client = first.client().await;
     client.put("app/cfg", "1").await.unwrap();
     let lock = client.lock("app/deploy").await.unwrap();
     let day = Duration::from_secs(86_400);
     let session = client.write("app/session").ttl(day).put("ann").await.unwrap();
-    let run = |args: &[&str]| told(first.cli(args));
-    let left_out = "left out: 2 keys with a lease (--leased takes them, too)\n";
+    let run = |args: &[&str]| outcome(first.cli(args));
+    let skipped = "left out: 2 keys with a lease (--leased takes them, too)\n";
 
     let line = "{\"key\":\"app/cfg\",\"value\":\"1\"}\n";
-    assert_eq!(run(&["export"]), (Some(0), line.into(), left_out.into()));
-    assert_eq!(run(&["export", "few"]), (Some(0), "1 key at revision 4\n".into(), left_out.into()));
+    assert_eq!(run(&["export"]), (Some(0), line.into(), skipped.into()));
+    assert_eq!(run(&["export", "few"]), (Some(0), "1 key at revision 4\n".into(), skipped.into()));
     assert_eq!(run(&["export", "all", "--leased"]).1, "3 keys at revision 4\n");
     fs::write(first.path("rows"), run(&["scan", "-o", "json"]).1).unwrap();
 
     lock.release().await.unwrap();
     client.delete_keys(prefix("app/")).await.unwrap();
     for file in ["all", "rows"] {
-        let written = (Some(0), "1 key written\n".to_owned(), left_out.to_owned());
+        let written = (Some(0), "1 key written\n".to_owned(), skipped.to_owned());
         assert_eq!(run(&["import", file]), written, "{file}");
     }
     client.delete("app/cfg").await.unwrap();
     let at = session.revision.to_string();
     let undelete = ["undelete", "--prefix", "app/", "--at", &at, "--yes"];
     let written = |keys| format!("{keys} of revision {at} written\n");
-    assert_eq!(run(&undelete), (Some(0), written("1 key"), left_out.into()));
+    assert_eq!(run(&undelete), (Some(0), written("1 key"), skipped.into()));
     let again = client.try_lock("app/deploy").await.unwrap().expect("the lock should be free");
     again.release().await.unwrap();
 
@@ -60,7 +60,7 @@ async fn a_copy_leaves_out_keys_with_a_lease_and_says_how_many() {
 }
 
 #[tokio::test]
-async fn a_moment_is_found_by_its_time_or_refused() {
+async fn a_time_resolves_to_a_revision_or_is_rejected() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let written = client.put("k/a", "1").await.unwrap();
@@ -73,7 +73,7 @@ async fn a_moment_is_found_by_its_time_or_refused() {
     client.delete("k/a").await.unwrap();
     assert_eq!(client.revision_ago(known.elapsed()).await, Ok(written));
 
-    let run = |at: &str| told(cluster.cli(&["undelete", "--prefix", "k/", "--at", at, "--yes"]));
+    let run = |at: &str| outcome(cluster.cli(&["undelete", "--prefix", "k/", "--at", at, "--yes"]));
     let (code, out, error) = run("10h");
     assert_eq!((code, &*out), (Some(4), ""), "{error}");
     let oldest = error.split("the oldest that there is is ").nth(1).unwrap();
@@ -85,22 +85,22 @@ async fn a_moment_is_found_by_its_time_or_refused() {
     assert!(error.contains(&format!("{oldest} is UTC")), "{error}");
 
     client.compact(client.put("k/b", "").await.unwrap()).await.unwrap();
-    let gone = client.revision_ago(known.elapsed()).await;
-    assert!(matches!(gone, Err(Error::BeforeHistory { oldest: 4, .. })), "{gone:?}");
+    let compacted = client.revision_ago(known.elapsed()).await;
+    assert!(matches!(compacted, Err(Error::BeforeHistory { oldest: 4, .. })), "{compacted:?}");
 }
 
 /// The inputs imitate files written by `jq`, `consul`, `etcdctl` and Windows tools.
 #[tokio::test]
-async fn an_import_names_the_command_that_makes_lines_of_another_file() {
+async fn import_suggests_a_command_to_convert_other_formats() {
     let cluster = Cluster::start(1).await;
     let import = |content: &[u8], flags: &[&str]| {
         fs::write(cluster.path("file"), content).unwrap();
-        told(cluster.cli(&[&["import", "file"], flags].concat()))
+        outcome(cluster.cli(&[&["import", "file"], flags].concat()))
     };
     let line = "{\"key\": \"a\", \"value\": \"1\"}\n";
     let utf_16: Vec<u8> =
         format!("\u{feff}{line}").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for (content, cure) in [
+    for (content, hint) in [
         (&b"{\n  \"key\": \"a\",\n  \"value\": \"1\"\n}\n"[..], "jq -c ."),
         (b"[\r\n  {\"key\": \"a\", \"flags\": 0, \"value\": \"MQ==\"}\r\n]\r\n", "jq -c '.[]"),
         (b"{\"kvs\":[{\"key\":\"YQ==\",\"value\":\"MQ==\"}]}\n", "jq -c '.kvs[]"),
@@ -108,8 +108,8 @@ async fn an_import_names_the_command_that_makes_lines_of_another_file() {
         (&utf_16, "iconv -f UTF-16"),
     ] {
         let (code, _, text) = import(content, &[]);
-        let is_clear = text.contains("file line 1: ") && text.contains(cure);
-        assert!(code == Some(2) && is_clear, "{cure}: {text}");
+        let is_clear = text.contains("file line 1: ") && text.contains(hint);
+        assert!(code == Some(2) && is_clear, "{hint}: {text}");
     }
     let checked = (Some(0), "1 key can be written\n".to_owned(), String::new());
     assert_eq!(import(line.as_bytes(), &["--dry-run"]), checked);

@@ -31,8 +31,8 @@ async fn check(client: &Client, round: usize) {
 }
 
 /// Lists the WAL segments or snapshot files in a subdirectory of node `i`'s data directory.
-fn files(cluster: &Cluster, i: usize, part: &str) -> Vec<PathBuf> {
-    let dir = cluster.path(&format!("data/n{}/{part}", i + 1));
+fn files(cluster: &Cluster, i: usize, subdir: &str) -> Vec<PathBuf> {
+    let dir = cluster.path(&format!("data/n{}/{subdir}", i + 1));
     let mut files: Vec<PathBuf> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -43,14 +43,14 @@ fn files(cluster: &Cluster, i: usize, part: &str) -> Vec<PathBuf> {
 }
 
 /// Overwrites a byte range of a file with garbage.
-fn spoil(path: &PathBuf, offset: u64, bytes: usize) {
+fn corrupt(path: &PathBuf, offset: u64, bytes: usize) {
     let file = fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(&vec![0xA5; bytes], offset).unwrap();
     file.sync_all().unwrap();
 }
 
 /// Corrupts every third group of ten WAL entries, choosing different groups on each node.
-fn spoil_third(cluster: &Cluster, i: usize) {
+fn corrupt_third(cluster: &Cluster, i: usize) {
     let dump = cluster.cli(&["log", "dump", &format!("data/n{}", i + 1), "-o", "json"]);
     let mut path = PathBuf::new();
     for line in String::from_utf8(dump.stdout).unwrap().lines() {
@@ -62,18 +62,18 @@ fn spoil_third(cluster: &Cluster, i: usize) {
         let key = key.and_then(|key| key.parse::<usize>().ok());
         // Spare the last entries: if they were corrupt, the extent of the loss would be unknown.
         if key.is_some_and(|key| key / 10 % 3 == i && key + 20 < KEYS) {
-            spoil(&path, line["offset"].as_u64().unwrap(), 100);
+            corrupt(&path, line["offset"].as_u64().unwrap(), 100);
         }
     }
 }
 
-async fn helical(extra: &str) {
+async fn repair_disjoint_corruption(extra: &str) {
     let mut cluster = Cluster::start_with(3, &format!("segment = \"64KiB\"\n{extra}")).await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
-    (0..3).for_each(|i| spoil_third(&cluster, i));
+    (0..3).for_each(|i| corrupt_third(&cluster, i));
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
     check(&client, 1).await;
@@ -86,17 +86,17 @@ async fn helical(extra: &str) {
 }
 
 #[tokio::test]
-async fn three_nodes_with_damage_at_different_places_mend_each_other() {
-    helical("").await;
+async fn three_nodes_with_different_corrupt_entries_repair_each_other() {
+    repair_disjoint_corruption("").await;
 }
 
 #[tokio::test]
-async fn the_same_with_a_mapped_log() {
-    helical("log_io = \"map\"\n").await;
+async fn three_nodes_with_memory_mapped_wals_repair_each_other() {
+    repair_disjoint_corruption("log_io = \"map\"\n").await;
 }
 
 #[tokio::test]
-async fn a_node_whose_data_is_all_garbage_comes_back_as_a_new_member() {
+async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member() {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
     let mut cluster = Cluster::start_with(3, extra).await;
     let client = cluster.client().await;
@@ -105,7 +105,7 @@ async fn a_node_whose_data_is_all_garbage_comes_back_as_a_new_member() {
     let all = files(&cluster, 2, "wal").into_iter().chain(files(&cluster, 2, "snapshots"));
     for path in all.chain([cluster.path("data/n3/wal/wal.mark")]) {
         let bytes = fs::metadata(&path).unwrap().len() as usize;
-        spoil(&path, 0, bytes);
+        corrupt(&path, 0, bytes);
     }
     cluster.spawn(2);
     fill(&client, 2).await;
@@ -134,7 +134,7 @@ async fn a_node_whose_data_is_all_garbage_comes_back_as_a_new_member() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_overwritten_while_it_runs_comes_back() {
+async fn a_node_recovers_from_files_corrupted_while_it_runs() {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
     let mut cluster = Cluster::start_with(3, extra).await;
     let client = cluster.client().await;
@@ -144,7 +144,7 @@ async fn a_node_that_is_overwritten_while_it_runs_comes_back() {
     for path in all.chain(files(&cluster, leader, "snapshots")) {
         // The file may have been purged since it was listed.
         if let Ok(meta) = fs::metadata(&path) {
-            spoil(&path, 0, meta.len() as usize);
+            corrupt(&path, 0, meta.len() as usize);
         }
     }
     fill(&client, 2).await;
@@ -158,22 +158,22 @@ async fn a_node_that_is_overwritten_while_it_runs_comes_back() {
     until("the restarted node has caught up", async || {
         let statuses = cluster.statuses().await;
         let last = statuses.iter().map(|status| status.applied_index).max()?;
-        let back = statuses.iter().find(|status| status.name == name)?;
-        (statuses.len() == 3 && back.applied_index == last).then_some(())
+        let restarted = statuses.iter().find(|status| status.name == name)?;
+        (statuses.len() == 3 && restarted.applied_index == last).then_some(())
     })
     .await;
     check(&client, 3).await;
 }
 
 #[tokio::test]
-async fn a_node_in_repair_says_so_and_serves_nothing() {
+async fn a_repairing_node_reports_its_state_and_serves_no_reads() {
     let mut cluster = Cluster::start_with(3, "segment = \"64KiB\"\n").await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
     (0..3).for_each(|i| cluster.kill9(i));
     let first = &files(&cluster, 1, "wal")[1];
-    spoil(first, 8192, 9000);
+    corrupt(first, 8192, 9000);
     cluster.spawn(1);
     until("n2 is repairing", async || {
         let statuses = cluster.statuses().await;
@@ -192,15 +192,15 @@ async fn a_node_in_repair_says_so_and_serves_nothing() {
 }
 
 #[tokio::test]
-async fn a_node_alone_refuses_and_names_file_offset_and_command() {
+async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command() {
     let mut cluster = Cluster::start_with(1, "segment = \"64KiB\"\n").await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(0);
     let first = files(&cluster, 0, "wal").remove(1);
     let before = fs::read(&first).unwrap();
-    spoil(&first, 8192, 100);
-    let spoiled = fs::read(&first).unwrap();
+    corrupt(&first, 8192, 100);
+    let corrupted = fs::read(&first).unwrap();
     for _ in 0..2 {
         cluster.spawn(0);
         let status = cluster.exit(0).await;
@@ -210,7 +210,7 @@ async fn a_node_alone_refuses_and_names_file_offset_and_command() {
         for word in ["0000000000000002.wal", "offset 8", "quicraft log salvage"] {
             assert!(last.contains(word), "{word}: {last}");
         }
-        assert_eq!(fs::read(&first).unwrap(), spoiled, "the segment was modified");
+        assert_eq!(fs::read(&first).unwrap(), corrupted, "the segment was modified");
     }
     fs::write(&first, before).unwrap();
     cluster.spawn(0);
@@ -218,7 +218,7 @@ async fn a_node_alone_refuses_and_names_file_offset_and_command() {
 }
 
 #[tokio::test]
-async fn offline_tools_show_a_log_judge_it_and_give_up_what_is_lost() {
+async fn offline_tools_dump_verify_and_salvage_a_wal() {
     let mut cluster = Cluster::start_with(1, "segment = \"64KiB\"\n").await;
     let client = cluster.client().await;
     fill(&client, 1).await;
@@ -226,8 +226,8 @@ async fn offline_tools_show_a_log_judge_it_and_give_up_what_is_lost() {
     assert_eq!(busy.status.code(), Some(4), "{busy:?}");
     cluster.term(0).await;
 
-    let whole = cluster.cli(&["log", "verify", "data/n1"]);
-    assert_eq!(whole.status.code(), Some(0), "{whole:?}");
+    let intact = cluster.cli(&["log", "verify", "data/n1"]);
+    assert_eq!(intact.status.code(), Some(0), "{intact:?}");
     let dump = cluster.cli(&["log", "dump", "data/n1", "--bodies"]);
     let dump = String::from_utf8(dump.stdout).unwrap();
     for key in 0..KEYS {
@@ -243,15 +243,15 @@ async fn offline_tools_show_a_log_judge_it_and_give_up_what_is_lost() {
     };
 
     let path = files(&cluster, 0, "wal").remove(1);
-    spoil(&path, offset_of("k050"), 200);
+    corrupt(&path, offset_of("k050"), 200);
     let before = fs::read(&path).unwrap();
-    let damaged = cluster.cli(&["log", "verify", "data/n1", "-o", "json"]);
-    assert_eq!(damaged.status.code(), Some(1), "{damaged:?}");
-    let verdict: serde_json::Value = serde_json::from_slice(&damaged.stdout).unwrap();
+    let report = cluster.cli(&["log", "verify", "data/n1", "-o", "json"]);
+    assert_eq!(report.status.code(), Some(1), "{report:?}");
+    let verdict: serde_json::Value = serde_json::from_slice(&report.stdout).unwrap();
     assert_eq!(verdict["damages"][0]["offset"], offset_of("k050"), "{verdict}");
     assert_eq!((&verdict["whole"], &verdict["unnamed_loss"]), (&false.into(), &false.into()));
-    let asked = cluster.cli(&["log", "salvage", "data/n1"]);
-    assert_eq!(asked.status.code(), Some(4), "{asked:?}");
+    let unconfirmed = cluster.cli(&["log", "salvage", "data/n1"]);
+    assert_eq!(unconfirmed.status.code(), Some(4), "{unconfirmed:?}");
     assert_eq!(fs::read(&path).unwrap(), before, "the segment was modified");
     let done = cluster.cli(&["log", "salvage", "data/n1", "--yes"]);
     assert_eq!(done.status.code(), Some(0), "{done:?}");
@@ -268,7 +268,7 @@ async fn offline_tools_show_a_log_judge_it_and_give_up_what_is_lost() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_cut_off_under_a_map_ends_the_node_with_a_word() {
+async fn truncating_a_mapped_segment_stops_the_node_with_an_error() {
     let mut cluster =
         Cluster::start_with(1, "segment = \"64KiB\"\nlog_io = \"map\"\nlog_format = \"json\"\n")
             .await;
@@ -288,16 +288,16 @@ async fn a_file_that_is_cut_off_under_a_map_ends_the_node_with_a_word() {
 
 /// Starts three nodes with snapshots and a compacted Raft log, then kills the third node and
 /// corrupts all snapshot files that hold its keys and values.
-async fn without_keys(extra: &str) -> (Cluster, Client) {
-    let (mut cluster, client) = with_cut_log(3, extra).await;
+async fn with_corrupt_keys(extra: &str) -> (Cluster, Client) {
+    let (mut cluster, client) = with_purged_wal(3, extra).await;
     cluster.converge().await;
     cluster.kill9(2);
-    spoil_keys(&cluster, "n3");
+    corrupt_keys(&cluster, "n3");
     (cluster, client)
 }
 
 /// Starts a cluster and writes until the last node has purged its first WAL segment.
-async fn with_cut_log(nodes: usize, extra: &str) -> (Cluster, Client) {
+async fn with_purged_wal(nodes: usize, extra: &str) -> (Cluster, Client) {
     let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
     let cluster = Cluster::start_with(nodes, &extra).await;
     let client = cluster.client().await;
@@ -311,16 +311,16 @@ async fn with_cut_log(nodes: usize, extra: &str) -> (Cluster, Client) {
 }
 
 /// Corrupts all shared snapshot files (`*.values`) of a node.
-fn spoil_keys(cluster: &Cluster, name: &str) {
+fn corrupt_keys(cluster: &Cluster, name: &str) {
     let all = fs::read_dir(cluster.path(&format!("data/{name}/snapshots"))).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
     all.filter(|path| path.extension().is_some_and(|it| it == "values"))
-        .for_each(|path| spoil(&path, 0, 8));
+        .for_each(|path| corrupt(&path, 0, 8));
 }
 
 #[tokio::test]
-async fn a_part_that_is_damaged_in_all_snapshots_comes_from_another_node() {
-    let (mut cluster, client) = without_keys("").await;
+async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer() {
+    let (mut cluster, client) = with_corrupt_keys("").await;
     fill(&client, 2).await;
     cluster.spawn(2);
     until("the repair", async || cluster.log(2).contains("snapshot is mended").then_some(())).await;
@@ -336,8 +336,8 @@ async fn a_part_that_is_damaged_in_all_snapshots_comes_from_another_node() {
 }
 
 #[tokio::test]
-async fn a_damaged_part_comes_from_a_member_that_is_newer_than_its_snapshot() {
-    let (cluster, _client) = with_cut_log(1, "").await;
+async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot() {
+    let (cluster, _client) = with_purged_wal(1, "").await;
     let (mut n2, mut n3) = (Joiner::prepare(&cluster, "n2"), Joiner::prepare(&cluster, "n3"));
     n2.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for(&cluster, "n2", 2, "voter").await;
@@ -345,15 +345,15 @@ async fn a_damaged_part_comes_from_a_member_that_is_newer_than_its_snapshot() {
     wait_for(&cluster, "n3", 3, "voter").await;
     assert!(cluster.cli(&["member", "remove", "n1"]).status.success());
     n2.kill9();
-    spoil_keys(&cluster, "n2");
+    corrupt_keys(&cluster, "n2");
     n2.spawn(&[]);
     let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
     until("the repair", async || log().contains("snapshot is mended").then_some(())).await;
 }
 
 #[tokio::test]
-async fn a_node_becomes_a_new_member_if_the_history_of_its_damaged_part_is_gone() {
-    let (mut cluster, client) = without_keys("history_revisions = 1\n").await;
+async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted() {
+    let (mut cluster, client) = with_corrupt_keys("history_revisions = 1\n").await;
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
     until("the other nodes have compacted their stores", async || {
         fill(&client, 2).await;

@@ -5,21 +5,20 @@ use std::fs;
 use std::time::Duration;
 
 use crate::harness::workload::{Workload, check};
-use crate::harness::{Cluster, PATIENCE, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::client::{Builder, Client, Manage};
 
 const NODES: usize = 3;
 
 #[tokio::test]
-async fn any_node_takes_any_request() {
+async fn any_node_serves_any_request() {
     let mut cluster = Cluster::prepare(NODES, "");
     for i in 0..NODES {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let mut text = fs::read_to_string(&path).unwrap();
         for j in 0..NODES {
-            let (here, nowhere) = (cluster.endpoint(j), format!("127.0.0.1:{}", j + 1));
-            text =
-                text.replace(&format!("\nclient = {here:?}"), &format!("\nclient = {nowhere:?}"));
+            let (real, bogus) = (cluster.endpoint(j), format!("127.0.0.1:{}", j + 1));
+            text = text.replace(&format!("\nclient = {real:?}"), &format!("\nclient = {bogus:?}"));
         }
         fs::write(&path, text).unwrap();
         cluster.spawn(i);
@@ -49,7 +48,7 @@ async fn any_node_takes_any_request() {
 
 fn pinned(cluster: &Cluster, i: usize) -> Builder {
     let client = Client::builder().endpoints([cluster.endpoint(i)]).pinned();
-    client.certs(cluster.path("certs"), "client").timeout(PATIENCE)
+    client.certs(cluster.path("certs"), "client").timeout(WAIT_TIMEOUT)
 }
 
 /// Starts a workload whose clients are each pinned to one of `nodes`.
@@ -60,62 +59,62 @@ async fn pinned_workload(cluster: &Cluster, nodes: &[usize]) -> Workload {
             clients.push(pinned(cluster, i).connect().await.unwrap());
         }
     }
-    Workload::of(clients, u64::MAX)
+    Workload::with_clients(clients, u64::MAX)
 }
 
-async fn end(mut cluster: Cluster, load: Workload) {
+async fn stop_and_check(mut cluster: Cluster, load: Workload) {
     load.stop();
     let records = load.finish().await;
     assert!(check(&mut cluster, &records).await > 0);
 }
 
 #[tokio::test]
-async fn pinned_clients_lose_no_write_and_double_none_while_the_leader_changes() {
+async fn pinned_clients_write_exactly_once_across_leader_changes() {
     let mut cluster = Cluster::start(3).await;
     let load = pinned_workload(&cluster, &[0, 1, 2]).await;
-    load.go_on(300).await;
+    load.wait_for_more(300).await;
     for _ in 0..3 {
         let leader = cluster.leader().await;
         let to = (leader + 1) % 3;
         let transfer = Manage::Transfer { to: to as u64 + 1 };
         cluster.client().await.manage(&transfer).await.unwrap();
         until("the transfer", async || (cluster.leader().await == to).then_some(())).await;
-        load.go_on(300).await;
+        load.wait_for_more(300).await;
     }
     for _ in 0..2 {
         let leader = cluster.leader().await;
         cluster.kill9(leader);
         cluster.leader().await;
-        load.go_on(100).await;
+        load.wait_for_more(100).await;
         cluster.spawn(leader);
-        load.go_on(300).await;
+        load.wait_for_more(300).await;
     }
-    end(cluster, load).await;
+    stop_and_check(cluster, load).await;
 }
 
 #[tokio::test]
-async fn pinned_clients_wait_for_a_follower_that_is_cut_off() {
+async fn pinned_clients_wait_for_a_partitioned_follower() {
     let mut cluster = Cluster::start_behind_relay(3, "", Duration::ZERO).await;
     let leader = cluster.leader().await;
-    let (alone, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    let load = pinned_workload(&cluster, &[alone, other]).await;
-    load.go_on(200).await;
-    for cut in [Duration::from_millis(200), Duration::from_secs(2)] {
-        cluster.relay.as_ref().unwrap().isolate(alone, true);
-        tokio::time::sleep(cut).await;
+    let (isolated, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let load = pinned_workload(&cluster, &[isolated, other]).await;
+    load.wait_for_more(200).await;
+    for outage in [Duration::from_millis(200), Duration::from_secs(2)] {
+        cluster.relay.as_ref().unwrap().isolate(isolated, true);
+        tokio::time::sleep(outage).await;
         // Clients pinned to the other follower still make progress.
-        load.go_on(100).await;
-        if cut > Duration::from_secs(1) {
+        load.wait_for_more(100).await;
+        if outage > Duration::from_secs(1) {
             // A pinned client does not fail over, although it knows of healthy nodes.
-            let client = pinned(&cluster, alone).timeout(Duration::from_secs(1)).connect();
+            let client = pinned(&cluster, isolated).timeout(Duration::from_secs(1)).connect();
             let client = client.await.unwrap();
             assert!(client.put("nowhere", "1").await.is_err());
             assert!(client.get("nowhere").await.is_err());
         }
-        cluster.relay.as_ref().unwrap().isolate(alone, false);
-        load.go_on(200).await;
+        cluster.relay.as_ref().unwrap().isolate(isolated, false);
+        load.wait_for_more(200).await;
     }
-    end(cluster, load).await;
+    stop_and_check(cluster, load).await;
 }
 
 const CLIENTS_PER_NODE: usize = 4;

@@ -12,7 +12,7 @@ use crate::harness::web::free_address;
 use crate::harness::{Cluster, until};
 
 #[tokio::test]
-async fn a_node_logs_more_for_a_while_if_an_administrator_says_so() {
+async fn an_administrator_can_change_the_log_level_temporarily() {
     let cluster = Cluster::start(1).await;
     assert!(!cluster.log(0).contains("DEBUG"));
     let run = |args: &str| {
@@ -27,19 +27,19 @@ async fn a_node_logs_more_for_a_while_if_an_administrator_says_so() {
     assert!(code == Some(2) && unknown.contains("they are n1"), "{unknown}");
 
     assert_eq!(run("log-level n1 quinn=trace --for 10m").0, Some(0));
-    let told = "client sets the log level of quinn to trace for 10m";
+    let logged = "client sets the log level of quinn to trace for 10m";
     until("a trace line", async || cluster.log(0).contains("TRACE").then_some(())).await;
-    assert!(cluster.log(0).contains(told) && !cluster.log(0).contains("is info again"));
+    assert!(cluster.log(0).contains(logged) && !cluster.log(0).contains("is info again"));
     // A new override replaces the previous one and expires automatically.
     let (code, text) = run("log-level n1 warn --for 1ms");
     assert_eq!((code, text.as_str()), (Some(0), "n1 logs warn for 1ms\n"));
-    let back = "the log level is info again";
-    until("the level is reset", async || cluster.log(0).contains(back).then_some(())).await;
+    let reset = "the log level is info again";
+    until("the level is reset", async || cluster.log(0).contains(reset).then_some(())).await;
     assert!(cluster.log(0).contains("client sets the log level to warn for 1ms"));
 }
 
 #[tokio::test]
-async fn a_debug_file_helps_and_has_no_secret() {
+async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
     let etcd = free_address();
     let extra = format!(
         "etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nlog_level = \"trace\"\n\
@@ -52,22 +52,22 @@ async fn a_debug_file_helps_and_has_no_secret() {
         let length = body.len();
         let head = format!("POST {path} HTTP/1.1\r\nhost: h\r\nconnection: close\r\n");
         write!(stream, "{head}content-length: {length}\r\n\r\n{body}").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+        response
     };
     let root = r#"{"name": "root", "password": "password-of-root"}"#;
     post("/v3/auth/user/add", root);
     post("/v3/auth/user/grant", r#"{"user": "root", "role": "root"}"#);
     post("/v3/auth/enable", "");
-    let answer = post("/v3/auth/authenticate", root);
-    let token = answer.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
+    let response = post("/v3/auth/authenticate", root);
+    let token = response.split("\"token\":\"").nth(1).unwrap().split('"').next().unwrap();
 
     let output = cluster.cli(&["debug", "n1", "-o", "n1.tar.gz", "--wait", "0s"]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let mut files = unpack(&cluster.path("n1.tar.gz"));
-    for (name, part) in [
+    for (name, needle) in [
         ("version.txt", env!("CARGO_PKG_VERSION")),
         ("node.toml", "log_level = \"trace\" # n1.toml:"),
         ("log.txt", " TRACE "),
@@ -80,7 +80,7 @@ async fn a_debug_file_helps_and_has_no_secret() {
         ("metrics-2.txt", "quicraft_is_leader 1"),
     ] {
         let text = files.get(&format!("n1/{name}")).unwrap_or_else(|| panic!("no {name}"));
-        assert!(text.contains(part), "{name} lacks {part}: {text}");
+        assert!(text.contains(needle), "{name} lacks {needle}: {text}");
     }
     assert!(cluster.log(0).contains("key=customer "), "every request should be logged as slow");
     assert!(files.values().all(|text| !text.contains("customer")), "the bundle contains a key");
@@ -98,7 +98,7 @@ async fn a_debug_file_helps_and_has_no_secret() {
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_start_has_a_debug_file_too() {
+async fn a_node_that_cannot_start_can_still_write_a_debug_bundle() {
     let mut cluster = Cluster::start(1).await;
     assert!(cluster.cli(&["put", "customer", "value-of-ann"]).status.success());
     cluster.kill9(0);
@@ -113,7 +113,7 @@ async fn a_node_that_does_not_start_has_a_debug_file_too() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).starts_with("n1.tar.gz: 8 files, "), "{}", text(&output.stdout));
     let files = unpack(&cluster.path("n1.tar.gz"));
-    for (name, part) in [
+    for (name, needle) in [
         ("check.txt", "n1.crt"),
         ("check.txt", "\nwhole\n"),
         ("files.txt", "wal.mark: "),
@@ -122,7 +122,7 @@ async fn a_node_that_does_not_start_has_a_debug_file_too() {
         ("disk.txt", "syncs of 4096 bytes took"),
     ] {
         let text = files.get(&format!("n1/{name}")).unwrap_or_else(|| panic!("no {name}"));
-        assert!(text.contains(part), "{name} lacks {part}: {text}");
+        assert!(text.contains(needle), "{name} lacks {needle}: {text}");
     }
     assert!(files.values().all(|text| !text.contains("customer")), "the bundle contains a key");
 }

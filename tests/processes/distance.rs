@@ -6,11 +6,11 @@ use std::time::Duration;
 use crate::harness::Cluster;
 use tokio::task::JoinSet;
 
-const FAR: &str = "heartbeat = \"150ms\"\nelection_timeout = \"1500ms\"";
+const WAN_TIMEOUTS: &str = "heartbeat = \"150ms\"\nelection_timeout = \"1500ms\"";
 
 #[tokio::test]
-async fn more_bytes_than_a_window_holds_cross_a_distance_and_the_leader_stays() {
-    let mut cluster = Cluster::start_behind_relay(2, FAR, Duration::from_millis(35)).await;
+async fn bulk_replication_over_a_slow_link_causes_no_election() {
+    let mut cluster = Cluster::start_behind_relay(2, WAN_TIMEOUTS, Duration::from_millis(35)).await;
     let client = cluster.client().await;
     client.put("first", "0").await.unwrap();
     let term = cluster.converge().await.term;

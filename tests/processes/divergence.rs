@@ -10,7 +10,7 @@ use quicraft::store::snapshot::Dir;
 use quicraft::store::{Options, Pace, Store};
 
 /// Replaces each of the node's snapshots with a valid snapshot of a different state.
-fn falsify(cluster: &Cluster, node: usize) {
+fn forge_snapshots(cluster: &Cluster, node: usize) {
     let dir = cluster.path(&format!("data/n{}/snapshots", node + 1));
     let dir = Dir::new(Arc::new(OsDisk), dir);
     let all = dir.list().unwrap();
@@ -32,7 +32,7 @@ fn falsify(cluster: &Cluster, node: usize) {
 }
 
 #[tokio::test]
-async fn the_odd_one_stops_with_a_message_and_the_others_go_on() {
+async fn a_diverged_node_exits_and_the_cluster_stays_available() {
     let mut cluster =
         Cluster::start_with(3, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
     let client = cluster.client().await;
@@ -40,9 +40,9 @@ async fn the_odd_one_stops_with_a_message_and_the_others_go_on() {
     for _ in 0..300 {
         write().await;
     }
-    let odd = (cluster.leader().await + 1) % 3;
-    cluster.term(odd).await;
-    falsify(&cluster, odd);
+    let diverged = (cluster.leader().await + 1) % 3;
+    cluster.term(diverged).await;
+    forge_snapshots(&cluster, diverged);
     let writer = client.clone();
     let load = tokio::spawn(async move {
         while writer.put("key", vec![7; 1000]).await.is_ok() {
@@ -51,14 +51,14 @@ async fn the_odd_one_stops_with_a_message_and_the_others_go_on() {
     });
     // After each restart, the node replays its WAL, detects the divergence and exits again.
     for _ in 0..2 {
-        cluster.spawn(odd);
-        assert_eq!(cluster.exit(odd).await.code(), Some(76));
-        let log = cluster.log(odd);
+        cluster.spawn(diverged);
+        assert_eq!(cluster.exit(diverged).await.code(), Some(76));
+        let log = cluster.log(diverged);
         assert!(log.contains("state is not that of the others"), "{log}");
     }
     load.abort();
     assert_eq!(client.get("key").await.unwrap().unwrap().bytes, vec![7; 1000]);
-    for other in (0..3).filter(|&node| node != odd) {
+    for other in (0..3).filter(|&node| node != diverged) {
         assert!(cluster.is_running(other), "n{} should still be running", other + 1);
     }
 }

@@ -7,13 +7,13 @@ use serde_json::Value;
 use crate::harness::{Cluster, free_ports, until};
 
 /// Runs a command line and returns its exit code and standard error.
-fn end(cluster: &Cluster, line: &str) -> (i32, String) {
+fn run(cluster: &Cluster, line: &str) -> (i32, String) {
     let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
 }
 
 #[test]
-fn what_was_given_wrongly_ends_every_command_with_the_same_code() {
+fn invalid_input_gives_the_same_exit_code_in_every_command() {
     let cluster = Cluster::prepare(1, "");
     let (free, _) = free_ports(1)[0];
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -32,53 +32,53 @@ fn what_was_given_wrongly_ends_every_command_with_the_same_code() {
         "log verify nowhere",
         "get key --certs nowhere",
     ] {
-        let (code, error) = end(&cluster, line);
+        let (code, error) = run(&cluster, line);
         assert_eq!(code, 2, "{line}: {error}");
-        let wrong = ["nowhere", "n1.toml", "99"].iter().any(|part| error.contains(part));
+        let has_cause = ["nowhere", "n1.toml", "99"].iter().any(|part| error.contains(part));
         let has_error = error.lines().any(|line| line.starts_with("error: "));
-        assert!(wrong && has_error, "{line}: {error}");
+        assert!(has_cause && has_error, "{line}: {error}");
     }
     // The certificate volume may be mounted late, so exit with 1: systemd does not restart after 2.
     for line in [
         "node --config n1.toml --certs nowhere",
         "node --config n1.toml --certs nowhere --init --data data/new",
     ] {
-        let (code, error) = end(&cluster, line);
+        let (code, error) = run(&cluster, line);
         assert!(code == 1 && error.contains("nowhere/"), "{line}: {error}");
     }
     for command in ["cluster", "node", "cert show", "get key", "bench", "shell", "log dump ."] {
-        assert_eq!(end(&cluster, &format!("{command} --no-such-flag")).0, 2, "{command}");
+        assert_eq!(run(&cluster, &format!("{command} --no-such-flag")).0, 2, "{command}");
     }
-    let (code, error) = end(&cluster, &format!("cluster --data new -n 1 --base-port {taken}"));
+    let (code, error) = run(&cluster, &format!("cluster --data new -n 1 --base-port {taken}"));
     assert_eq!(code, 2, "{error}");
     assert!(error.contains(&format!("port {taken} is in use")), "{error}");
     assert!(!cluster.path("new").exists());
-    let (code, error) = end(&cluster, "cluster kill n1");
+    let (code, error) = run(&cluster, "cluster kill n1");
     assert!(code == 3 && error.contains("no cluster is running in data"), "{error}");
     let list = format!("node0ip=127.0.0.1\nnode0port={free}\nnode2ip=127.0.0.1\nnode2port=1\n");
     std::fs::write(cluster.path("test.conf"), list).unwrap();
-    let (code, error) = end(&cluster, "cluster --data new --members-from test.conf");
+    let (code, error) = run(&cluster, "cluster --data new --members-from test.conf");
     assert!(code == 2 && error.contains("test.conf:4: node1 is missing"), "{error}");
 }
 
 #[test]
-fn a_node_whose_address_is_missing_may_start_again_and_says_why_in_its_form() {
+fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
     let cluster = Cluster::prepare(1, "");
     // This address is reserved for documentation (RFC 5737), so no machine has it.
     let line = "node --config n1.toml --http-listen 192.0.2.1:7201";
-    let why = "cannot listen for HTTP at 192.0.2.1:7201";
-    let (code, error) = end(&cluster, line);
-    assert!(code == 1 && error.contains(&format!("error: {why}")), "{code}: {error}");
-    let (code, error) = end(&cluster, &format!("{line} --log-format json"));
+    let reason = "cannot listen for HTTP at 192.0.2.1:7201";
+    let (code, error) = run(&cluster, line);
+    assert!(code == 1 && error.contains(&format!("error: {reason}")), "{code}: {error}");
+    let (code, error) = run(&cluster, &format!("{line} --log-format json"));
     let lines = error.lines().map(|line| serde_json::from_str(line).expect("invalid JSON"));
     let lines: Vec<Value> = lines.collect();
     let last = lines.last().unwrap();
     let message = last["message"].as_str().unwrap();
-    assert!(code == 1 && last["level"] == "ERROR" && message.contains(why), "{code}: {error}");
+    assert!(code == 1 && last["level"] == "ERROR" && message.contains(reason), "{code}: {error}");
 }
 
 #[tokio::test]
-async fn without_a_majority_the_voters_that_are_down_are_named() {
+async fn errors_without_quorum_list_the_voters_that_are_down() {
     let mut cluster = Cluster::start(3).await;
     cluster.converge().await;
     let leader = cluster.leader().await;
@@ -89,33 +89,33 @@ async fn without_a_majority_the_voters_that_are_down_are_named() {
     // Until the old leader notices the loss of quorum, it accepts writes, whose outcome is then
     // unknown. After that, writes fail without being sent.
     until("a put that was not sent", async || {
-        let (code, error) = end(&cluster, "put key value --timeout 2s");
+        let (code, error) = run(&cluster, "put key value --timeout 2s");
         assert!(error.contains(&down) && error.contains("quicraft status"), "{error}");
-        let is_open = error.contains("may or may not have happened");
+        let is_unknown = error.contains("may or may not have happened");
         let is_unchanged = error.contains("nothing was changed");
-        assert_eq!((is_open, is_unchanged), (code == 5, code == 3), "{code}: {error}");
+        assert_eq!((is_unknown, is_unchanged), (code == 5, code == 3), "{code}: {error}");
         (code == 3).then_some(())
     })
     .await;
     for line in ["get key --timeout 2s", "scan --timeout 2s"] {
-        let (code, error) = end(&cluster, line);
+        let (code, error) = run(&cluster, line);
         assert_eq!(code, 3, "{error}");
         assert!(error.contains(&down) && error.contains("--local"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_check_gives_an_election_its_time() {
+async fn status_check_waits_for_an_election() {
     let mut cluster = Cluster::start(3).await;
     cluster.converge().await;
     let leader = cluster.leader().await;
     cluster.kill9(leader);
-    let (code, error) = end(&cluster, "status --check --timeout 30s");
-    let sentence = format!("error: 1 of 3 voters is down (n{}): writes go on\n", leader + 1);
-    assert_eq!((code, error), (4, sentence));
+    let (code, error) = run(&cluster, "status --check --timeout 30s");
+    let summary = format!("error: 1 of 3 voters is down (n{}): writes go on\n", leader + 1);
+    assert_eq!((code, error), (4, summary));
 
     // No election can restore the quorum, so the check fails without waiting for its timeout.
     let other = (0..3).find(|i| *i != leader).unwrap();
     cluster.kill9(other);
-    assert_eq!(end(&cluster, "status --check --timeout 1h").0, 3);
+    assert_eq!(run(&cluster, "status --check --timeout 1h").0, 3);
 }

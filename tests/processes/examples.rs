@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::harness::programs::{Running, first_line, program};
-use crate::harness::{Cluster, make_certs};
+use crate::harness::programs::{ChildGuard, example_command, first_line};
+use crate::harness::{Cluster, create_certs};
 
 const PROTOCOL: &str = include_str!("../../docs/protocol.md");
 /// The provider address that `docs/protocol.md` uses.
@@ -15,20 +15,21 @@ const ADDRESS: &str = "127.0.0.1:7788";
 fn command(name: &str, dir: &Path, address: &str) -> Command {
     let start = format!("cargo run --example {name} -- ");
     let arguments = PROTOCOL.lines().find_map(|line| line.strip_prefix(&start)).unwrap();
-    let mut command = program(name, dir);
+    let mut command = example_command(name, dir);
     command.args(arguments.replace(ADDRESS, address).split(' '));
     command
 }
 
 /// Runs an example against the cluster and returns its output lines.
 fn lines(name: &str, cluster: &Cluster) -> Vec<String> {
-    let output = program(name, &cluster.path("")).arg(cluster.endpoint(0)).output().unwrap();
+    let output =
+        example_command(name, &cluster.path("")).arg(cluster.endpoint(0)).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "", "{name}");
     String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
 }
 
 #[tokio::test]
-async fn locks_elections_and_queues_work_as_their_examples_say() {
+async fn the_client_examples_print_the_expected_output() {
     let cluster = Cluster::start(1).await;
     let counted = lines("lock", &cluster);
     assert_eq!(counted.len(), 15);
@@ -50,22 +51,22 @@ async fn locks_elections_and_queues_work_as_their_examples_say() {
 #[test]
 fn a_consumer_makes_ten_calls_to_a_provider() {
     let dir = tempfile::tempdir().unwrap();
-    make_certs(&dir.path().join("certs"), 1);
+    create_certs(&dir.path().join("certs"), 1);
 
     let mut provider = command("provider", dir.path(), "127.0.0.1:0");
-    let mut provider = Running::start(&mut provider);
+    let mut provider = ChildGuard::start(&mut provider);
     let first = first_line(&mut provider);
     let address = first.strip_prefix("listening on ").unwrap();
 
     let output = command("consumer", dir.path(), address).output().unwrap();
-    let answers: String = (1..=10).map(|n| format!("{n} {n} = {}\n", 2 * n)).collect();
+    let expected: String = (1..=10).map(|n| format!("{n} {n} = {}\n", 2 * n)).collect();
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), answers);
+    assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
 
     // A consumer with certificates from another cluster is rejected.
-    let stranger = tempfile::tempdir().unwrap();
-    make_certs(&stranger.path().join("certs"), 1);
-    let refused = command("consumer", stranger.path(), address).output().unwrap();
+    let foreign = tempfile::tempdir().unwrap();
+    create_certs(&foreign.path().join("certs"), 1);
+    let refused = command("consumer", foreign.path(), address).output().unwrap();
     let error = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1));
     assert!(error.contains("so it is of another cluster"), "{error}");

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::harness;
-use crate::harness::floods::{Flood, Hostile, first_packets, gets, half_frame, memory, scan};
+use crate::harness::floods::{
+    Flood, HostileClient, gets, initial_packets, memory, partial_frame, scan,
+};
 use crate::harness::{Cluster, until};
 use quicraft::client::{Client, Doors};
 use quicraft::proto::client::Reply;
@@ -19,18 +21,18 @@ use tokio::time::{sleep, timeout};
 /// Maximum memory that a flood may use in addition to the node's data.
 const FLOOD_BYTES_MAX: u64 = 256 << 20;
 /// How long a flood lasts.
-const FLOOD: Duration = Duration::from_secs(3);
-const LONG: usize = 1 << 20;
+const FLOOD_DURATION: Duration = Duration::from_secs(3);
+const VALUE_BYTES: usize = 1 << 20;
 
 /// A well-behaved client that writes and reads throughout the flood.
-struct Honest {
+struct NormalClient {
     rounds: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
 
-impl Honest {
-    async fn start(cluster: &Cluster) -> Honest {
+impl NormalClient {
+    async fn start(cluster: &Cluster) -> NormalClient {
         let client = cluster.client().await;
         let (rounds, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
         let task = tokio::spawn({
@@ -45,11 +47,11 @@ impl Honest {
                 }
             }
         });
-        Honest { rounds, stop, task }
+        NormalClient { rounds, stop, task }
     }
 
     /// Checks that the client still makes progress, then stops it.
-    async fn end(self) {
+    async fn finish(self) {
         let before = self.rounds.load(Ordering::Relaxed);
         until("progress by the well-behaved client", async || {
             (self.rounds.load(Ordering::Relaxed) > before + 1).then_some(())
@@ -65,26 +67,26 @@ async fn node_with_data() -> (Cluster, Client, u64) {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for number in 0..48 {
-        client.put(&format!("long{number}"), &vec![number; LONG]).await.unwrap();
+        client.put(&format!("long{number}"), &vec![number; VALUE_BYTES]).await.unwrap();
     }
-    let data = memory(&cluster, 0);
-    (cluster, client, data)
+    let baseline = memory(&cluster, 0);
+    (cluster, client, baseline)
 }
 
 /// Samples the node's memory during a flood and returns the peak above the baseline.
-async fn watch(cluster: &Cluster, data: u64) -> u64 {
-    let begun = Instant::now();
-    let mut most = 0;
-    while begun.elapsed() < FLOOD {
-        most = memory(cluster, 0).saturating_sub(data).max(most);
+async fn peak_memory(cluster: &Cluster, baseline: u64) -> u64 {
+    let started = Instant::now();
+    let mut peak = 0;
+    while started.elapsed() < FLOOD_DURATION {
+        peak = memory(cluster, 0).saturating_sub(baseline).max(peak);
         sleep(Duration::from_millis(50)).await;
     }
-    println!("peak of {} MiB above a baseline of {} MiB", most >> 20, data >> 20);
-    assert!(most < FLOOD_BYTES_MAX, "{} MiB above the baseline", most >> 20);
-    most
+    println!("peak of {} MiB above a baseline of {} MiB", peak >> 20, baseline >> 20);
+    assert!(peak < FLOOD_BYTES_MAX, "{} MiB above the baseline", peak >> 20);
+    peak
 }
 
-async fn doors(client: &Client) -> Doors {
+async fn frontends(client: &Client) -> Doors {
     // Retry, because an unoptimized build is slow with large values.
     until("a status response", async || {
         let node = client.status_all().await.into_iter().next()?;
@@ -94,112 +96,113 @@ async fn doors(client: &Client) -> Doors {
 }
 
 /// Waits until the node has released the memory that the flood used.
-async fn falls(cluster: &Cluster, data: u64, most: u64) {
-    let may = data + (most / 2).max(48 << 20);
-    until("memory is released", async || (memory(cluster, 0) < may).then_some(())).await;
+async fn wait_for_release(cluster: &Cluster, baseline: u64, peak: u64) {
+    let limit = baseline + (peak / 2).max(48 << 20);
+    until("memory is released", async || (memory(cluster, 0) < limit).then_some(())).await;
 }
 
-async fn flood_of_questions(connections: usize, streams: usize, questions: &[u8]) -> Doors {
-    let (cluster, client, data) = node_with_data().await;
-    let honest = Honest::start(&cluster).await;
-    let hostile = Hostile::new(&cluster, "hostile", 0);
-    let flood: Flood = hostile.ask(connections, streams, questions).await;
-    let most = watch(&cluster, data).await;
-    honest.end().await;
-    let seen = doors(&client).await;
+async fn run_flood(connections: usize, streams: usize, requests: &[u8]) -> Doors {
+    let (cluster, client, baseline) = node_with_data().await;
+    let normal = NormalClient::start(&cluster).await;
+    let hostile = HostileClient::new(&cluster, "hostile", 0);
+    let flood: Flood = hostile.flood(connections, streams, requests).await;
+    let peak = peak_memory(&cluster, baseline).await;
+    normal.finish().await;
+    let seen = frontends(&client).await;
     drop(flood);
-    falls(&cluster, data, most).await;
-    let is_empty = |doors: &Doors| {
-        doors.reply_bytes < 1 << 16 && doors.held_reads == 0 && doors.half_frame_bytes == 0
+    wait_for_release(&cluster, baseline, peak).await;
+    let is_empty = |stats: &Doors| {
+        stats.reply_bytes < 1 << 16 && stats.held_reads == 0 && stats.half_frame_bytes == 0
     };
-    until("the queues are drained", async || Some(doors(&client).await).filter(is_empty)).await;
+    until("the queues are drained", async || Some(frontends(&client).await).filter(is_empty)).await;
     seen
 }
 
 #[tokio::test]
-async fn a_client_that_reads_no_answers_costs_a_bounded_part_of_a_nodes_memory() {
-    let doors = flood_of_questions(3, 30, &gets(b"long7", 200)).await;
-    assert!(doors.held_reads > 100, "{doors:?}");
-    assert!(doors.reply_bytes < 32 << 20, "{doors:?}");
+async fn unread_responses_use_bounded_memory() {
+    let stats = run_flood(3, 30, &gets(b"long7", 200)).await;
+    assert!(stats.held_reads > 100, "{stats:?}");
+    assert!(stats.reply_bytes < 32 << 20, "{stats:?}");
 }
 
 #[tokio::test]
-async fn many_connections_that_read_no_answers_cost_no_more() {
-    let doors = flood_of_questions(100, 4, &gets(b"long7", 100)).await;
-    assert!(doors.held_reads > 100 && doors.client.connections >= 100, "{doors:?}");
+async fn unread_responses_on_many_connections_use_bounded_memory() {
+    let stats = run_flood(100, 4, &gets(b"long7", 100)).await;
+    assert!(stats.held_reads > 100 && stats.client.connections >= 100, "{stats:?}");
 }
 
 #[tokio::test]
-async fn scans_that_nobody_reads_cost_a_bounded_part_of_a_nodes_memory() {
-    let doors = flood_of_questions(20, 30, &scan()).await;
-    assert!(doors.reply_bytes < 32 << 20, "{doors:?}");
+async fn unread_scans_use_bounded_memory() {
+    let stats = run_flood(20, 30, &scan()).await;
+    assert!(stats.reply_bytes < 32 << 20, "{stats:?}");
 }
 
 #[tokio::test]
-async fn requests_without_their_last_byte_cost_a_bounded_part_of_a_nodes_memory() {
-    let doors = flood_of_questions(20, 30, &half_frame(4 << 20)).await;
-    assert!(doors.half_frame_bytes >= 1 << 20 && doors.half_frame_bytes < 64 << 20, "{doors:?}");
+async fn incomplete_requests_use_bounded_memory() {
+    let stats = run_flood(20, 30, &partial_frame(4 << 20)).await;
+    assert!(stats.half_frame_bytes >= 1 << 20 && stats.half_frame_bytes < 64 << 20, "{stats:?}");
 }
 
 #[tokio::test]
-async fn a_client_that_reads_late_gets_every_answer() {
+async fn a_client_that_reads_late_gets_every_response() {
     let (cluster, client, _) = node_with_data().await;
-    let hostile = Hostile::new(&cluster, "late", 0);
-    let mut flood = hostile.ask(1, 2, &gets(b"long7", 100)).await;
-    let held = async || Some(doors(&client).await.held_reads).filter(|&held| held > 50);
-    until("reads are blocked on buffer space", held).await;
+    let hostile = HostileClient::new(&cluster, "late", 0);
+    let mut flood = hostile.flood(1, 2, &gets(b"long7", 100)).await;
+    let blocked =
+        async || Some(frontends(&client).await.held_reads).filter(|&blocked| blocked > 50);
+    until("reads are blocked on buffer space", blocked).await;
     // Use the second stream, because large values are not sent on the first.
     let (mut send, receive) = flood.streams.remove(1).await.unwrap();
     send.finish().unwrap();
     let mut reader = FrameReader::new(receive, 8 << 20);
-    let (mut frames, mut answered) = (Vec::new(), vec![0; 100]);
-    while timeout(harness::PATIENCE, reader.read_batch(&mut frames)).await.unwrap().unwrap() {
+    let (mut frames, mut replies) = (Vec::new(), vec![0; 100]);
+    while timeout(harness::WAIT_TIMEOUT, reader.read_batch(&mut frames)).await.unwrap().unwrap() {
         for frame in frames.drain(..) {
             match decode(&frame.body, "reply").unwrap() {
-                Reply::Value { value, .. } => assert!(value.len() == LONG && value[0] == 7),
+                Reply::Value { value, .. } => assert!(value.len() == VALUE_BYTES && value[0] == 7),
                 other => panic!("{other:?}"),
             }
-            answered[frame.request_id as usize] += 1;
+            replies[frame.request_id as usize] += 1;
         }
     }
-    assert_eq!(answered, vec![1; 100]);
-    assert_eq!(doors(&client).await.held_reads, 0);
+    assert_eq!(replies, vec![1; 100]);
+    assert_eq!(frontends(&client).await.held_reads, 0);
 }
 
 #[tokio::test]
-async fn handshakes_that_are_not_finished_take_few_places_and_keep_nobody_out() {
-    let (cluster, client, data) = node_with_data().await;
-    let hostile = Hostile::new(&cluster, "hostile", 0);
-    let packets = first_packets(&hostile, 500).await;
+async fn half_open_handshakes_are_limited_and_do_not_block_new_clients() {
+    let (cluster, client, baseline) = node_with_data().await;
+    let hostile = HostileClient::new(&cluster, "hostile", 0);
+    let packets = initial_packets(&hostile, 500).await;
     let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let honest = Honest::start(&cluster).await;
+    let normal = NormalClient::start(&cluster).await;
     let ports = [cluster.endpoint(0), cluster.peer_endpoint(0)];
-    let mut most = 0;
+    let mut peak = 0;
     for (number, packet) in packets.iter().enumerate() {
         for port in &ports {
             socket.send_to(packet, port).await.unwrap();
         }
         if number % 50 == 0 {
-            most = doors(&client).await.client.half_open.max(most);
+            peak = frontends(&client).await.client.half_open.max(peak);
             // A new client can still connect.
             cluster.client().await.get("honest").await.unwrap();
         }
     }
-    honest.end().await;
-    let doors = doors(&client).await;
-    assert!((1..=5).contains(&most), "{most} half-open: {doors:?}");
+    normal.finish().await;
+    let stats = frontends(&client).await;
+    assert!((1..=5).contains(&peak), "{peak} half-open: {stats:?}");
     // The peer port fails handshakes for the client protocol immediately, which frees their slots.
-    let answered_by_peers = doors.peer.retried + doors.peer.failed;
-    assert!(doors.client.retried > 400 && answered_by_peers > 400, "{doors:?}");
-    assert!(doors.peer.half_open <= 5, "{doors:?}");
-    let took = memory(&cluster, 0).saturating_sub(data);
-    assert!(took < 64 << 20, "{} MiB", took >> 20);
+    let peer_handled = stats.peer.retried + stats.peer.failed;
+    assert!(stats.client.retried > 400 && peer_handled > 400, "{stats:?}");
+    assert!(stats.peer.half_open <= 5, "{stats:?}");
+    let used = memory(&cluster, 0).saturating_sub(baseline);
+    assert!(used < 64 << 20, "{} MiB", used >> 20);
 }
 
 #[tokio::test]
-async fn one_principal_does_not_take_all_connections() {
+async fn connections_are_limited_per_principal() {
     let (cluster, client, _) = node_with_data().await;
-    let hostile = Arc::new(Hostile::new(&cluster, "hostile", 0));
+    let hostile = Arc::new(HostileClient::new(&cluster, "hostile", 0));
     let mut tasks = tokio::task::JoinSet::new();
     for _ in 0..20 {
         let hostile = Arc::clone(&hostile);
@@ -212,10 +215,10 @@ async fn one_principal_does_not_take_all_connections() {
         });
     }
     let open: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
-    let refused = async || Some(doors(&client).await.client).filter(|door| door.refused > 0);
-    let door = until("a rejected connection", refused).await;
+    let refused = async || Some(frontends(&client).await.client).filter(|port| port.refused > 0);
+    let port = until("a rejected connection", refused).await;
     // The count includes the connections of the well-behaved client.
-    assert!((512..520).contains(&door.connections), "{door:?}");
+    assert!((512..520).contains(&port.connections), "{port:?}");
     let reason = open.iter().find_map(|connection| connection.close_reason()).unwrap();
     let reason = explain(&reason).to_string();
     assert!(reason.contains("hostile?role=readonly has too many connections"), "{reason}");

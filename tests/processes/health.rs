@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpStream};
 use quicraft::client::{Error, Manage};
 use rustix::process::Signal;
 
-use crate::harness::held::Held;
+use crate::harness::held::SuspendedThread;
 use crate::harness::joiner::Joiner;
 use crate::harness::web::{free_address, get};
 use crate::harness::{Cluster, until};
@@ -38,20 +38,20 @@ async fn start(n: usize, extra: &str) -> (Cluster, Vec<SocketAddr>) {
 }
 
 #[tokio::test]
-async fn the_document_shows_the_checks_of_a_healthy_node() {
+async fn the_manual_shows_the_checks_of_a_healthy_node() {
     let (cluster, addresses) = start(1, "").await;
     wait_for(addresses[0], [200; 4]).await;
     let checks = get(addresses[0], "/readyz?verbose").unwrap().body;
     assert!(include_str!("../../docs/monitor.md").contains(&checks), "{checks}");
-    let asked = cluster.cli(&["health"]);
+    let output = cluster.cli(&["health"]);
     let line = format!("{} is ready\n", cluster.endpoint(0));
-    assert_eq!((asked.status.code(), &asked.stdout[..]), (Some(0), line.as_bytes()));
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), line.as_bytes()));
     // A node certificate is sufficient, so the command works inside the node's container.
     assert!(cluster.cli(&["health", "--name", "n1"]).status.success());
 }
 
 #[tokio::test]
-async fn a_node_without_a_majority_lives_and_is_not_ready() {
+async fn a_node_without_quorum_is_live_but_not_ready() {
     let (mut cluster, addresses) = start(3, "").await;
     wait_for(addresses[0], [200; 4]).await;
     cluster.kill9(1);
@@ -61,11 +61,11 @@ async fn a_node_without_a_majority_lives_and_is_not_ready() {
     assert_eq!(checks, "[-]linearizable_read failed: no majority has answered in time\n");
     assert_eq!(get(addresses[0], "/health?serializable=true").unwrap().code, 200);
     let endpoint = cluster.endpoint(0);
-    let ends = |more: &[&str]| {
+    let exit_code = |more: &[&str]| {
         let args = [&["health", "--endpoints", &endpoint], more].concat();
         cluster.cli(&args).status.code()
     };
-    assert_eq!((ends(&[]), ends(&["--local"])), (Some(4), Some(0)));
+    assert_eq!((exit_code(&[]), exit_code(&["--local"])), (Some(4), Some(0)));
     // Two of the three endpoints are unreachable.
     assert_eq!(cluster.cli(&["health"]).status.code(), Some(3));
 }
@@ -91,14 +91,14 @@ async fn a_node_with_a_full_store_is_ready_for_reads() {
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_join_yet_lives() {
+async fn a_node_that_cannot_join_yet_is_live() {
     let cluster = Cluster::prepare_empty(1, "");
     let address = free_address();
     let mut joiner = Joiner::prepare(&cluster, "n2");
     joiner.spawn(&["--join", "127.0.0.1:9", "--http-listen", &address.to_string()]);
     wait_for(address, [200, 503, 503, 503]).await;
-    let says = get(address, "/startupz").unwrap().body;
-    assert_eq!(says, "the node asks the cluster for a place\n");
+    let body = get(address, "/startupz").unwrap().body;
+    assert_eq!(body, "the node asks the cluster for a place\n");
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn a_learner_is_not_ready() {
 }
 
 #[tokio::test]
-async fn a_node_that_repairs_its_log_lives() {
+async fn a_node_that_repairs_its_wal_is_live() {
     let (mut cluster, addresses) = start(2, "segment = \"64KiB\"").await;
     let client = cluster.client().await;
     for key in 0..100 {
@@ -141,7 +141,7 @@ async fn a_node_that_repairs_its_log_lives() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_says_so_before_it_is_gone() {
+async fn a_stopping_node_reports_not_ready_before_it_exits() {
     // With its followers paused, the leader's shutdown blocks on the leadership transfer.
     let (mut cluster, addresses) = start(3, "election_timeout = \"1s\"").await;
     // Leadership is only transferred to a follower that has caught up.
@@ -149,35 +149,36 @@ async fn a_node_that_stops_says_so_before_it_is_gone() {
     cluster.converge().await;
     let leader = cluster.leader().await;
     for i in (0..3).filter(|i| *i != leader) {
-        cluster.halt(i).await;
+        cluster.pause(i).await;
     }
     cluster.signal(leader, Signal::TERM);
-    let says_so = async || {
-        let answer = get(addresses[leader], "/readyz/not_stopping").expect("the node exited early");
-        (answer.code == 503).then_some(())
+    let is_stopping = async || {
+        let response =
+            get(addresses[leader], "/readyz/not_stopping").expect("the node exited early");
+        (response.code == 503).then_some(())
     };
-    until("the node reports that it is stopping", says_so).await;
+    until("the node reports that it is stopping", is_stopping).await;
     assert!(cluster.exit(leader).await.success());
 }
 
 #[tokio::test]
 #[ignore = "privileged: needs ptrace"]
-async fn probes_and_the_page_are_answered_while_the_nodes_thread_hangs() {
+async fn probes_and_the_status_page_respond_while_the_event_loop_hangs() {
     let (cluster, addresses) = start(1, "").await;
     wait_for(addresses[0], [200; 4]).await;
-    let page = Page::of(&cluster, 0, addresses[0]);
-    let held = Held::take(cluster.pid(0), "quicraft");
+    let page = Page::new(&cluster, 0, addresses[0]);
+    let suspended = SuspendedThread::new(cluster.pid(0), "quicraft");
     // A short stall does not fail liveness, but linearizable reads fail immediately.
     wait_for(addresses[0], [200, 503, 503, 200]).await;
     for path in ["status", "history", "keys", "settings"] {
         assert_eq!(page.get(path).0, 200, "{path}");
     }
-    drop(held);
+    drop(suspended);
     wait_for(addresses[0], [200; 4]).await;
 }
 
 #[tokio::test]
-async fn clients_that_only_hold_connections_keep_no_probe_out() {
+async fn idle_connections_do_not_block_probes() {
     let (_cluster, addresses) = start(1, "").await;
     let idle: Vec<_> = (0..200).map(|_| TcpStream::connect(addresses[0]).unwrap()).collect();
     until("healthy probes", async || (codes(addresses[0])? == [200; 4]).then_some(())).await;

@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use quicraft::client::{Client, prefix};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 
 /// A long-running script that spawns processes in various ways. Each appends its PID to `pids`.
 const JOB: &str = "\
@@ -39,7 +39,7 @@ impl Shell {
             true => Command::new("script"),
             false => Command::new("sh"),
         };
-        without_variables(&mut command);
+        clear_env(&mut command);
         match on_terminal {
             true => command.args(["-qec", "sh line.sh", "/dev/null"]).env("SHELL", "/bin/sh"),
             false => command.arg("line.sh"),
@@ -51,7 +51,7 @@ impl Shell {
         Shell { process, input }
     }
 
-    fn types(&mut self, text: &str) {
+    fn send_keys(&mut self, text: &str) {
         self.input.write_all(text.as_bytes()).unwrap();
     }
 }
@@ -73,18 +73,18 @@ async fn lines(cluster: &Cluster, name: &str, count: usize) -> Vec<String> {
     .await
 }
 
-fn runs(pid: &str) -> bool {
+fn is_running(pid: &str) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
 /// Makes the holder lose the lock by deleting its key.
-async fn lose(client: &Client) {
+async fn break_lock(client: &Client) {
     client.delete_keys(prefix("job/")).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_lost_lock_ends_all_that_its_command_has_started_wherever_that_was() {
+async fn losing_the_lock_kills_all_descendants_of_the_command() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     const LOCK: &str = "quicraft lock job -- sh job.sh";
@@ -98,16 +98,16 @@ async fn a_lost_lock_ends_all_that_its_command_has_started_wherever_that_was() {
     ] {
         let _shell = Shell::start(&cluster, on_terminal, &line);
         let pids = lines(&cluster, "pids", PROCESSES).await;
-        assert!(pids.iter().all(|pid| runs(pid)));
-        lose(&client).await;
+        assert!(pids.iter().all(|pid| is_running(pid)));
+        break_lock(&client).await;
         assert_eq!(lines(&cluster, "code", 1).await, ["9"], "{line}");
-        let left: Vec<_> = pids.iter().filter(|pid| runs(pid)).collect();
-        assert!(left.is_empty(), "{line}: {left:?}");
+        let survivors: Vec<_> = pids.iter().filter(|pid| is_running(pid)).collect();
+        assert!(survivors.is_empty(), "{line}: {survivors:?}");
     }
 }
 
 #[tokio::test]
-async fn a_command_ends_though_quicraft_lock_was_killed_or_is_stopped() {
+async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let line = "quicraft lock job --ttl 2s -- sh job.sh & echo $! > lock; wait $!; echo $? > code";
@@ -121,11 +121,11 @@ async fn a_command_ends_though_quicraft_lock_was_killed_or_is_stopped() {
         client.lock("job").await.unwrap().release().await.unwrap();
         // After SIGKILL, a process that had already been orphaned cannot be found, so it survives.
         let detached = usize::from(signal == Signal::KILL);
-        let left = until("the command exits", async || {
-            let left: Vec<_> = pids.iter().filter(|pid| runs(pid)).collect();
-            (left.len() <= detached).then_some(left)
+        let survivors = until("the command exits", async || {
+            let survivors: Vec<_> = pids.iter().filter(|pid| is_running(pid)).collect();
+            (survivors.len() <= detached).then_some(survivors)
         });
-        for pid in left.await {
+        for pid in survivors.await {
             kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
         }
         let _ = kill_process(lock, Signal::CONT);
@@ -135,7 +135,7 @@ async fn a_command_ends_though_quicraft_lock_was_killed_or_is_stopped() {
 }
 
 #[tokio::test]
-async fn a_command_that_ends_because_its_lock_is_in_danger_has_lost_it() {
+async fn a_command_stopped_for_missed_keep_alives_reports_a_lost_lock() {
     let cluster = Cluster::start(1).await;
     let polite = "sh -c 'trap \"exit 0\" TERM; echo $$ > pids; sleep 600 & wait'";
     // Use two lock names, because the first lock is still held for a while after the node resumes.
@@ -146,31 +146,31 @@ async fn a_command_that_ends_because_its_lock_is_in_danger_has_lost_it() {
         let client = cluster.client().await;
         until("a lock holder", async || client.leader_of(name).await.unwrap()).await;
         lines(&cluster, "pids", 1).await;
-        cluster.halt(0).await;
+        cluster.pause(0).await;
         assert_eq!(lines(&cluster, "code", 1).await, ["9"], "{command}");
         cluster.resume(0);
     }
 }
 
 #[tokio::test]
-async fn a_command_has_the_terminal_as_without_a_lock() {
+async fn a_command_under_a_lock_can_use_the_terminal() {
     let cluster = Cluster::start(1).await;
     // Standard input is not the terminal. Ctrl-C must be delivered exactly once, whenever it comes.
-    let ask = "trap 'echo int >> ints' INT; read answer < /dev/tty; echo $answer > answer; \
+    let prompt = "trap 'echo int >> ints' INT; read answer < /dev/tty; echo $answer > answer; \
                echo > pids; until [ -e ints ]; do sleep 0.1; done; sleep 0.2; exit 3";
-    fs::write(cluster.path("ask.sh"), ask).unwrap();
+    fs::write(cluster.path("ask.sh"), prompt).unwrap();
     let line = "trap : INT; quicraft lock job -- sh ask.sh < /dev/null; echo $? > code";
     let mut shell = Shell::start(&cluster, true, line);
-    shell.types("secret\n");
+    shell.send_keys("secret\n");
     assert_eq!(lines(&cluster, "answer", 1).await, ["secret"]);
     lines(&cluster, "pids", 1).await;
-    shell.types("\x03");
+    shell.send_keys("\x03");
     assert_eq!(lines(&cluster, "code", 1).await, ["3"]);
     assert_eq!(lines(&cluster, "ints", 1).await, ["int"]);
 }
 
 #[tokio::test]
-async fn a_signal_to_quicraft_lock_reaches_its_command_wherever_it_runs() {
+async fn signals_are_forwarded_to_the_command_with_or_without_a_terminal() {
     let cluster = Cluster::start(1).await;
     for on_terminal in [false, true] {
         for signal in [Signal::INT, Signal::HUP, Signal::QUIT, Signal::TERM] {
@@ -188,48 +188,49 @@ async fn a_signal_to_quicraft_lock_reaches_its_command_wherever_it_runs() {
 }
 
 #[tokio::test]
-async fn a_terminal_is_left_as_it_was_if_its_command_is_killed() {
+async fn terminal_settings_are_restored_if_the_command_is_killed() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     // An interactive shell makes itself the terminal's foreground process group.
     let line = "stty -a > before; quicraft lock job -- bash --norc -i; echo $? > code; \
                 stty -a > after; read answer; echo $answer > answer";
     let mut shell = Shell::start(&cluster, true, line);
-    shell.types("stty raw -echo; echo $$ > pids\n");
+    shell.send_keys("stty raw -echo; echo $$ > pids\n");
     lines(&cluster, "pids", 1).await;
-    lose(&client).await;
+    break_lock(&client).await;
     assert_eq!(lines(&cluster, "code", 1).await, ["9"]);
     let before = lines(&cluster, "before", 1).await;
     assert_eq!(lines(&cluster, "after", before.len()).await, before);
-    shell.types("mine\n");
+    shell.send_keys("mine\n");
     assert_eq!(lines(&cluster, "answer", 1).await, ["mine"]);
 }
 
 #[tokio::test]
-async fn a_command_that_ctrl_z_has_stopped_never_goes_on_without_its_lock() {
+async fn a_suspended_command_never_resumes_without_its_lock() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let mut shell = Shell::start(&cluster, true, "exec bash --norc -i");
     let line = format!("{QUICRAFT} lock job --ttl 2s -- sh job.sh\n");
-    shell.types(&line);
+    shell.send_keys(&line);
     let pids = lines(&cluster, "pids", PROCESSES).await;
-    shell.types("\x1a");
+    shell.send_keys("\x1a");
     let next = client.lock("job").await.unwrap();
-    until("the command exits", async || (!pids.iter().any(|pid| runs(pid))).then_some(())).await;
-    shell.types("fg; echo $? > code\n");
+    until("the command exits", async || (!pids.iter().any(|pid| is_running(pid))).then_some(()))
+        .await;
+    shell.send_keys("fg; echo $? > code\n");
     assert_eq!(lines(&cluster, "code", 1).await, ["9"]);
     assert!(next.is_held());
     // A command that is resumed before its lease expires runs to completion.
     next.release().await.unwrap();
-    shell.types(&format!("{QUICRAFT} lock job -- sh -c 'echo > begun; sleep 1; exit 5'\n"));
+    shell.send_keys(&format!("{QUICRAFT} lock job -- sh -c 'echo > begun; sleep 1; exit 5'\n"));
     lines(&cluster, "begun", 1).await;
-    shell.types("\x1a");
-    shell.types("fg; echo $? > second\n");
+    shell.send_keys("\x1a");
+    shell.send_keys("fg; echo $? > second\n");
     assert_eq!(lines(&cluster, "second", 1).await, ["5"]);
     // Suspending also works while `quicraft lock` is still spawning its processes.
     for round in 0..10 {
         let job = format!("{QUICRAFT} lock job -- sh -c 'kill -TSTP 0; exit 6'");
-        shell.types(&format!("{job}\nfg; echo $? > round-{round}\n"));
+        shell.send_keys(&format!("{job}\nfg; echo $? > round-{round}\n"));
         assert_eq!(lines(&cluster, &format!("round-{round}"), 1).await, ["6"]);
     }
 }

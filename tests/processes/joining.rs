@@ -5,13 +5,13 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::harness::joiner::{Joiner, output_in_time};
+use crate::harness::joiner::{Joiner, run_until_exit};
 use crate::harness::relay::Relay;
-use crate::harness::{Cluster, PATIENCE, free_ports, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, free_ports, until};
 use quicraft::client::{Client, Error, Manage, MemberKind};
 
 /// Returns a command's exit code and its combined standard output and standard error.
-fn said(output: &Output) -> (Option<i32>, String) {
+fn outcome(output: &Output) -> (Option<i32>, String) {
     let text = [&output.stdout[..], &output.stderr].concat();
     (output.status.code(), String::from_utf8(text).unwrap())
 }
@@ -31,7 +31,12 @@ async fn wait_for_voter(cluster: &Cluster, id: u64) {
 }
 
 /// Appends a member, with its peer and client addresses, to a node's configuration file.
-fn list(cluster: &Cluster, node: &str, (id, name): (u64, &str), (peer, client): (&str, &str)) {
+fn add_to_config(
+    cluster: &Cluster,
+    node: &str,
+    (id, name): (u64, &str),
+    (peer, client): (&str, &str),
+) {
     let path = cluster.path(&format!("{node}.toml"));
     let text = fs::read_to_string(&path).unwrap();
     let entry = format!("id = {id}\nname = {name:?}\npeer = {peer:?}\nclient = {client:?}\n");
@@ -49,74 +54,74 @@ async fn client_at(cluster: &Cluster, endpoint: &str) -> Client {
     let builder = || {
         let builder =
             Client::builder().endpoints([endpoint]).certs(cluster.path("certs"), "client");
-        builder.timeout(PATIENCE)
+        builder.timeout(WAIT_TIMEOUT)
     };
     until("a connection", async || builder().connect().await.ok()).await
 }
 
 /// As in the manual, the new node's configuration lists only the node itself.
 #[tokio::test]
-async fn a_forgotten_join_founds_no_second_cluster() {
+async fn a_missing_join_flag_does_not_bootstrap_a_second_cluster() {
     let cluster = Cluster::start(3).await;
     let mut n4 = Joiner::prepare(&cluster, "n4");
     let (peer, client) = addresses(&n4);
-    list(&cluster, "n4", (4, "n4"), (&peer, &client));
-    let (code, text) = said(&output_in_time(&mut n4.command(&[])));
+    add_to_config(&cluster, "n4", (4, "n4"), (&peer, &client));
+    let (code, text) = outcome(&run_until_exit(&mut n4.command(&[])));
     assert!(code == Some(1) && text.contains("quicraft node --join HOST:PORT"), "{text}");
-    let (code, text) = said(&output_in_time(&mut n4.command(&["--init"])));
+    let (code, text) = outcome(&run_until_exit(&mut n4.command(&["--init"])));
     assert!(code == Some(2) && text.contains("quicraft node --join HOST:PORT"), "{text}");
     n4.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for_voter(&cluster, 4).await;
 }
 
 #[tokio::test]
-async fn no_cluster_is_founded_beside_the_one_that_the_configuration_names() {
+async fn init_is_rejected_if_a_configured_peer_already_has_a_cluster() {
     let mut cluster = Cluster::start(2).await;
     let n4 = Joiner::prepare(&cluster, "n4");
     let (peer, client) = addresses(&n4);
-    list(&cluster, "n4", (4, "n4"), (&peer, &client));
-    list(&cluster, "n4", (1, "n1"), (&cluster.peer_endpoint(0), &cluster.endpoint(0)));
-    let (code, text) = said(&output_in_time(&mut n4.command(&["--init"])));
+    add_to_config(&cluster, "n4", (4, "n4"), (&peer, &client));
+    add_to_config(&cluster, "n4", (1, "n1"), (&cluster.peer_endpoint(0), &cluster.endpoint(0)));
+    let (code, text) = outcome(&run_until_exit(&mut n4.command(&["--init"])));
     assert!(code == Some(4) && text.contains("quicraft node --join 127.0.0.1:"), "{text}");
     assert!(!cluster.path("data/n4").exists());
     drop(n4);
     // A member that has lost its data is directed to `--rejoin`, even while there is no leader.
     cluster.kill9(1);
     fs::remove_dir_all(cluster.path("data/n2")).unwrap();
-    let (code, text) = said(&output_in_time(cluster.node_command(1).arg("--init")));
+    let (code, text) = outcome(&run_until_exit(cluster.node_command(1).arg("--init")));
     assert!(code == Some(4) && text.contains("quicraft node --rejoin"), "{text}");
 }
 
 #[tokio::test]
-async fn clients_notice_a_second_cluster_and_its_node_joins_the_first() {
+async fn clients_detect_a_second_cluster_whose_node_can_then_join_the_first() {
     let cluster = Cluster::start(3).await;
     cluster.client().await.put("first", "1").await.unwrap();
     let mut n4 = Joiner::prepare(&cluster, "n4");
     assert!(n4.command(&["--init"]).status().unwrap().success());
     n4.spawn(&[]);
     let (_, lone) = addresses(&n4);
-    let own = client_at(&cluster, &lone).await;
-    own.put("lone", "1").await.unwrap();
+    let lone_client = client_at(&cluster, &lone).await;
+    lone_client.put("lone", "1").await.unwrap();
 
     let both = [0, 1, 2].map(|i| cluster.endpoint(i)).join(",") + "," + &lone;
     for args in [&["put", "second", "2"][..], &["get", "first"], &["status", "--check"]] {
-        let (code, text) = said(&cluster.cli(&[args, &["--endpoints", &both]].concat()));
+        let (code, text) = outcome(&cluster.cli(&[args, &["--endpoints", &both]].concat()));
         let is_clear =
             text.contains("is of another cluster") && text.contains("n4") && text.contains("n1");
         assert!(code == Some(2) && is_clear, "{args:?}: {code:?}: {text}");
     }
-    for client in [&own, &cluster.client().await] {
+    for client in [&lone_client, &cluster.client().await] {
         assert_eq!(client.get("second").await.unwrap(), None);
     }
 
     n4.kill9();
     let via = cluster.endpoint(0);
-    let (code, text) = said(&output_in_time(&mut n4.command(&["--join", &via])));
+    let (code, text) = outcome(&run_until_exit(&mut n4.command(&["--join", &via])));
     assert!(code == Some(76) && text.contains(&format!("--join {via} --rejoin")), "{text}");
     n4.spawn(&["--join", &via, "--rejoin"]);
     wait_for_voter(&cluster, 4).await;
     assert!(cluster.path("data/n4/lost-1/wal").exists(), "the old data was not preserved");
-    let (code, text) = said(&cluster.cli(&["put", "second", "2", "--endpoints", &both]));
+    let (code, text) = outcome(&cluster.cli(&["put", "second", "2", "--endpoints", &both]));
     assert_eq!(code, Some(0), "{text}");
     // The node is now a member, so restarting it with the same flags does not add another one.
     n4.kill9();
@@ -139,8 +144,8 @@ async fn a_client_stays_with_its_cluster() {
     let name = format!("n{}", lost + 1);
     fs::remove_dir_all(cluster.path(&format!("data/{name}"))).unwrap();
     let config = fs::read_to_string(cluster.path(&format!("{name}.toml"))).unwrap();
-    let alone = config.split("[[members]]").next().unwrap();
-    fs::write(cluster.path(&format!("{name}.toml")), alone).unwrap();
+    let settings = config.split("[[members]]").next().unwrap();
+    fs::write(cluster.path(&format!("{name}.toml")), settings).unwrap();
     assert!(cluster.node_command(lost).arg("--init").status().unwrap().success());
     cluster.spawn(lost);
     let lone = client_at(&cluster, &cluster.endpoint(lost)).await;
@@ -153,12 +158,12 @@ async fn a_client_stays_with_its_cluster() {
         assert_eq!(client.get(format!("new{key}")).await.unwrap().unwrap().version, 1);
     }
     assert_eq!(lone.get("old0").await.unwrap(), None);
-    let (code, text) = said(&cluster.cli(&["status", "--check"]));
+    let (code, text) = outcome(&cluster.cli(&["status", "--check"]));
     assert!(code == Some(4) && text.contains("of another cluster"), "{code:?}: {text}");
 }
 
 #[tokio::test]
-async fn a_copy_of_a_running_node_does_not_get_its_place() {
+async fn a_clone_cannot_replace_a_running_node() {
     let mut cluster = Cluster::start(3).await;
     cluster.converge().await;
     let before = members(&cluster).await;
@@ -182,25 +187,25 @@ async fn a_copy_of_a_running_node_does_not_get_its_place() {
             (format!("{}[[members]]{list}", replace(settings)), 1, "another n"),
             (replace(&config), 1, "its place is not given away"),
         ];
-        for (copy, code, why) in copies {
+        for (copy, code, reason) in copies {
             // Overwriting the file is safe, because the running node has already read it.
             fs::write(cluster.path(&format!("{name}.toml")), copy).unwrap();
-            let output = output_in_time(cluster.node_command(node).arg("--rejoin"));
-            let (ended, text) = said(&output);
-            assert!(ended == Some(code) && text.contains(why), "{name}: {ended:?}: {text}");
+            let output = run_until_exit(cluster.node_command(node).arg("--rejoin"));
+            let (actual, text) = outcome(&output);
+            assert!(actual == Some(code) && text.contains(reason), "{name}: {actual:?}: {text}");
             assert_eq!(members(&cluster).await, before);
         }
     }
     for node in 0..3 {
         assert!(cluster.is_running(node));
     }
-    let (code, text) = said(&cluster.cli(&["status", "--check"]));
+    let (code, text) = outcome(&cluster.cli(&["status", "--check"]));
     assert_eq!(code, Some(0), "{text}");
 }
 
 /// Simulates copying a complete data directory to another machine.
 #[tokio::test]
-async fn a_copied_data_directory_is_no_second_node() {
+async fn a_copied_data_directory_cannot_run_as_a_second_node() {
     let mut cluster = Cluster::start(3).await;
     cluster.client().await.put("key", "1").await.unwrap();
     cluster.converge().await;
@@ -214,7 +219,7 @@ async fn a_copied_data_directory_is_no_second_node() {
     let config = config.replace(&cluster.peer_endpoint(2), &format!("127.0.0.1:{peer}"));
     fs::write(cluster.path("n3.toml"), config).unwrap();
     for flags in [&[][..], &["--rejoin"], &["--join", &cluster.endpoint(0)]] {
-        let (code, text) = said(&output_in_time(cluster.node_command(2).args(flags)));
+        let (code, text) = outcome(&run_until_exit(cluster.node_command(2).args(flags)));
         let is_clear = text.contains(&format!("it answers at {}", cluster.endpoint(2)));
         assert!(code == Some(4) && is_clear, "{flags:?}: {code:?}: {text}");
     }
@@ -233,7 +238,7 @@ async fn a_copied_data_directory_is_no_second_node() {
 }
 
 #[tokio::test]
-async fn a_mistyped_address_changes_nothing_and_is_named() {
+async fn a_mistyped_address_is_reported_and_changes_nothing() {
     let cluster = Cluster::start(1).await;
     let mut n4 = Joiner::prepare(&cluster, "n4");
     let (peer, client) = addresses(&n4);
@@ -242,15 +247,15 @@ async fn a_mistyped_address_changes_nothing_and_is_named() {
     // The peer address is either unused or belongs to another node.
     for wrong in [&wrong, &cluster.peer_endpoint(0)] {
         fs::write(cluster.path("n4.toml"), &config).unwrap();
-        list(&cluster, "n4", (4, "n4"), (wrong, &client));
-        let joined = output_in_time(&mut n4.command(&["--join", &cluster.endpoint(0)]));
-        let (code, text) = said(&joined);
+        add_to_config(&cluster, "n4", (4, "n4"), (wrong, &client));
+        let joined = run_until_exit(&mut n4.command(&["--join", &cluster.endpoint(0)]));
+        let (code, text) = outcome(&joined);
         assert!(code == Some(1) && text.contains(wrong), "{code:?}: {text}");
         assert_eq!(members(&cluster).await.len(), 1);
     }
     // A wrong client address is only logged, because clients may use a different network.
     fs::write(cluster.path("n4.toml"), &config).unwrap();
-    list(&cluster, "n4", (4, "n4"), (&peer, &wrong));
+    add_to_config(&cluster, "n4", (4, "n4"), (&peer, &wrong));
     n4.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for_voter(&cluster, 2).await;
     let log = fs::read_to_string(cluster.path("n4.log")).unwrap();
@@ -258,20 +263,20 @@ async fn a_mistyped_address_changes_nothing_and_is_named() {
 }
 
 #[tokio::test]
-async fn a_node_joins_by_an_address_that_it_does_not_listen_on() {
+async fn a_node_can_advertise_an_address_that_it_does_not_listen_on() {
     let cluster = Cluster::start(1).await;
     let mut n4 = Joiner::prepare(&cluster, "n4");
     let (_, client) = addresses(&n4);
     let n1 = cluster.peer_endpoint(0).rsplit_once(':').unwrap().1.parse().unwrap();
     let relay = Relay::start(&[n1, n4.ports.1], Duration::ZERO);
-    let front = format!("127.0.0.1:{}", relay.fronts[1]);
-    list(&cluster, "n4", (4, "n4"), (&front, &client));
+    let front = format!("127.0.0.1:{}", relay.front_ports[1]);
+    add_to_config(&cluster, "n4", (4, "n4"), (&front, &client));
     n4.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for_voter(&cluster, 2).await;
 }
 
 #[tokio::test]
-async fn a_name_of_two_members_removes_neither() {
+async fn removing_by_an_ambiguous_name_is_rejected() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
@@ -286,12 +291,12 @@ async fn a_name_of_two_members_removes_neither() {
         rejoins: true,
     };
     assert_eq!(cluster.client().await.manage(&add).await, Ok(4));
-    let (code, text) = said(&cluster.cli(&["member", "remove", &name]));
+    let (code, text) = outcome(&cluster.cli(&["member", "remove", &name]));
     assert!(
         code == Some(2) && text.contains("id 4 is a learner") && text.contains("--id"),
         "{text}"
     );
-    let (code, text) = said(&cluster.cli(&["member", "remove", &name, "--id", "4"]));
+    let (code, text) = outcome(&cluster.cli(&["member", "remove", &name, "--id", "4"]));
     assert_eq!(code, Some(0), "{text}");
     cluster.spawn(lost);
     cluster.converge().await;

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use quicraft::client::{Client, Manage};
 
-use crate::harness::{Cluster, PATIENCE, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 
 /// Connects a client that is pinned to node `i`.
-async fn at(cluster: &Cluster, i: usize, timeout: Duration) -> Client {
+async fn pinned_client(cluster: &Cluster, i: usize, timeout: Duration) -> Client {
     let client = Client::builder().endpoints([cluster.endpoint(i)]).pinned();
     let client = client.certs(cluster.path("certs"), "client").timeout(timeout);
     until("a connection", async || client.clone().connect().await.ok()).await
@@ -16,7 +16,7 @@ async fn at(cluster: &Cluster, i: usize, timeout: Duration) -> Client {
 /// The first node is the leader, has a long election timeout, and is partitioned. The other nodes
 /// elect a new leader and acknowledge a new value. After that, no read may return the old value.
 #[tokio::test]
-async fn a_leader_that_is_cut_off_serves_nothing_old_however_long_its_own_timeout_is() {
+async fn a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeout() {
     let mut cluster = Cluster::start_behind_relay(3, "lease_reads = true", Duration::ZERO).await;
     for (node, election_timeout) in [(0, "9s"), (1, "300ms"), (2, "300ms")] {
         cluster.term(node).await;
@@ -33,8 +33,8 @@ async fn a_leader_that_is_cut_off_serves_nothing_old_however_long_its_own_timeou
         .await;
         let (old, new) = (format!("{round} old"), format!("{round} new"));
         all.put("k", old.clone()).await.unwrap();
-        let reader = at(&cluster, 0, Duration::from_millis(200)).await;
-        let writer = at(&cluster, 1, PATIENCE).await;
+        let reader = pinned_client(&cluster, 0, Duration::from_millis(200)).await;
+        let writer = pinned_client(&cluster, 1, WAIT_TIMEOUT).await;
         let relay = cluster.relay.as_ref().unwrap();
         relay.isolate(0, true);
         let written = tokio::spawn(async move {
@@ -43,11 +43,11 @@ async fn a_leader_that_is_cut_off_serves_nothing_old_however_long_its_own_timeou
         });
         let mut last_old = Instant::now();
         // Keep reading for as long as a lease based on n1's own election timeout would last.
-        let end = Instant::now() + Duration::from_secs(8);
-        while Instant::now() < end {
-            let begun = Instant::now();
+        let deadline = Instant::now() + Duration::from_secs(8);
+        while Instant::now() < deadline {
+            let started = Instant::now();
             match reader.get("k").await {
-                Ok(Some(value)) if value.bytes[..] == *old.as_bytes() => last_old = begun,
+                Ok(Some(value)) if value.bytes[..] == *old.as_bytes() => last_old = started,
                 Ok(other) => panic!("{other:?}"),
                 // The lease has expired, and the partitioned node cannot reach a quorum.
                 Err(_) if written.is_finished() => break,

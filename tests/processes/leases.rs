@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, PATIENCE, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
 
 const SHORT: Duration = Duration::from_secs(4);
 /// A lease TTL that outlasts an election, even on a machine that runs all tests concurrently.
@@ -26,14 +26,14 @@ async fn replace_leader(cluster: &mut Cluster) {
 }
 
 #[tokio::test]
-async fn a_lease_outlives_its_leaders_and_never_ends_early() {
+async fn a_lease_survives_leader_changes_and_never_expires_early() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    let kept = client.lease(LONG).await.unwrap();
-    client.write("kept").lease(kept.id()).put("").await.unwrap();
+    let renewed = client.lease(LONG).await.unwrap();
+    client.write("kept").lease(renewed.id()).put("").await.unwrap();
 
     for round in 0..3 {
-        let begun = Instant::now();
+        let started = Instant::now();
         let (lease, ttl) = client.leases().grant(SHORT).await.unwrap();
         assert_eq!(ttl, SHORT);
         for name in ["a", "b"] {
@@ -48,21 +48,21 @@ async fn a_lease_outlives_its_leaders_and_never_ends_early() {
             found.rows(0).is_empty().then_some(())
         })
         .await;
-        assert!(begun.elapsed() >= SHORT, "round {round}: after {:?}", begun.elapsed());
+        assert!(started.elapsed() >= SHORT, "round {round}: after {:?}", started.elapsed());
         assert_eq!(client.leases().show(lease).await, Err(Error::LeaseUnknown));
     }
-    assert!(kept.is_alive());
+    assert!(renewed.is_alive());
     assert!(client.get("kept").await.unwrap().is_some());
-    kept.close().await.unwrap();
+    renewed.close().await.unwrap();
     assert!(client.get("kept").await.unwrap().is_none());
     cluster.converge().await;
 }
 
 #[tokio::test]
-async fn a_lease_outlives_a_restart_of_all_nodes_and_ends_after_it() {
+async fn a_lease_survives_a_full_restart_and_then_expires() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
-    let begun = Instant::now();
+    let started = Instant::now();
     let (lease, _) = client.leases().grant(SHORT).await.unwrap();
     client.write("short").lease(lease).put("").await.unwrap();
     let (long, _) = client.leases().grant(Duration::from_secs(3600)).await.unwrap();
@@ -71,7 +71,7 @@ async fn a_lease_outlives_a_restart_of_all_nodes_and_ends_after_it() {
     (0..3).for_each(|node| cluster.spawn(node));
     until("the lease expires", async || client.get("short").await.unwrap().is_none().then_some(()))
         .await;
-    assert!(begun.elapsed() >= SHORT, "after {:?}", begun.elapsed());
+    assert!(started.elapsed() >= SHORT, "after {:?}", started.elapsed());
     assert_eq!(client.leases().keys(long).await.unwrap(), ["long"]);
     assert_eq!(client.leases().list().await.unwrap().len(), 1);
     cluster.converge().await;
@@ -102,7 +102,7 @@ async fn pay(client: Client, first: usize, rounds: usize) {
 }
 
 #[tokio::test]
-async fn money_that_several_clients_move_stays_the_same_while_leaders_are_killed() {
+async fn concurrent_transfers_preserve_the_total_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     for account in 0..ACCOUNTS {
@@ -133,7 +133,7 @@ async fn money_that_several_clients_move_stays_the_same_while_leaders_are_killed
 
 /// Increments a counter under a lock and records the fencing revision. Returns the number of
 /// increments that are known to have succeeded.
-async fn count(client: Client, rounds: usize) -> usize {
+async fn increment(client: Client, rounds: usize) -> usize {
     let mut counted = 0;
     for _ in 0..rounds {
         let lock = match client.lock("counting").await {
@@ -154,12 +154,12 @@ async fn count(client: Client, rounds: usize) -> usize {
 }
 
 #[tokio::test]
-async fn a_counter_under_a_lock_loses_no_number_while_leaders_are_killed() {
+async fn a_counter_under_a_lock_loses_no_increment_while_leaders_are_killed() {
     let mut cluster = Cluster::start(3).await;
     let mut workers = JoinSet::new();
     for _ in 0..4 {
         let client = cluster.client().await.with_lock_ttl(SHORT);
-        workers.spawn(count(client, 10));
+        workers.spawn(increment(client, 10));
     }
     for _ in 0..3 {
         replace_leader(&mut cluster).await;
@@ -179,9 +179,9 @@ async fn a_counter_under_a_lock_loses_no_number_while_leaders_are_killed() {
 }
 
 /// Starts `quicraft lock` and waits for the lock. Returns the process and its fencing revision.
-fn holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
+fn spawn_holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
     let mut holder = Command::new(QUICRAFT);
-    without_variables(&mut holder);
+    clear_env(&mut holder);
     holder.args(["lock", "job", "--ttl", "2s"]).args(command).current_dir(cluster.path(""));
     holder.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut holder = holder.spawn().unwrap();
@@ -191,13 +191,13 @@ fn holder(cluster: &Cluster, command: &[&str]) -> (Child, u64) {
 }
 
 #[tokio::test]
-async fn a_holder_that_was_stopped_for_too_long_learns_that_it_lost_the_lock() {
+async fn a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     // The command prints its fencing revision, records its PID and runs forever.
     let script = "echo $LOCK_REVISION; echo $$ > pid; while :; do sleep 1; done";
     for command in [&[][..], &["--", "sh", "-c", script]] {
-        let (child, fence) = holder(&cluster, command);
+        let (child, fence) = spawn_holder(&cluster, command);
         assert!(client.try_lock("job").await.unwrap().is_none());
         kill_process(Pid::from_child(&child), Signal::STOP).unwrap();
         let next = client.lock("job").await.unwrap();
@@ -210,15 +210,15 @@ async fn a_holder_that_was_stopped_for_too_long_learns_that_it_lost_the_lock() {
         next.release().await.unwrap();
     }
     let pid = fs::read_to_string(cluster.path("pid")).unwrap();
-    let is_over = || !fs::exists(format!("/proc/{}", pid.trim())).unwrap();
-    until("the command exits", async || is_over().then_some(())).await;
+    let has_exited = || !fs::exists(format!("/proc/{}", pid.trim())).unwrap();
+    until("the command exits", async || has_exited().then_some(())).await;
 }
 
 #[tokio::test]
 async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    let run = |words: &[&str]| cluster.cli(&[&["lock", "job"], words].concat()).status.code();
+    let run = |args: &[&str]| cluster.cli(&[&["lock", "job"], args].concat()).status.code();
     assert_eq!(run(&["--", "sh", "-c", "exit 42"]), Some(42));
     assert_eq!(run(&["--", "sh", "-c", "kill -TERM $$"]), Some(128 + 15));
     assert_eq!(run(&["--", "no such program"]), Some(2));
@@ -226,7 +226,7 @@ async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on() {
     assert_eq!(run(&["--now", "--", "true"]), Some(8));
     // Deleting the holder's key lets the next client acquire the lock.
     client.delete(lock.key()).await.unwrap();
-    timeout(PATIENCE, lock.lost()).await.unwrap();
+    timeout(WAIT_TIMEOUT, lock.lost()).await.unwrap();
     assert_eq!(run(&["--now", "--", "true"]), Some(0));
     let next = client.try_lock("job").await.unwrap().expect("the lock should be free");
     assert!(next.fencing_revision() > lock.fencing_revision());
@@ -237,7 +237,7 @@ async fn a_command_runs_under_the_lock_and_its_exit_code_is_passed_on() {
 }
 
 #[tokio::test]
-async fn input_that_makes_no_sense_has_a_clear_answer() {
+async fn invalid_input_gets_a_clear_error() {
     let cluster = Cluster::start(1).await;
     assert_eq!(cluster.cli(&["put", "a", "1"]).status.code(), Some(0));
     let many: String = (0..129).map(|i| format!("put k{i} v\n")).collect();
@@ -247,7 +247,7 @@ async fn input_that_makes_no_sense_has_a_clear_answer() {
     fs::write(cluster.path("json"), "{\"then\": [1]}").unwrap();
     fs::write(cluster.path("touch"), "touch missing").unwrap();
     fs::write(cluster.path("leased"), "put a 1 --lease 1f").unwrap();
-    for (line, code, part) in [
+    for (line, code, needle) in [
         ("put a 1 --ttl 0s", 2, "from 2s to 100years"),
         ("put a 1 --ttl=-5s", 2, "from 2s to 100years"),
         ("lease grant 1000years", 2, "from 2s to 100years"),
@@ -278,7 +278,7 @@ async fn input_that_makes_no_sense_has_a_clear_answer() {
         let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
         let error = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{line}: {error}");
-        assert!(error.contains(part) && !error.contains("panicked"), "{line}: {error}");
+        assert!(error.contains(needle) && !error.contains("panicked"), "{line}: {error}");
     }
     let output = cluster.cli(&["lock", "", "--", "true"]);
     assert_eq!(output.status.code(), Some(2), "an empty lock name is invalid: {output:?}");
@@ -288,7 +288,7 @@ async fn input_that_makes_no_sense_has_a_clear_answer() {
 }
 
 #[tokio::test]
-async fn removed_keys_come_back_page_by_page_and_present_ones_stay() {
+async fn undelete_restores_keys_in_batches_and_keeps_existing_ones() {
     // The transaction limit is smaller than one page of keys.
     let cluster = Cluster::start_with(1, "txn_max = 50").await;
     let client = cluster.client().await;
@@ -298,9 +298,9 @@ async fn removed_keys_come_back_page_by_page_and_present_ones_stay() {
     let before = client.put("other", "").await.unwrap().to_string();
     assert_eq!(client.delete_keys(prefix("user/")).await.unwrap().count, 300);
     client.put("user/7", "new").await.unwrap();
-    let undelete = |words: &[&str]| {
+    let undelete = |args: &[&str]| {
         let output =
-            cluster.cli(&[&["undelete", "--prefix", "user/", "--at", &before], words].concat());
+            cluster.cli(&[&["undelete", "--prefix", "user/", "--at", &before], args].concat());
         let texts = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
         (texts.concat(), output.status.code())
     };

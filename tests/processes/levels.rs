@@ -20,10 +20,10 @@ use quicraft::raft::{EntryKind, HardState, NodeId};
 use quicraft::wal::{self, BatchBuilder, LogIo};
 
 /// Exit code of a node that must be upgraded.
-const NEWER: Option<i32> = Some(77);
+const UPGRADE_REQUIRED: Option<i32> = Some(77);
 
 /// Appends a committed `RaiseLevel` entry to a WAL, as a newer version would.
-fn raise(dir: &Path, to: Level) {
+fn raise_level(dir: &Path, to: Level) {
     let identity = wal::identity(&OsDisk, dir).unwrap();
     let options = wal::Options { segment_bytes: 4 << 20, ..wal::Options::new(LogIo::Write) };
     let opened = wal::open(Arc::new(OsDisk), dir, identity, options).unwrap();
@@ -40,7 +40,7 @@ fn raise(dir: &Path, to: Level) {
 }
 
 #[tokio::test]
-async fn a_node_ends_where_its_log_needs_a_newer_version() {
+async fn a_node_exits_if_its_wal_needs_a_newer_version() {
     let mut cluster = Cluster::start(1).await;
     let status = cluster.cli(&["status", "-o", "json"]);
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
@@ -48,18 +48,18 @@ async fn a_node_ends_where_its_log_needs_a_newer_version() {
     assert!(levels.contains(&status["nodes"][0]["level"].as_u64().unwrap()), "{status}");
     cluster.term(0).await;
     let needed = Level(Levels::OWN.highest.0 + 1);
-    raise(&cluster.path("data/n1/wal"), needed);
+    raise_level(&cluster.path("data/n1/wal"), needed);
     for _ in 0..2 {
         cluster.spawn(0);
-        assert_eq!(cluster.exit(0).await.code(), NEWER, "{}", cluster.log(0));
+        assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
     }
-    let (log, own) = (cluster.log(0), Levels::OWN.highest);
-    let line = format!("has feature level {needed}, this quicraft supports up to {own}");
+    let (log, highest) = (cluster.log(0), Levels::OWN.highest);
+    let line = format!("has feature level {needed}, this quicraft supports up to {highest}");
     assert!(log.contains(&line), "{log}");
 }
 
 #[tokio::test]
-async fn a_member_that_announces_less_than_the_cluster_has_is_refused() {
+async fn a_member_below_the_cluster_feature_level_is_rejected() {
     let mut cluster = Cluster::start(3).await;
     cluster.converge().await;
     let data = wal::identity(&OsDisk, &cluster.path("data/n2/wal")).unwrap().data;
@@ -90,7 +90,7 @@ async fn a_member_that_announces_less_than_the_cluster_has_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_ends_that_others_refuse_because_of_its_version() {
+async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
     let mut cluster = Cluster::prepare(2, "");
     let credentials = Credentials::load(&cluster.path("certs"), "n2").unwrap();
     let address = cluster.peer_endpoint(1).parse().unwrap();
@@ -99,9 +99,9 @@ async fn a_node_ends_that_others_refuse_because_of_its_version() {
     cluster.spawn(0);
     let (connection, _) = accept(endpoint.accept().await.unwrap()).await.unwrap();
     connection.accept_uni().await.unwrap();
-    let why = "it supports feature levels up to 1, and the cluster has level 2";
-    connection.close(Closing::TooOld.into(), why.as_bytes());
-    assert_eq!(cluster.exit(0).await.code(), NEWER, "{}", cluster.log(0));
+    let reason = "it supports feature levels up to 1, and the cluster has level 2";
+    connection.close(Closing::TooOld.into(), reason.as_bytes());
+    assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
     let log = cluster.log(0);
-    assert!(log.contains(&format!("n2 refuses this node: {why}")), "{log}");
+    assert!(log.contains(&format!("n2 refuses this node: {reason}")), "{log}");
 }

@@ -9,7 +9,7 @@ use crate::harness::{Cluster, until};
 const SHORT: Duration = Duration::from_secs(2);
 
 /// Returns the key count that `scan --local` reports on node `i`, and the command's standard error.
-async fn shown(cluster: &Cluster, i: usize) -> (u64, String) {
+async fn local_count(cluster: &Cluster, i: usize) -> (u64, String) {
     let endpoint = cluster.endpoint(i);
     let scan = ["scan", "--local", "--count", "--endpoints", &endpoint];
     let scan = async || Some(cluster.cli(&scan)).filter(|output| output.status.success());
@@ -24,7 +24,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
     // With one node down, every acknowledged write is on the disks of both remaining nodes.
     cluster.kill9(0);
     let work = Workload::start(&cluster, 8, 5000, SHORT).await;
-    work.go_on(1000).await;
+    work.wait_for_more(1000).await;
     cluster.kill9(1);
     cluster.kill9(2);
     work.stop();
@@ -32,9 +32,10 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
 
     for _ in 0..2 {
         cluster.spawn(2);
-        let (count, told) = shown(&cluster, 2).await;
-        let is_told = told.contains("has no leader") && told.contains("quicraft log salvage");
-        assert!(count > 500 && (told.is_empty() || is_told), "{count} keys, {told}");
+        let (count, warning) = local_count(&cluster, 2).await;
+        let has_hint =
+            warning.contains("has no leader") && warning.contains("quicraft log salvage");
+        assert!(count > 500 && (warning.is_empty() || has_hint), "{count} keys, {warning}");
         let salvage = ["log", "salvage", "data/n3", "--keys", "early.json"];
         let refused = cluster.cli(&salvage);
         assert_eq!(refused.status.code(), Some(4), "the node is still running: {refused:?}");
@@ -52,7 +53,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_stopped_knows_alone_what_was_committed() {
+async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     for key in 0..300 {
@@ -65,7 +66,7 @@ async fn a_node_that_was_stopped_knows_alone_what_was_committed() {
     for i in 0..3 {
         cluster.spawn(i);
         // Compare only the key count: a leader elected during shutdown may have appended an entry.
-        assert_eq!(shown(&cluster, i).await.0, 300, "n{}", i + 1);
+        assert_eq!(local_count(&cluster, i).await.0, 300, "n{}", i + 1);
         cluster.kill9(i);
     }
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use crate::harness::documents::{blocks, follow, run, run_until, shell};
+use crate::harness::documents::{blocks, run, run_transcript, run_until, shell};
 use crate::harness::free_ports;
 
 const OPERATE: &str = include_str!("../../docs/operate.md");
@@ -43,15 +43,15 @@ struct Machines {
 
 impl Machines {
     /// Generates the certificates and bootstraps the first three nodes.
-    fn found(count: usize) -> (Machines, Vec<Node>) {
+    fn bootstrap(count: usize) -> (Machines, Vec<Node>) {
         let machines = Machines { dir: tempfile::tempdir().unwrap(), ports: free_ports(count) };
         let dir = machines.path();
-        follow(dir, &blocks(OPERATE, "console")[0]);
+        run_transcript(dir, &blocks(OPERATE, "console")[0]);
         let (config, endpoints) = (&blocks(OPERATE, "toml")[0], &blocks(OPERATE, "toml")[1]);
         let lines = [line(OPERATE, "quicraft node --init"), "quicraft node"];
         assert!(blocks(OPERATE, "sh").contains(&vec![lines[1]]), "the page should start a node");
         let nodes = (1..=3).map(|number| machines.start(number, config, &lines)).collect();
-        let list = machines.text(0, &endpoints.join("\n"));
+        let list = machines.localize(0, &endpoints.join("\n"));
         fs::write(dir.join("certs/client.toml"), list).unwrap();
         run_until(dir, "quicraft put ready yes", |_| true);
         run_until(dir, "quicraft status --check", |_| true);
@@ -68,7 +68,7 @@ impl Machines {
     }
 
     /// Replaces the addresses in text from the manual with local ports, for machine `number`.
-    fn text(&self, number: usize, text: &str) -> String {
+    fn localize(&self, number: usize, text: &str) -> String {
         let mut text = text.to_owned();
         for (other, (client, peer)) in (1..).zip(&self.ports) {
             let hosts = [format!("10.0.0.{other}"), "0.0.0.0".to_owned()];
@@ -90,14 +90,14 @@ impl Machines {
             fs::copy(self.path().join("certs").join(file), machine.join("certs").join(file))
                 .unwrap();
         }
-        let rest = self.text(number, &config[1..].join("\n"));
+        let rest = self.localize(number, &config[1..].join("\n"));
         // Use small segments, because preallocating the default size is slow on some disks.
         let config = format!("name = \"{name}\"\nsegment = \"4MiB\"\n{rest}\n");
         fs::write(machine.join("node.toml"), config).unwrap();
         let (last, before) = lines.split_last().unwrap();
         for line in before {
-            let (done, output) = run(&machine, line);
-            assert!(done, "{name}: {line}: {output}");
+            let (ok, output) = run(&machine, line);
+            assert!(ok, "{name}: {line}: {output}");
         }
         self.run(number, last)
     }
@@ -106,14 +106,14 @@ impl Machines {
     fn run(&self, number: usize, line: &str) -> Node {
         let machine = self.machine(number);
         let log = machine.join("log");
-        let mut command = shell(&machine, &format!("exec {}", self.text(number, line)));
+        let mut command = shell(&machine, &format!("exec {}", self.localize(number, line)));
         command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
         Node { process: command.spawn().unwrap(), log }
     }
 }
 
 #[test]
-fn three_machines_are_set_up_as_written() {
+fn three_machines_are_set_up_as_documented() {
     let transcripts = blocks(OPERATE, "console");
     let [_, first_steps @ .., transfer, remove, snapshot] = &transcripts[..] else {
         panic!("{transcripts:?}")
@@ -121,16 +121,16 @@ fn three_machines_are_set_up_as_written() {
     let files = blocks(OPERATE, "toml");
     let (config, config_of_n4) = (&files[0], &files[2]);
 
-    let (machines, _nodes) = Machines::found(4);
+    let (machines, _nodes) = Machines::bootstrap(4);
     let dir = machines.path();
-    first_steps.iter().for_each(|transcript| follow(dir, transcript));
+    first_steps.iter().for_each(|transcript| run_transcript(dir, transcript));
 
     let _n4 = machines.start(4, config_of_n4, &[line(OPERATE, "quicraft node --join")]);
     let is_voter =
         |list: &str| list.lines().any(|row| row.contains("n4") && !row.contains("learner"));
     run_until(dir, "quicraft member list", is_voter);
     for transcript in [transfer, remove, snapshot] {
-        follow(dir, transcript);
+        run_transcript(dir, transcript);
     }
     assert!(!run(dir, "quicraft member list").1.contains("n4"));
 
@@ -140,22 +140,22 @@ fn three_machines_are_set_up_as_written() {
     fs::copy(dir.join("cluster.snap"), new.join("cluster.snap")).unwrap();
     let restore = line(OPERATE, "quicraft snapshot restore");
     for line in ["quicraft cert init", "quicraft cert node n1", restore] {
-        let (done, output) = run(&new, line);
-        assert!(done, "{line}: {output}");
+        let (ok, output) = run(&new, line);
+        assert!(ok, "{line}: {output}");
     }
 }
 
 #[test]
-fn lost_disks_are_recovered_as_written() {
-    let (machines, mut nodes) = Machines::found(3);
+fn lost_disks_are_recovered_as_documented() {
+    let (machines, mut nodes) = Machines::bootstrap(3);
     let dir = machines.path();
-    let lose = |node: Node, number: usize| {
+    let wipe = |node: Node, number: usize| {
         drop(node);
         fs::remove_dir_all(machines.machine(number).join("data")).unwrap();
     };
     run_until(dir, "quicraft put color green", |_| true);
 
-    lose(nodes.pop().unwrap(), 3);
+    wipe(nodes.pop().unwrap(), 3);
     nodes.push(machines.run(3, line(RECOVER, "quicraft node --rejoin")));
     run_until(dir, "quicraft status --check", |_| true);
     run_until(dir, "quicraft put shape round", |_| true);
@@ -165,17 +165,17 @@ fn lost_disks_are_recovered_as_written() {
 
     // Quorum is lost permanently, so the third node's data is salvaged into a new cluster. All
     // nodes are killed first, and the third is then restarted and killed again.
-    lose(nodes.remove(0), 1);
-    lose(nodes.remove(0), 2);
+    wipe(nodes.remove(0), 1);
+    wipe(nodes.remove(0), 2);
     drop(nodes);
     drop(machines.run(3, "quicraft node"));
     let machine = machines.machine(3);
-    let (done, output) = run(&machine, line(RECOVER, "quicraft log salvage data --keys"));
-    assert!(done && output.contains("keys at revision"), "{output}");
-    let (new, _nodes) = Machines::found(3);
+    let (ok, output) = run(&machine, line(RECOVER, "quicraft log salvage data --keys"));
+    assert!(ok && output.contains("keys at revision"), "{output}");
+    let (new, _nodes) = Machines::bootstrap(3);
     fs::copy(machine.join("left.json"), new.path().join("left.json")).unwrap();
-    let (done, output) = run(new.path(), line(RECOVER, "quicraft import"));
-    assert!(done && output.contains("written"), "{output}");
+    let (ok, output) = run(new.path(), line(RECOVER, "quicraft import"));
+    assert!(ok && output.contains("written"), "{output}");
     for (key, value) in [("color", "green"), ("shape", "round")] {
         assert_eq!(run_until(new.path(), &format!("quicraft get {key}"), |_| true), value);
     }

@@ -4,8 +4,8 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use crate::harness::joiner::{Joiner, output_in_time};
-use crate::harness::{Cluster, QUICRAFT, free_ports, until, without_variables};
+use crate::harness::joiner::{Joiner, run_until_exit};
+use crate::harness::{Cluster, QUICRAFT, clear_env, free_ports, until};
 use quicraft::client::Manage;
 use serde_json::Value;
 
@@ -19,15 +19,16 @@ fn members(cluster: &Cluster) -> Vec<(String, u64, String)> {
     let json: Value =
         serde_json::from_str(&text(&cluster.cli(&["member", "list", "-o", "json"]))).unwrap();
     let member = |json: &Value| {
-        let word = |key: &str| json[key].as_str().unwrap().to_owned();
-        (word("name"), json["id"].as_u64().unwrap(), word("kind"))
+        let field = |key: &str| json[key].as_str().unwrap().to_owned();
+        (field("name"), json["id"].as_u64().unwrap(), field("kind"))
     };
     json["members"].as_array().unwrap().iter().map(member).collect()
 }
 
 pub(crate) async fn wait_for(cluster: &Cluster, name: &str, id: u64, kind: &str) {
-    let wanted = (name.to_owned(), id, kind.to_owned());
-    until(&format!("{wanted:?}"), async || members(cluster).contains(&wanted).then_some(())).await;
+    let expected = (name.to_owned(), id, kind.to_owned());
+    until(&format!("{expected:?}"), async || members(cluster).contains(&expected).then_some(()))
+        .await;
 }
 
 /// Waits until `key` is in the local store of node `id`.
@@ -58,7 +59,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     n4.kill9();
     for lost in ["data/n4/wal", "data/n4"] {
         fs::remove_dir_all(cluster.path(lost)).unwrap();
-        let refused = output_in_time(&mut n4.command(&["--join", &via]));
+        let refused = run_until_exit(&mut n4.command(&["--join", &via]));
         let message = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(!refused.status.success() && message.contains("--rejoin"), "{message}");
     }
@@ -70,7 +71,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     // A removed node exits and logs the reason, both immediately and on every restart.
     assert_eq!(text(&cluster.cli(&["member", "remove", "n4"])), "n4 is removed (id 5)");
     for _ in 0..2 {
-        let (code, log) = n4.end().await;
+        let (code, log) = n4.wait().await;
         assert_eq!(code, Some(76), "{log}");
         assert!(log.contains("was removed from the cluster"), "{log}");
         n4.spawn(&[]);
@@ -80,24 +81,24 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
 }
 
 #[tokio::test]
-async fn a_join_that_ends_before_its_log_is_made_is_continued() {
+async fn a_join_interrupted_before_the_wal_is_created_resumes() {
     let cluster = Cluster::start(3).await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
     // A file size limit simulates a full disk.
     let node = format!("{QUICRAFT} node --config n4.toml --join {via}");
     let mut limited = Command::new("sh");
-    without_variables(&mut limited);
+    clear_env(&mut limited);
     limited.args(["-c", &format!("trap '' XFSZ; ulimit -f 8; exec {node}")]);
-    let ended = limited.current_dir(cluster.path("")).output().unwrap();
-    assert!(!ended.status.success(), "{ended:?}");
+    let output = limited.current_dir(cluster.path("")).output().unwrap();
+    assert!(!output.status.success(), "{output:?}");
     wait_for(&cluster, "n4", 4, "learner").await;
     n4.spawn(&["--join", &via]);
     wait_for(&cluster, "n4", 4, "voter").await;
 }
 
 #[tokio::test]
-async fn leaders_are_chosen_and_removed_by_name() {
+async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     client.put("k", "1").await.unwrap();
@@ -132,7 +133,7 @@ async fn leaders_are_chosen_and_removed_by_name() {
 }
 
 #[tokio::test]
-async fn nobody_is_told_from_somebody() {
+async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     let cluster = Cluster::start(3).await;
     let refused = |args: &[&str], code: i32| {
         let output = cluster.cli(args);
@@ -161,19 +162,19 @@ async fn nobody_is_told_from_somebody() {
     assert!(refused(&["member", "remove", "green"], 2).contains("they are n1, n2, n3"));
     // Retrying a completed removal succeeds. Removing an unknown member is rejected.
     assert_eq!(client.manage(&Manage::Remove { id: 4 }).await, Ok(4));
-    let nobody = client.manage(&Manage::Remove { id: 9 }).await.unwrap_err().to_string();
-    assert!(nobody.contains("node 9 is no member; they are n1, n2, n3"), "{nobody}");
+    let unknown = client.manage(&Manage::Remove { id: 9 }).await.unwrap_err().to_string();
+    assert!(unknown.contains("node 9 is no member; they are n1, n2, n3"), "{unknown}");
 }
 
 #[tokio::test]
-async fn a_cluster_forms_by_the_name_of_the_machine() {
+async fn a_cluster_forms_with_host_names_as_addresses() {
     let mut cluster = Cluster::prepare_empty(3, "");
     for i in 0..3 {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let config = fs::read_to_string(&path).unwrap();
-        let (own, members) = config.split_once("[[members]]").unwrap();
+        let (settings, members) = config.split_once("[[members]]").unwrap();
         let members = members.replace("127.0.0.1", "localhost");
-        fs::write(&path, format!("{own}[[members]]{members}")).unwrap();
+        fs::write(&path, format!("{settings}[[members]]{members}")).unwrap();
         assert!(cluster.node_command(i).arg("--init").status().unwrap().success());
         cluster.spawn(i);
     }

@@ -7,22 +7,22 @@ use crate::harness::Cluster;
 const SHORT: Duration = Duration::from_secs(2);
 
 #[tokio::test]
-async fn a_leader_alone_serves_no_read_and_acknowledges_no_write() {
+async fn a_leader_without_quorum_serves_no_read_and_acknowledges_no_write() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     client.put("key", "old").await.unwrap();
     let leader = cluster.leader().await;
-    let alone = cluster.client_of(vec![cluster.endpoint(leader)], SHORT).await;
-    assert!(alone.get("key").await.unwrap().is_some());
+    let isolated = cluster.client_for(vec![cluster.endpoint(leader)], SHORT).await;
+    assert!(isolated.get("key").await.unwrap().is_some());
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     for i in &others {
-        cluster.halt(*i).await;
+        cluster.pause(*i).await;
     }
-    let (read, written) = tokio::join!(alone.get("key"), alone.put("key", "new"));
+    let (read, written) = tokio::join!(isolated.get("key"), isolated.put("key", "new"));
     assert!(read.is_err(), "a read was served: {read:?}");
     assert!(written.is_err(), "a write was acknowledged: {written:?}");
     // The isolated leader still serves local reads.
-    let local = alone.get_local("key", Some(leader as u64 + 1)).await.unwrap().unwrap();
+    let local = isolated.get_local("key", Some(leader as u64 + 1)).await.unwrap().unwrap();
     assert_eq!(&local.bytes[..], b"old");
     for i in &others {
         cluster.resume(*i);
@@ -36,13 +36,13 @@ async fn a_leader_alone_serves_no_read_and_acknowledges_no_write() {
 }
 
 #[tokio::test]
-async fn a_leader_that_was_replaced_while_it_was_halted_serves_no_old_value() {
+async fn a_leader_deposed_while_paused_serves_no_stale_read() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     client.put("key", "old").await.unwrap();
     let old = cluster.leader().await;
-    let at_old = cluster.client_of(vec![cluster.endpoint(old)], SHORT).await;
-    cluster.halt(old).await;
+    let at_old = cluster.client_for(vec![cluster.endpoint(old)], SHORT).await;
+    cluster.pause(old).await;
     assert_ne!(cluster.leader().await, old);
     client.put("key", "new").await.unwrap();
     // This read reaches the old leader before it can learn that it has been deposed.

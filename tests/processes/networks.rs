@@ -4,38 +4,38 @@
 use std::process::Command;
 
 /// A set of bridged network namespaces that are deleted on drop.
-pub(crate) struct Networks {
+pub(crate) struct Namespaces {
     /// Common prefix of the namespace names.
     name: String,
     count: usize,
 }
 
-impl Networks {
+impl Namespaces {
     /// Creates `count` bridged namespaces, numbered from 1, with the addresses `{net}.{number}`.
     ///
     /// # Errors
     /// Fails if an `ip` command fails, for example without root privileges.
-    pub(crate) fn join(count: usize, net: &str) -> Result<Networks, String> {
-        let networks = Networks { name: format!("quicraft-{}-", std::process::id()), count };
-        let hub = networks.name_of(0);
+    pub(crate) fn create(count: usize, net: &str) -> Result<Namespaces, String> {
+        let namespaces = Namespaces { name: format!("quicraft-{}-", std::process::id()), count };
+        let hub = namespaces.name_of(0);
         ip(&format!("netns add {hub}"))?;
         ip(&format!("-n {hub} link add bridge type bridge"))?;
         ip(&format!("-n {hub} link set bridge up"))?;
         for number in 1..=count {
-            let own = networks.name_of(number);
-            ip(&format!("netns add {own}"))?;
-            let (port, peer) = (format!("port{number}"), format!("peer name eth0 netns {own}"));
+            let ns = namespaces.name_of(number);
+            ip(&format!("netns add {ns}"))?;
+            let (port, peer) = (format!("port{number}"), format!("peer name eth0 netns {ns}"));
             ip(&format!("-n {hub} link add {port} type veth {peer}"))?;
             ip(&format!("-n {hub} link set {port} master bridge up"))?;
-            ip(&format!("-n {own} addr add {net}.{number}/24 dev eth0"))?;
-            ip(&format!("-n {own} link set eth0 up"))?;
-            ip(&format!("-n {own} link set lo up"))?;
+            ip(&format!("-n {ns} addr add {net}.{number}/24 dev eth0"))?;
+            ip(&format!("-n {ns} link set eth0 up"))?;
+            ip(&format!("-n {ns} link set lo up"))?;
         }
-        Ok(networks)
+        Ok(namespaces)
     }
 
     /// Returns the command prefix that runs a command in namespace `number`.
-    pub(crate) fn inside(&self, number: usize) -> String {
+    pub(crate) fn exec_prefix(&self, number: usize) -> String {
         format!("ip netns exec {} ", self.name_of(number))
     }
 
@@ -44,7 +44,7 @@ impl Networks {
     }
 }
 
-impl Drop for Networks {
+impl Drop for Namespaces {
     fn drop(&mut self) {
         for number in 0..=self.count {
             let _ = ip(&format!("netns delete {}", self.name_of(number)));
@@ -52,9 +52,9 @@ impl Drop for Networks {
     }
 }
 
-fn ip(words: &str) -> Result<(), String> {
-    let output = Command::new("ip").args(words.split(' ')).output();
+fn ip(args: &str) -> Result<(), String> {
+    let output = Command::new("ip").args(args.split(' ')).output();
     let output = output.map_err(|error| format!("ip: {error}"))?;
-    let problem = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("ip {words}: {}", problem.trim())) }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("ip {args}: {}", stderr.trim())) }
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{QUICRAFT, free_ports, make_certs, without_variables};
+use crate::harness::{QUICRAFT, clear_env, create_certs, free_ports};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// All valid exit codes, from `EXIT_CODES` in the CLI and from `quicraft node`.
@@ -22,29 +22,29 @@ const CODES: [i32; 13] = [0, 1, 2, 3, 4, 5, 6, 7, 74, 75, 76, 77, 130];
 /// The number of random command lines for each command.
 const LINES_PER_COMMAND: usize = 8;
 /// Time after which a command counts as hung. Generous even for a busy machine.
-const END_PATIENCE: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Memory limit for a command: several times the maximum value size.
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
 /// Time after which a server command is assumed to have started, and is sent SIGTERM.
 const RUN_TIME: Duration = Duration::from_millis(500);
 
 #[test]
-fn no_line_makes_a_command_panic_or_hang() {
+fn no_command_line_causes_a_panic_or_hang() {
     let given = std::env::var("QUICRAFT_LINES_SEED").ok();
     let given = given.map(|seed| seed.parse().expect("the seed should be a number"));
     let seed = given.unwrap_or(1);
     println!("QUICRAFT_LINES_SEED={seed}");
-    let mut draw = Draw(seed);
+    let mut rng = Rng(seed);
 
     let mut commands = Vec::new();
     find_commands(&[], &mut commands);
     assert!(commands.len() > 25, "too few commands in the help: {commands:?}");
 
-    let place = Place::new();
+    let sandbox = Sandbox::new();
     for number in 0..LINES_PER_COMMAND * commands.len() {
-        let line = draw.line(&commands[number % commands.len()]);
-        let descriptors = draw.descriptors();
-        let (status, text) = place.run(&line, descriptors);
+        let line = rng.line(&commands[number % commands.len()]);
+        let descriptors = rng.descriptors();
+        let (status, text) = sandbox.run(&line, descriptors);
         // Death by SIGTERM is fine: a server may receive it before installing its signal handler.
         let fine = status.code().is_some_and(|code| CODES.contains(&code))
             || status.signal() == Some(Signal::TERM.as_raw());
@@ -58,7 +58,7 @@ fn no_line_makes_a_command_panic_or_hang() {
 
 /// A command's syntax, parsed from its `--help` output.
 #[derive(Debug)]
-struct Known {
+struct CommandSpec {
     path: Vec<String>,
     /// Number of positional arguments.
     arguments: usize,
@@ -67,9 +67,9 @@ struct Known {
 }
 
 /// Collects the command at `path` and, recursively, all its subcommands.
-fn find_commands(path: &[String], found: &mut Vec<Known>) {
+fn find_commands(path: &[String], found: &mut Vec<CommandSpec>) {
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     let output = command.args(path).arg("--help").output().unwrap();
     assert!(output.status.success(), "{path:?} --help: {output:?}");
     let help = String::from_utf8(output.stdout).unwrap();
@@ -83,9 +83,13 @@ fn find_commands(path: &[String], found: &mut Vec<Known>) {
     let arguments = usage.split_whitespace().filter(|word| {
         word.starts_with(['<', '[']) && !["[OPTIONS]", "[COMMAND]", "<COMMAND>"].contains(word)
     });
-    found.push(Known { path: path.to_vec(), arguments: arguments.count(), flags: flags.collect() });
-    let below = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for line in below.take_while(|line| !line.is_empty()) {
+    found.push(CommandSpec {
+        path: path.to_vec(),
+        arguments: arguments.count(),
+        flags: flags.collect(),
+    });
+    let subcommands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    for line in subcommands.take_while(|line| !line.is_empty()) {
         // A line with deeper indentation continues the previous description.
         let name = line.strip_prefix("  ").and_then(|line| line.split(' ').next());
         if let Some(name) = name.filter(|name| !name.is_empty() && *name != "help") {
@@ -95,15 +99,15 @@ fn find_commands(path: &[String], found: &mut Vec<Known>) {
 }
 
 /// A seeded pseudorandom generator (SplitMix64).
-struct Draw(u64);
+struct Rng(u64);
 
-impl Draw {
-    fn below(&mut self, end: usize) -> usize {
+impl Rng {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((mixed ^ (mixed >> 31)) % end as u64) as usize
+        ((mixed ^ (mixed >> 31)) % bound as u64) as usize
     }
 
     fn one_in(&mut self, times: usize) -> bool {
@@ -114,20 +118,20 @@ impl Draw {
         all[self.below(all.len())]
     }
 
-    fn line(&mut self, command: &Known) -> Vec<OsString> {
+    fn line(&mut self, command: &CommandSpec) -> Vec<OsString> {
         let mut line: Vec<OsString> = command.path.iter().map(OsString::from).collect();
-        let mut waits = command.flags.iter().any(|(name, _)| name == "--timeout");
+        let mut add_timeout = command.flags.iter().any(|(name, _)| name == "--timeout");
         for _ in 0..self.below(4) {
             let Some((flag, has_value)) = command.flags.get(self.below(command.flags.len())) else {
                 break;
             };
-            waits &= flag != "--timeout";
+            add_timeout &= flag != "--timeout";
             line.push(flag.into());
             if *has_value && !self.one_in(20) {
                 line.push(self.word());
             }
         }
-        if waits {
+        if add_timeout {
             line.extend(["--timeout", "50ms"].map(OsString::from));
         }
         let more = usize::from(self.one_in(10));
@@ -219,17 +223,17 @@ impl Draw {
 }
 
 /// A directory with a node's configuration and certificates, and an endpoint that never responds.
-struct Place {
-    top: tempfile::TempDir,
+struct Sandbox {
+    root: tempfile::TempDir,
     silent: UdpSocket,
     base_port: u16,
 }
 
-impl Place {
-    fn new() -> Place {
-        let top = tempfile::tempdir().unwrap();
-        let dir = top.path().join("here");
-        make_certs(&dir.join("certs"), 1);
+impl Sandbox {
+    fn new() -> Sandbox {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("here");
+        create_certs(&dir.join("certs"), 1);
         let (client, peer) = free_ports(1)[0];
         let config = format!(
             "name = \"n1\"\nsegment = \"1MiB\"\nclient_listen = \"127.0.0.1:{client}\"\n\
@@ -242,18 +246,18 @@ impl Place {
         std::os::unix::fs::symlink("/dev/full", dir.join("full")).unwrap();
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
         // Neither the base port nor the ports derived from it overlap those of other tests.
-        Place { top, silent, base_port: 11_000 + (std::process::id() % 900) as u16 }
+        Sandbox { root, silent, base_port: 11_000 + (std::process::id() % 900) as u16 }
     }
 
     fn dir(&self) -> PathBuf {
-        self.top.path().join("here")
+        self.root.path().join("here")
     }
 
     /// Runs a command line and returns its exit status and standard error.
     fn run(&self, line: &[OsString], [stdin, stdout, stderr]: [&str; 3]) -> (ExitStatus, String) {
-        let errors = self.top.path().join("errors");
+        let errors = self.root.path().join("errors");
         let mut command = Command::new("sh");
-        without_variables(&mut command);
+        clear_env(&mut command);
         // Simulate a reader that has exited, by closing the pipe before the command starts.
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
@@ -265,15 +269,15 @@ impl Place {
             .args(["-c", &format!("exec \"$0\" \"$@\" {stdin} {stdout} {stderr}"), QUICRAFT])
             .args(line)
             .current_dir(self.dir())
-            .env("HOME", self.top.path())
+            .env("HOME", self.root.path())
             .env("QUICRAFT_ENDPOINTS", self.silent.local_addr().unwrap().to_string())
             .env("QUICRAFT_BASE_PORT", self.base_port.to_string())
             .stdin(Stdio::null())
             .stdout(out)
             .stderr(File::create(&errors).unwrap());
-        let mut running = Running(command.spawn().unwrap());
+        let mut running = ChildGuard(command.spawn().unwrap());
         let is_server = line.first().is_some_and(|word| word == "node" || word == "cluster");
-        let status = running.end(is_server);
+        let status = running.wait(is_server);
         (status, read_lossy(&errors))
     }
 }
@@ -283,23 +287,23 @@ fn read_lossy(path: &Path) -> String {
 }
 
 /// A child process that is killed on drop.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Running {
+impl ChildGuard {
     /// Waits for the process to exit. A server is sent SIGTERM after `RUN_TIME`.
-    fn end(&mut self, is_server: bool) -> ExitStatus {
-        let begin = Instant::now();
-        let mut told = !is_server;
+    fn wait(&mut self, is_server: bool) -> ExitStatus {
+        let started = Instant::now();
+        let mut signaled = !is_server;
         loop {
             if let Some(status) = self.0.try_wait().unwrap() {
                 return status;
             }
-            if !told && begin.elapsed() > RUN_TIME {
+            if !signaled && started.elapsed() > RUN_TIME {
                 kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
-                told = true;
+                signaled = true;
             }
             // Report a hung or runaway process as killed, before it starves other tests of memory.
-            if begin.elapsed() > END_PATIENCE || self.memory_bytes() > MEMORY_BYTES_MAX {
+            if started.elapsed() > EXIT_TIMEOUT || self.memory_bytes() > MEMORY_BYTES_MAX {
                 return ExitStatus::from_raw(Signal::KILL.as_raw());
             }
             std::thread::sleep(Duration::from_millis(2));
@@ -307,7 +311,7 @@ impl Running {
     }
 }
 
-impl Running {
+impl ChildGuard {
     /// Returns the resident memory of the process, or 0 if it has exited.
     fn memory_bytes(&self) -> u64 {
         let text = fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap_or_default();
@@ -317,7 +321,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();

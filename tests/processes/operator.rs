@@ -19,7 +19,7 @@ fn shell(cluster: &Cluster, limit: &str, args: &str) -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", &format!("{limit}; exec \"$0\" {args}"), QUICRAFT]);
     command.current_dir(cluster.path("")).stdin(Stdio::null());
-    harness::without_variables(&mut command);
+    harness::clear_env(&mut command);
     command
 }
 
@@ -32,7 +32,7 @@ fn only_line(output: &Output) -> String {
 }
 
 #[tokio::test]
-async fn too_few_descriptors_are_one_clear_line_and_cost_nothing() {
+async fn a_low_descriptor_limit_gives_one_error_line_and_changes_nothing() {
     let mut cluster = Cluster::prepare(1, "");
     for files in [6, 12] {
         for args in ["node --config n1.toml", "node --config n1.toml --rejoin --join 127.0.0.1:9"] {
@@ -48,7 +48,7 @@ async fn too_few_descriptors_are_one_clear_line_and_cost_nothing() {
 }
 
 #[tokio::test]
-async fn a_store_fits_into_a_limited_address_space_or_says_what_is_too_much() {
+async fn store_max_fits_a_limited_address_space_or_is_rejected() {
     let mut cluster = Cluster::prepare(1, "");
     let limit = "ulimit -v 2000000";
     let too_much = limited(&cluster, limit, "node --config n1.toml --store-max 1GiB");
@@ -68,7 +68,7 @@ async fn a_store_fits_into_a_limited_address_space_or_says_what_is_too_much() {
 }
 
 #[tokio::test]
-async fn a_node_that_joins_or_reads_its_log_ends_at_a_signal_and_not_at_a_hangup() {
+async fn a_starting_node_exits_on_sigterm_but_not_on_sighup() {
     let mut cluster = Cluster::prepare(2, "");
     // Nothing listens on this port.
     let nowhere = format!("127.0.0.1:{}", free_ports(1)[0].0);
@@ -90,7 +90,7 @@ async fn a_node_that_joins_or_reads_its_log_ends_at_a_signal_and_not_at_a_hangup
 }
 
 #[tokio::test]
-async fn a_lost_majority_and_a_clean_stop_are_told_once() {
+async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     // Disable slow-request warnings, which a busy machine could trigger.
     let mut cluster = Cluster::start_with(3, "slow_request = \"0s\"").await;
     let client: Client = cluster.client().await;
@@ -101,8 +101,8 @@ async fn a_lost_majority_and_a_clean_stop_are_told_once() {
     until("quorum loss is logged", async || cluster.log(0).contains(lost).then_some(())).await;
     cluster.spawn(1);
     cluster.spawn(2);
-    let back = "majority down (n2, n3) finding=majority_down";
-    until("quorum is restored", async || cluster.log(0).contains(back).then_some(())).await;
+    let resolved = "majority down (n2, n3) finding=majority_down";
+    until("quorum is restored", async || cluster.log(0).contains(resolved).then_some(())).await;
     assert_eq!(cluster.log(0).matches(lost).count(), 1);
     let recovered = "recovered 1 keys at index";
     until("recovery is logged", async || cluster.log(1).contains(recovered).then_some(())).await;
@@ -112,26 +112,26 @@ async fn a_lost_majority_and_a_clean_stop_are_told_once() {
     for i in 0..3 {
         assert_eq!(cluster.exit(i).await.code(), Some(0));
         let log = cluster.log(i);
-        let end = log.rsplit_once("stopping after").unwrap().1;
+        let tail = log.rsplit_once("stopping after").unwrap().1;
         let alarms = ["lost", "cannot reach", "WARN", "ERROR", "is cut off"];
-        assert!(!alarms.iter().any(|alarm| end.contains(alarm)), "{end}");
+        assert!(!alarms.iter().any(|alarm| tail.contains(alarm)), "{tail}");
     }
 }
 
 #[tokio::test]
-async fn a_configuration_that_contradicts_the_cluster_gets_one_line() {
+async fn a_member_list_that_disagrees_with_the_cluster_is_logged() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.term(0).await.code(), Some(0));
     let text = fs::read_to_string(cluster.path("n1.toml")).unwrap();
     let other = "[[members]]\nid = 9\nname = \"n9\"\npeer = \"h:1\"\nclient = \"h:2\"\n";
     fs::write(cluster.path("n1.toml"), text + other).unwrap();
     cluster.spawn(0);
-    let word = "contradicts the cluster, whose word counts: n9 is no member";
-    until("the mismatch is logged", async || cluster.log(0).contains(word).then_some(())).await;
+    let message = "contradicts the cluster, whose word counts: n9 is no member";
+    until("the mismatch is logged", async || cluster.log(0).contains(message).then_some(())).await;
 }
 
 #[test]
-fn a_configuration_is_checked_and_printed_without_a_start() {
+fn the_configuration_is_checked_and_printed_without_starting_the_node() {
     let cluster = Cluster::prepare(1, "");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let run = |args: &[&str]| cluster.node_command(0).args(args).stdout(Stdio::piped()).output();
@@ -150,10 +150,10 @@ fn a_configuration_is_checked_and_printed_without_a_start() {
     assert!(printed.contains("name = \"n1\" # n1.toml:1"), "{printed}");
     fs::write(cluster.path("node.toml"), &printed).unwrap();
     let again = cluster.cli(&["node", "--print-config"]);
-    let held = |text: &str| -> Vec<String> {
+    let values = |text: &str| -> Vec<String> {
         text.lines().map(|line| line.split(" #").next().unwrap().to_owned()).collect()
     };
-    assert_eq!(held(&text(&again.stdout)), held(&printed));
+    assert_eq!(values(&text(&again.stdout)), values(&printed));
 
     // Without a configuration file, the defaults apply.
     fs::remove_file(cluster.path("node.toml")).unwrap();
@@ -162,13 +162,13 @@ fn a_configuration_is_checked_and_printed_without_a_start() {
 }
 
 #[test]
-fn variables_that_are_misspelt_or_no_text_are_told() {
+fn misspelled_or_non_utf8_environment_variables_are_reported() {
     use std::os::unix::ffi::OsStrExt;
     let cluster = Cluster::prepare(1, "");
     for args in [&["node", "--print-config"][..], &["cert", "show"]] {
         let run = |name: &str, value: &[u8]| {
             let mut command = Command::new(QUICRAFT);
-            harness::without_variables(&mut command);
+            harness::clear_env(&mut command);
             command.args(args).env(name, std::ffi::OsStr::from_bytes(value));
             command.current_dir(cluster.path("")).output().unwrap()
         };

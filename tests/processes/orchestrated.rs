@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use crate::harness::joiner::output_in_time;
-use crate::harness::unheard::init_unheard;
+use crate::harness::joiner::run_until_exit;
+use crate::harness::unheard::init_isolated;
 use crate::harness::{Cluster, until};
 
 const ARGS: &[&str] = &["--init-or-join"];
 
 #[tokio::test]
-async fn the_same_arguments_found_a_cluster_start_a_member_and_replace_one_that_lost_its_data() {
+async fn the_same_arguments_bootstrap_restart_and_rejoin() {
     let mut cluster = Cluster::prepare_empty(3, "");
     (0..3).for_each(|i| cluster.spawn_with(i, ARGS));
     let leader = cluster.leader().await;
@@ -36,7 +36,7 @@ async fn the_same_arguments_found_a_cluster_start_a_member_and_replace_one_that_
 }
 
 #[tokio::test]
-async fn a_node_that_lost_its_data_while_nobody_led_is_replaced_once_the_others_are_back() {
+async fn a_node_wiped_during_a_full_outage_rejoins_once_its_peers_are_back() {
     let mut cluster = Cluster::prepare_empty(3, "");
     (0..3).for_each(|i| cluster.spawn_with(i, ARGS));
     cluster.leader().await;
@@ -61,24 +61,24 @@ async fn a_node_that_lost_its_data_while_nobody_led_is_replaced_once_the_others_
 
 /// A node that bootstrapped without reaching its peers must join their cluster as a new member.
 #[tokio::test]
-async fn a_founder_that_comes_too_late_becomes_a_member() {
+async fn a_node_that_bootstraps_too_late_joins_as_a_new_member() {
     let mut cluster = Cluster::start(3).await;
     let follower = (cluster.leader().await + 1) % 3;
     cluster.converge().await;
     cluster.kill9(follower);
     fs::remove_dir_all(cluster.path(&format!("data/n{}", follower + 1))).unwrap();
-    init_unheard(&cluster, follower);
+    init_isolated(&cluster, follower);
     cluster.spawn_with(follower, ARGS);
     wait_for_line(&cluster, follower, "joined the cluster as member 4").await;
 }
 
 /// When a cluster grows, the new node bootstraps with a longer member list than the original one.
 #[tokio::test]
-async fn a_founder_with_a_longer_list_becomes_a_member() {
+async fn a_node_that_bootstraps_with_a_longer_member_list_joins_as_a_new_member() {
     let mut cluster = Cluster::prepare_empty(2, "");
     let both = fs::read_to_string(cluster.path("n1.toml")).unwrap();
-    let alone = &both[..both.find("\n[[members]]\nid = 2").unwrap()];
-    fs::write(cluster.path("n1.toml"), alone).unwrap();
+    let only_n1 = &both[..both.find("\n[[members]]\nid = 2").unwrap()];
+    fs::write(cluster.path("n1.toml"), only_n1).unwrap();
     assert!(cluster.node_command(1).arg("--init").status().unwrap().success());
     (0..2).for_each(|i| cluster.spawn_with(i, ARGS));
     wait_for_line(&cluster, 1, "joined the cluster as member 2").await;
@@ -86,14 +86,14 @@ async fn a_founder_with_a_longer_list_becomes_a_member() {
 
 /// If the node started, its clients would write to a separate single-node cluster.
 #[tokio::test]
-async fn a_later_node_that_knows_only_itself_does_not_start() {
+async fn an_additional_node_that_lists_only_itself_refuses_to_start() {
     let cluster = Cluster::prepare_empty(2, "");
     let both = fs::read_to_string(cluster.path("n2.toml")).unwrap();
     let (settings, members) = both.split_once("\n[[members]]\n").unwrap();
-    let (_, own) = members.split_once("\n[[members]]\n").unwrap();
-    fs::write(cluster.path("n2.toml"), format!("{settings}\n[[members]]\n{own}")).unwrap();
-    let ended = output_in_time(cluster.node_command(1).args(ARGS));
-    assert_eq!(ended.status.code(), Some(2), "{ended:?}");
+    let (_, only_n2) = members.split_once("\n[[members]]\n").unwrap();
+    fs::write(cluster.path("n2.toml"), format!("{settings}\n[[members]]\n{only_n2}")).unwrap();
+    let output = run_until_exit(cluster.node_command(1).args(ARGS));
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(!cluster.path("data/n2").exists());
 }
 

@@ -9,7 +9,7 @@ use quicraft::client::{Client, LeaseId, key, prefix};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-async fn count(client: &Client) -> usize {
+async fn lease_count(client: &Client) -> usize {
     client.leases().list().await.unwrap().len()
 }
 
@@ -23,45 +23,45 @@ async fn until_level(client: &Client, level: u32) {
 }
 
 #[tokio::test]
-async fn a_lease_that_was_made_for_keys_ends_with_the_last_one() {
+async fn an_implicit_lease_is_revoked_with_its_last_key() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     until_level(&client, 2).await;
     // Each put's lease replaces the previous one.
     for beat in 0..5 {
         client.write("beat").ttl(HOUR).put(beat.to_string()).await.unwrap();
-        assert_eq!(count(&client).await, 1);
+        assert_eq!(lease_count(&client).await, 1);
     }
     let failed = client.write("beat").if_absent().ttl(HOUR).put("").await;
     assert!(failed.is_err());
-    assert_eq!(count(&client).await, 1, "a failed write should not create a lease");
+    assert_eq!(lease_count(&client).await, 1, "a failed write should not create a lease");
     client.append("beat", "!").await.unwrap();
-    assert_eq!(count(&client).await, 1, "an append should keep the lease");
+    assert_eq!(lease_count(&client).await, 1, "an append should keep the lease");
     client.put("beat", "").await.unwrap();
-    assert_eq!(count(&client).await, 0, "a lease without keys should be revoked");
+    assert_eq!(lease_count(&client).await, 0, "a lease without keys should be revoked");
 
-    let own = client.write("a").ttl(HOUR).put("").await.unwrap().own_lease;
-    client.write("b").lease(own).put("").await.unwrap();
+    let implicit = client.write("a").ttl(HOUR).put("").await.unwrap().own_lease;
+    client.write("b").lease(implicit).put("").await.unwrap();
     // The lease survives if it loses its last key and gains another in the same transaction.
     let moved = client.txn().then(prefix("b").delete()).then(key("a").delete());
-    moved.then(key("c").put("").lease(own)).commit().await.unwrap();
-    assert_eq!(client.leases().keys(own).await.unwrap(), ["c"]);
+    moved.then(key("c").put("").lease(implicit)).commit().await.unwrap();
+    assert_eq!(client.leases().keys(implicit).await.unwrap(), ["c"]);
 
     // The lease is still implicit after a restart from a snapshot.
     assert_eq!(cluster.term(0).await.code(), Some(0));
     cluster.spawn(0);
     cluster.leader().await;
-    assert_eq!(client.leases().keys(own).await.unwrap(), ["c"]);
+    assert_eq!(client.leases().keys(implicit).await.unwrap(), ["c"]);
     client.delete("c").await.unwrap();
-    assert_eq!(count(&client).await, 0);
+    assert_eq!(lease_count(&client).await, 0);
 
     let steps = "put x 1 --ttl 1h\nput y 2 --ttl 2h\nput z 3";
     fs::write(cluster.path("steps"), steps).unwrap();
     assert!(cluster.cli(&["txn", "steps"]).status.success());
-    let mut times: Vec<u64> =
+    let mut ttls: Vec<u64> =
         client.leases().list().await.unwrap().iter().map(|lease| lease.ttl_s).collect();
-    times.sort_unstable();
-    assert_eq!(times, [3600, 7200]);
+    ttls.sort_unstable();
+    assert_eq!(ttls, [3600, 7200]);
     let json = cluster.cli(&["put", "x", "1", "--ttl", "1h", "-o", "json"]).stdout;
     let json: serde_json::Value = serde_json::from_slice(&json).unwrap();
     let id = LeaseId(u64::from_str_radix(json["lease"].as_str().unwrap(), 16).unwrap());
@@ -69,7 +69,7 @@ async fn a_lease_that_was_made_for_keys_ends_with_the_last_one() {
 }
 
 #[tokio::test]
-async fn leases_of_users_stay_until_somebody_ends_the_unused_ones() {
+async fn unused_granted_leases_remain_until_they_are_revoked() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     until_level(&client, 2).await;
@@ -80,10 +80,10 @@ async fn leases_of_users_stay_until_somebody_ends_the_unused_ones() {
     client.write("used").lease(granted[7]).put("").await.unwrap();
     client.write("once used").lease(granted[8]).put("").await.unwrap();
     client.delete("once used").await.unwrap();
-    assert_eq!(count(&client).await, 300);
+    assert_eq!(lease_count(&client).await, 300);
 
-    let revoke = |words: &[&str]| {
-        let output = cluster.cli(&[&["lease", "revoke"], words].concat());
+    let revoke = |args: &[&str]| {
+        let output = cluster.cli(&[&["lease", "revoke"], args].concat());
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (output.status.code(), text(output.stdout), text(output.stderr))
     };

@@ -9,7 +9,7 @@ use quicraft::client::{Client, Error, prefix};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Cluster, PATIENCE, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
 
 const SHORT: Duration = Duration::from_secs(2);
 const LONG: Duration = Duration::from_secs(120);
@@ -22,13 +22,13 @@ async fn count(client: &Client) -> usize {
 
 fn start(cluster: &Cluster, line: &str) -> Child {
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(line.split(' ')).current_dir(cluster.path(""));
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
 #[tokio::test]
-async fn all_who_wait_outlive_a_pause_of_the_cluster_and_wait_once() {
+async fn waiters_survive_a_cluster_pause_without_duplicate_queue_entries() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let holder = client.with_lock_ttl(LONG).lock("job").await.unwrap();
@@ -40,7 +40,7 @@ async fn all_who_wait_outlive_a_pause_of_the_cluster_and_wait_once() {
     let program = start(&cluster, "elect job me --ttl 2s --timeout 2s -- echo leads");
     until("all waiters are queued", async || (count(&client).await == 5).then_some(())).await;
     for node in 0..3 {
-        cluster.halt(node).await;
+        cluster.pause(node).await;
     }
     // Pause the cluster for much longer than the waiters' lease TTL.
     sleep(3 * SHORT).await;
@@ -48,14 +48,14 @@ async fn all_who_wait_outlive_a_pause_of_the_cluster_and_wait_once() {
     until("all waiters are requeued", async || (count(&client).await == 5).then_some(())).await;
     assert!(holder.is_held() && waiting.try_join_next().is_none());
     holder.release().await.unwrap();
-    timeout(PATIENCE, waiting.join_all()).await.unwrap();
+    timeout(WAIT_TIMEOUT, waiting.join_all()).await.unwrap();
     let output = program.wait_with_output().unwrap();
     assert_eq!((&output.stdout[..], output.status.code()), (&b"leads\n"[..], Some(0)));
     assert_eq!(count(&client).await, 0);
 }
 
 #[tokio::test]
-async fn a_place_that_somebody_removes_is_taken_again_at_the_end() {
+async fn a_waiter_whose_key_is_deleted_requeues() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let holder = client.lock("job").await.unwrap();
@@ -65,21 +65,21 @@ async fn a_place_that_somebody_removes_is_taken_again_at_the_end() {
     });
     until("the waiter is queued", async || (count(&client).await == 2).then_some(())).await;
     let last = client.delete_keys(prefix("job/")).await.unwrap().revision;
-    assert_eq!(timeout(PATIENCE, holder.lost()).await, Ok(()));
-    let next = timeout(PATIENCE, waiting).await.unwrap().unwrap();
+    assert_eq!(timeout(WAIT_TIMEOUT, holder.lost()).await, Ok(()));
+    let next = timeout(WAIT_TIMEOUT, waiting).await.unwrap().unwrap();
     assert!(next.fencing_revision() > last);
     // A cancelled waiter leaves the queue, even right after the keys were deleted.
-    let given_up = timeout(SHORT / 4, client.lock("job")).await;
-    assert!(given_up.is_err());
+    let cancelled = timeout(SHORT / 4, client.lock("job")).await;
+    assert!(cancelled.is_err());
     until("only the holder is left", async || (count(&client).await == 1).then_some(())).await;
 }
 
 #[tokio::test]
-async fn keys_that_are_no_places_hold_up_nobody() {
+async fn unrelated_keys_under_the_prefix_do_not_block_a_lock() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    let kept = client.lease(LONG).await.unwrap();
-    let lease = kept.id();
+    let unrelated = client.lease(LONG).await.unwrap();
+    let lease = unrelated.id();
     client.put("job/last", "today").await.unwrap();
     client.put("job/694d7ebf2f1c0e05", "a lock whose lease is gone").await.unwrap();
     for name in ["job/worker", "job/1", "job/cafe/7"] {
@@ -92,9 +92,9 @@ async fn keys_that_are_no_places_hold_up_nobody() {
     lock.release().await.unwrap();
     assert_eq!(client.leader_of("job").await.unwrap(), None);
     // An etcd-style lock key is a queue entry, even after it is attached to a different lease.
-    let theirs = client.lease(LONG).await.unwrap();
-    let key = format!("job/{}", theirs.id());
-    client.write(&*key).lease(theirs.id()).put("").await.unwrap();
+    let etcd_lease = client.lease(LONG).await.unwrap();
+    let key = format!("job/{}", etcd_lease.id());
+    client.write(&*key).lease(etcd_lease.id()).put("").await.unwrap();
     assert!(client.try_lock("job").await.unwrap().is_none());
     client.write(&*key).lease(lease).put("").await.unwrap();
     assert!(client.try_lock("job").await.unwrap().is_none());
@@ -103,12 +103,12 @@ async fn keys_that_are_no_places_hold_up_nobody() {
 }
 
 #[tokio::test]
-async fn a_holder_whose_key_is_overwritten_has_lost_it() {
+async fn overwriting_the_key_of_a_holder_breaks_its_lock() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let lock = client.lock("job").await.unwrap();
     client.put(lock.key(), "").await.unwrap();
-    timeout(PATIENCE, lock.lost()).await.unwrap();
+    timeout(WAIT_TIMEOUT, lock.lost()).await.unwrap();
     let leader = client.elect("job", "a").await.unwrap();
     leader.proclaim("b").await.unwrap();
     assert!(timeout(SHORT / 4, leader.lost()).await.is_err());
@@ -117,7 +117,7 @@ async fn a_holder_whose_key_is_overwritten_has_lost_it() {
 }
 
 #[tokio::test]
-async fn whoever_waits_or_is_refused_learns_for_whom() {
+async fn waiting_and_rejected_clients_report_the_lock_holder() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     client.put("job/last", "today").await.unwrap();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, START_TRIES, until};
+use crate::harness::{Cluster, START_ATTEMPTS, until};
 use quicraft::client::{Client, ScanRequest};
 
 fn text(output: &Output) -> String {
@@ -27,13 +27,13 @@ async fn rows(client: &Client) -> BTreeMap<Vec<u8>, Vec<u8>> {
     rows
 }
 
-fn inspected(cluster: &Cluster, file: &str) -> serde_json::Value {
+fn inspect(cluster: &Cluster, file: &str) -> serde_json::Value {
     serde_json::from_str(&text(&cluster.cli(&["snapshot", "inspect", file, "-o", "json"]))).unwrap()
 }
 
 /// Restores a backup into a new three-node cluster.
-async fn restored(snapshot: &Path) -> Cluster {
-    for _ in 0..START_TRIES {
+async fn restore_cluster(snapshot: &Path) -> Cluster {
+    for _ in 0..START_ATTEMPTS {
         let mut cluster = Cluster::prepare_empty(3, "");
         fs::copy(snapshot, cluster.path("cluster.snap")).unwrap();
         for node in 1..=3 {
@@ -49,11 +49,11 @@ async fn restored(snapshot: &Path) -> Cluster {
             return cluster;
         }
     }
-    panic!("no cluster started in {START_TRIES} attempts");
+    panic!("no cluster started in {START_ATTEMPTS} attempts");
 }
 
 #[tokio::test]
-async fn a_snapshot_is_of_what_was_acknowledged_and_a_new_cluster_goes_on_from_it() {
+async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     for number in 0..500_u32 {
@@ -72,13 +72,13 @@ async fn a_snapshot_is_of_what_was_acknowledged_and_a_new_cluster_goes_on_from_i
     let saved = text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
     load.abort();
     assert!(saved.contains("cluster.snap: whole"), "{saved}");
-    let about = inspected(&cluster, "cluster.snap");
-    let revision = about["revision"].as_u64().unwrap();
-    assert!(revision >= before, "{about}");
+    let info = inspect(&cluster, "cluster.snap");
+    let revision = info["revision"].as_u64().unwrap();
+    assert!(revision >= before, "{info}");
     let mut expected = rows(&client).await;
-    assert_eq!(about["keys"].as_u64().unwrap(), expected.len() as u64);
+    assert_eq!(info["keys"].as_u64().unwrap(), expected.len() as u64);
 
-    let mut second = restored(&cluster.path("cluster.snap")).await;
+    let mut second = restore_cluster(&cluster.path("cluster.snap")).await;
     let client = second.client().await;
     let mut found = rows(&client).await;
     expected.remove(&b"busy"[..]);
@@ -93,11 +93,11 @@ async fn a_snapshot_is_of_what_was_acknowledged_and_a_new_cluster_goes_on_from_i
 }
 
 #[tokio::test]
-async fn a_cluster_begins_with_a_snapshot_of_etcd_and_its_data_goes_back() {
+async fn an_etcd_snapshot_is_restored_and_converted_back() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/etcd-3.5.db");
-    let cluster = restored(&golden).await;
-    let about = inspected(&cluster, "cluster.snap");
-    assert_eq!((&about["made_by"], &about["users"]), (&"etcd".into(), &1.into()));
+    let cluster = restore_cluster(&golden).await;
+    let info = inspect(&cluster, "cluster.snap");
+    assert_eq!((&info["made_by"], &info["users"]), (&"etcd".into(), &1.into()));
     let client = cluster.client().await;
     let count = client.get("count").await.unwrap().unwrap();
     assert_eq!((&count.bytes[..], count.revision), (&b"4"[..], 15));
@@ -105,13 +105,13 @@ async fn a_cluster_begins_with_a_snapshot_of_etcd_and_its_data_goes_back() {
     assert_eq!(revision, 15 + 1_000_000_000 + 1);
     text(&cluster.cli(&["snapshot", "save", "new.snap"]));
     text(&cluster.cli(&["snapshot", "convert", "new.snap", "etcd.db"]));
-    let back = inspected(&cluster, "etcd.db");
-    assert_eq!((&back["revision"], &back["keys"]), (&revision.into(), &about["keys"]));
-    assert_eq!((&back["leases"], &back["users"]), (&1.into(), &0.into()));
+    let converted = inspect(&cluster, "etcd.db");
+    assert_eq!((&converted["revision"], &converted["keys"]), (&revision.into(), &info["keys"]));
+    assert_eq!((&converted["leases"], &converted["users"]), (&1.into(), &0.into()));
 }
 
 #[tokio::test]
-async fn damaged_files_and_files_of_the_same_cluster_are_not_restored() {
+async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
     let cluster = Cluster::start(1).await;
     cluster.client().await.put("key", "value").await.unwrap();
     text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
@@ -176,10 +176,10 @@ async fn json_lines_carry_every_key_and_value_from_one_cluster_to_another() {
 
 /// If all values were sent at once, their fragments would fill the QUIC flow-control window.
 #[tokio::test]
-async fn long_values_that_are_written_together_all_arrive() {
+async fn concurrent_writes_of_large_values_all_succeed() {
     const COUNT: u64 = 12;
     let cluster = Cluster::start(1).await;
-    let client = cluster.client_of(vec![cluster.endpoint(0)], Duration::from_secs(25)).await;
+    let client = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(25)).await;
     let mut writes = JoinSet::new();
     for number in 0..COUNT {
         let client = client.clone();

@@ -4,8 +4,8 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::harness::joiner::{Joiner, output_in_time};
-use crate::harness::unheard::init_unheard;
+use crate::harness::joiner::{Joiner, run_until_exit};
+use crate::harness::unheard::init_isolated;
 use crate::harness::{Cluster, free_ports, until};
 use crate::wire::connect;
 use quicraft::client::{Client, Error, Manage, RoleName};
@@ -20,9 +20,9 @@ use quicraft::raft::{Body, DataId, Index, Message, NodeId, Term};
 use quinn::Connection;
 
 /// Deletes a node's data directory and reinitializes it with `quicraft node --init`.
-fn make_anew(cluster: &Cluster, i: usize) {
+fn reinitialize(cluster: &Cluster, i: usize) {
     fs::remove_dir_all(cluster.path(&format!("data/n{}", i + 1))).unwrap();
-    init_unheard(cluster, i);
+    init_isolated(cluster, i);
 }
 
 /// Waits until `key` is in the local store of node `id`, and returns its value. Uses a new client
@@ -30,7 +30,7 @@ fn make_anew(cluster: &Cluster, i: usize) {
 async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) -> Vec<u8> {
     let found = until("the key is replicated", async || {
         let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
-        let client = cluster.client_of(endpoints, Duration::from_secs(5)).await;
+        let client = cluster.client_for(endpoints, Duration::from_secs(5)).await;
         client.get_local(key, Some(id)).await.ok().flatten()
     });
     found.await.bytes.to_vec()
@@ -39,7 +39,7 @@ async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) -> Vec<u8> {
 /// Regression test for lost writes: the leader and A acknowledge writes while B is down, then A
 /// loses its data and is reinitialized.
 #[tokio::test]
-async fn a_node_that_lost_its_data_elects_nobody_and_comes_back_by_rejoin_only() {
+async fn a_node_that_lost_its_data_cannot_vote_and_must_rejoin() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -53,7 +53,7 @@ async fn a_node_that_lost_its_data_elects_nobody_and_comes_back_by_rejoin_only()
     cluster.kill9(leader);
     let empty = format!("data/n{}", a + 1);
     fs::remove_dir_all(cluster.path(&empty)).unwrap();
-    let refused = output_in_time(&mut cluster.node_command(a));
+    let refused = run_until_exit(&mut cluster.node_command(a));
     let message = String::from_utf8(refused.stderr).unwrap();
     let (rejoin, init) = (message.find("--rejoin"), message.find("--init"));
     assert!(rejoin.is_some() && rejoin < init, "--rejoin should come first: {message}");
@@ -83,12 +83,12 @@ async fn a_node_that_lost_its_data_elects_nobody_and_comes_back_by_rejoin_only()
 }
 
 #[tokio::test]
-async fn a_node_that_lost_its_data_is_refused_while_the_leader_is_up() {
+async fn a_node_that_lost_its_data_is_rejected_while_the_leader_is_up() {
     let mut cluster = Cluster::start(3).await;
     let follower = (cluster.leader().await + 1) % 3;
     cluster.converge().await;
     cluster.kill9(follower);
-    make_anew(&cluster, follower);
+    reinitialize(&cluster, follower);
     cluster.spawn(follower);
     assert_eq!(cluster.exit(follower).await.code(), Some(76));
     assert!(cluster.log(follower).contains("--rejoin"), "{}", cluster.log(follower));
@@ -97,11 +97,11 @@ async fn a_node_that_lost_its_data_is_refused_while_the_leader_is_up() {
 }
 
 #[tokio::test]
-async fn member_lists_that_differ_found_no_cluster_together() {
+async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
     let mut cluster = Cluster::prepare_empty(3, "");
     let others = fs::read_to_string(cluster.path("n1.toml")).unwrap();
-    let own = &others[..others.find("\n[[members]]\nid = 2").unwrap()];
-    fs::write(cluster.path("n1.toml"), own).unwrap();
+    let only_n1 = &others[..others.find("\n[[members]]\nid = 2").unwrap()];
+    fs::write(cluster.path("n1.toml"), only_n1).unwrap();
     for i in 0..3 {
         assert!(cluster.node_command(i).arg("--init").status().unwrap().success());
     }
@@ -114,23 +114,23 @@ async fn member_lists_that_differ_found_no_cluster_together() {
         })
         .await;
     }
-    let lone = cluster.client_of(vec![cluster.endpoint(0)], Duration::from_secs(20)).await;
+    let lone = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(20)).await;
     lone.put("key", "of a cluster of one").await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
     for status in cluster.statuses().await {
-        let leads = status.role == RoleName::Leader;
-        assert_eq!(leads, status.node_id == 1, "{status:?}");
+        let is_leader = status.role == RoleName::Leader;
+        assert_eq!(is_leader, status.node_id == 1, "{status:?}");
     }
     for i in 0..3 {
         let log = cluster.log(i);
-        let said = log.lines().filter(|line| line.contains("it was founded with")).count();
-        assert!(said <= 4, "the mismatch should be logged once per peer: {log}");
+        let logged = log.lines().filter(|line| line.contains("it was founded with")).count();
+        assert!(logged <= 4, "the mismatch should be logged once per peer: {log}");
         assert!(cluster.is_running(i));
     }
 }
 
 #[tokio::test]
-async fn a_cluster_is_founded_when_all_its_founders_have_met() {
+async fn bootstrap_waits_for_all_initial_members() {
     let mut cluster = Cluster::prepare(3, "");
     cluster.spawn(0);
     cluster.spawn(1);
@@ -144,7 +144,12 @@ async fn a_cluster_is_founded_when_all_its_founders_have_met() {
 }
 
 /// Connects to node `i` as the peer `from`, and sends it vote requests and a forwarded command.
-async fn pretend(cluster: &Cluster, i: usize, name: &str, (from, data): (u64, u64)) -> Connection {
+async fn impersonate(
+    cluster: &Cluster,
+    i: usize,
+    name: &str,
+    (from, data): (u64, u64),
+) -> Connection {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
     let connection = connect(cluster, i, PortKind::Peer, name).await;
     let hello = PeerHello {
@@ -193,7 +198,7 @@ async fn pretend(cluster: &Cluster, i: usize, name: &str, (from, data): (u64, u6
 }
 
 #[tokio::test]
-async fn a_certificate_without_a_seat_changes_nothing() {
+async fn a_node_certificate_without_a_member_identity_changes_nothing() {
     // A long election timeout prevents spurious elections on a busy machine.
     let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"").await;
     cluster.converge().await;
@@ -206,12 +211,12 @@ async fn a_certificate_without_a_seat_changes_nothing() {
     let before = cluster.converge().await;
     // Impostors: names that never joined, made-up IDs, and a member's certificate with a different
     // ID or data directory.
-    let guises = [("n4", 4, 4), ("n4", 99, 1), ("n9", u64::MAX, 0), ("n2", 77, 5), ("n2", 2, 5)];
+    let impostors = [("n4", 4, 4), ("n4", 99, 1), ("n9", u64::MAX, 0), ("n2", 77, 5), ("n2", 2, 5)];
     for round in 0..8 {
-        for (name, id, data) in guises {
+        for (name, id, data) in impostors {
             for i in 0..3 {
                 if name != format!("n{}", i + 1) {
-                    let connection = pretend(&cluster, i, name, (id, data)).await;
+                    let connection = impersonate(&cluster, i, name, (id, data)).await;
                     let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed());
                     closed.await.unwrap_or_else(|_| panic!("{name} as {id} was not rejected"));
                 }
@@ -233,7 +238,7 @@ async fn a_certificate_without_a_seat_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_removed_node_is_fenced_on_both_ports_until_an_operator_lets_it_in() {
+async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again() {
     let cluster = Cluster::start(3).await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
@@ -255,7 +260,7 @@ async fn a_removed_node_is_fenced_on_both_ports_until_an_operator_lets_it_in() {
     };
     let live = dial_client().await.unwrap();
     assert!(cluster.cli(&["member", "remove", "n4"]).status.success());
-    let (code, log) = n4.end().await;
+    let (code, log) = n4.wait().await;
     assert_eq!(code, Some(76), "{log}");
     let closed = tokio::time::timeout(Duration::from_secs(10), live.closed()).await;
     assert!(closed.expect("the connection should be closed").to_string().contains("removed"));
@@ -266,7 +271,7 @@ async fn a_removed_node_is_fenced_on_both_ports_until_an_operator_lets_it_in() {
     // A removed name cannot join again on its own, with either `--join` or `--rejoin`.
     fs::remove_dir_all(cluster.path("data/n4")).unwrap();
     for flags in [&["--join", &via][..], &["--join", &via, "--rejoin"]] {
-        let refused = output_in_time(&mut n4.command(flags));
+        let refused = run_until_exit(&mut n4.command(flags));
         let message = String::from_utf8_lossy(&refused.stderr).into_owned();
         assert!(!refused.status.success() && message.contains("removed"), "{message}");
     }
@@ -278,7 +283,7 @@ async fn a_removed_node_is_fenced_on_both_ports_until_an_operator_lets_it_in() {
 }
 
 #[tokio::test]
-async fn a_node_s_certificate_reads_and_writes_nothing_on_the_clients_port() {
+async fn a_node_certificate_cannot_read_or_write_on_the_client_port() {
     let cluster = Cluster::start(1).await;
     let node = Client::builder().endpoints([cluster.endpoint(0)]);
     let node = node.certs(cluster.path("certs"), "n1").timeout(Duration::from_secs(10));

@@ -46,7 +46,11 @@ async fn thief(cluster: &Cluster, i: usize) -> Connection {
 }
 
 /// Sends commands and returns their outcomes, in any order.
-async fn ask(connection: &Connection, kind: FrameKind, commands: &[Command<'_>]) -> Vec<Outcome> {
+async fn submit(
+    connection: &Connection,
+    kind: FrameKind,
+    commands: &[Command<'_>],
+) -> Vec<Outcome> {
     let (mut send, receive) = connection.open_bi().await.unwrap();
     let mut bytes = Vec::new();
     for (number, command) in (1..).zip(commands) {
@@ -71,8 +75,8 @@ fn outcome(frame: &Frame) -> Option<Outcome> {
 }
 
 /// Builds commands that use up the sequence numbers of the sessions `ids` and then close them.
-fn theft(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'static>> {
-    let of_one = |id: u64| {
+fn hijack_commands(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'static>> {
+    let for_session = |id: u64| {
         let (session, op) = (SessionId(id), Op::Put { key: b"stolen", value: b"x" });
         let writes = (1 + round * 4..6 + round * 4).map(move |seq| Command::Write {
             session,
@@ -82,11 +86,11 @@ fn theft(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'static>> {
         });
         writes.chain([Command::CloseSession(session)])
     };
-    ids.flat_map(of_one).collect()
+    ids.flat_map(for_session).collect()
 }
 
 #[tokio::test]
-async fn who_guesses_a_session_neither_uses_nor_closes_it() {
+async fn a_guessed_session_can_be_neither_used_nor_closed() {
     let mut cluster = cluster().await;
     let leader = cluster.leader().await;
     let client = victim(&cluster).await;
@@ -102,11 +106,11 @@ async fn who_guesses_a_session_neither_uses_nor_closes_it() {
         // Any response from that time reveals the approximate session ID, so try both a range of
         // IDs and the exact ID.
         let first = session.0.saturating_sub(if round < 5 { 3 } else { 0 }).max(1);
-        let commands = theft(first..=session.0, round);
+        let commands = hijack_commands(first..=session.0, round);
         let (connection, kind) = if round % 2 == 0 { &direct } else { &forwarded };
         let line = format!("{};", round + 1);
         let (outcomes, written) =
-            tokio::join!(ask(connection, *kind, &commands), client.append("log", &line));
+            tokio::join!(submit(connection, *kind, &commands), client.append("log", &line));
         written.unwrap();
         expected.extend_from_slice(line.as_bytes());
         for outcome in outcomes {
@@ -123,7 +127,7 @@ async fn who_guesses_a_session_neither_uses_nor_closes_it() {
 }
 
 #[tokio::test]
-async fn sessions_without_end_end_none_of_another() {
+async fn a_session_flood_does_not_evict_sessions_of_other_clients() {
     let mut cluster = cluster().await;
     let leader = cluster.leader().await;
     let client = victim(&cluster).await;
@@ -136,7 +140,7 @@ async fn sessions_without_end_end_none_of_another() {
     let burst = vec![Command::OpenSession; BURST];
     while opened < FLOOD {
         // Unlike `Write`, `WriteAnywhere` still succeeds on this node after a leader change.
-        for outcome in ask(&connection, FrameKind::WriteAnywhere, &burst).await {
+        for outcome in submit(&connection, FrameKind::WriteAnywhere, &burst).await {
             let Outcome::SessionOpened(id) = outcome else { panic!("{outcome:?}") };
             oldest = Some(oldest.map_or(id, |oldest: SessionId| oldest.min(id)));
             opened += 1;
@@ -148,7 +152,7 @@ async fn sessions_without_end_end_none_of_another() {
     // The flooding client's own oldest session has been evicted.
     let op = Op::Put { key: b"k", value: b"v" };
     let write = Command::Write { session: oldest.unwrap(), seq: 1, acked_below: 1, op };
-    let outcomes = ask(&connection, FrameKind::WriteAnywhere, &[write]).await;
+    let outcomes = submit(&connection, FrameKind::WriteAnywhere, &[write]).await;
     assert_eq!(outcomes, [Outcome::SessionUnknown]);
     cluster.converge().await;
 }

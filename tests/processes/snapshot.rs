@@ -10,7 +10,7 @@ async fn follower(cluster: &mut Cluster) -> usize {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_down_while_the_log_was_cut_catches_up_by_snapshot() {
+async fn a_follower_that_missed_compacted_entries_catches_up_by_snapshot() {
     let mut cluster = Cluster::start_with(3, SMALL_LOG).await;
     let client = cluster.client().await;
     client.put("before", "1").await.unwrap();
@@ -32,15 +32,15 @@ async fn a_follower_that_was_down_while_the_log_was_cut_catches_up_by_snapshot()
     let status = cluster.converge().await;
     assert_eq!(status.keys, 400);
     let id = down as u64 + 1;
-    let there = client.get_local("key/0399", Some(id)).await.unwrap().unwrap();
-    assert_eq!(&there.bytes[..], &value[..]);
+    let local = client.get_local("key/0399", Some(id)).await.unwrap().unwrap();
+    assert_eq!(&local.bytes[..], &value[..]);
     assert!(client.get_local("before", Some(id)).await.unwrap().is_none());
 }
 
 /// If the current store and the received one together exceed `store_max`, the follower restarts
 /// from the received snapshot.
 #[tokio::test]
-async fn a_follower_without_memory_for_two_stores_gives_up_the_old_one() {
+async fn a_follower_without_memory_for_two_stores_discards_the_old_one() {
     let extra = format!("{SMALL_LOG}\nstore_max = \"8MiB\"\nhistory_revisions = 1");
     let mut cluster = Cluster::start_with(3, &extra).await;
     let client = cluster.client().await;
@@ -50,9 +50,9 @@ async fn a_follower_without_memory_for_two_stores_gives_up_the_old_one() {
         client.put(key(number), value(1)).await.unwrap();
     }
     let missing = cluster.converge().await.last_log_index;
-    let behind = follower(&mut cluster).await;
-    cluster.halt(behind).await;
-    cluster.until_inactive(behind).await;
+    let lagging = follower(&mut cluster).await;
+    cluster.pause(lagging).await;
+    cluster.until_inactive(lagging).await;
     for number in 0..300 {
         client.put(key(number), value(2)).await.unwrap();
     }
@@ -61,21 +61,21 @@ async fn a_follower_without_memory_for_two_stores_gives_up_the_old_one() {
         (all.iter().filter(|status| status.snapshot_index > missing).count() == 2).then_some(())
     })
     .await;
-    cluster.resume(behind);
+    cluster.resume(lagging);
     until("the follower restarts", async || {
-        cluster.log(behind).contains("starts again with the snapshot").then_some(())
+        cluster.log(lagging).contains("starts again with the snapshot").then_some(())
     })
     .await;
     assert_eq!(cluster.converge().await.keys, 300);
     for number in (0..300).step_by(30) {
-        let id = Some(behind as u64 + 1);
+        let id = Some(lagging as u64 + 1);
         let found = client.get_local(key(number), id).await.unwrap().unwrap();
         assert!(found.bytes[..] == value(2), "key {number}");
     }
 }
 
 #[tokio::test]
-async fn a_node_whose_directory_was_wiped_is_refused() {
+async fn a_node_whose_directory_was_wiped_refuses_to_start() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     client.put("a", "1").await.unwrap();

@@ -15,7 +15,7 @@ fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
 }
 
 #[tokio::test]
-async fn the_exit_code_and_a_sentence_tell_what_is_down() {
+async fn the_exit_code_and_summary_report_which_nodes_are_down() {
     let mut cluster = Cluster::start(3).await;
     cluster.converge().await;
     let (code, text, error) = status(&cluster, &["--check"]);
@@ -24,44 +24,44 @@ async fn the_exit_code_and_a_sentence_tell_what_is_down() {
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     cluster.kill9(others[0]);
-    let sentence = format!("1 of 3 voters is down (n{}): writes go on", others[0] + 1);
+    let summary = format!("1 of 3 voters is down (n{}): writes go on", others[0] + 1);
     let (code, text, _) = status(&cluster, &[]);
     assert_eq!(code, 0);
-    assert!(text.lines().any(|line| line == sentence), "{text}");
+    assert!(text.lines().any(|line| line == summary), "{text}");
     let (code, _, error) = status(&cluster, &["--check"]);
-    assert_eq!((code, error), (4, format!("error: {sentence}\n")));
+    assert_eq!((code, error), (4, format!("error: {summary}\n")));
 
     cluster.kill9(others[1]);
-    let sentence =
+    let summary =
         format!("2 of 3 voters are down (n{}, n{}): writes wait", others[0] + 1, others[1] + 1);
     let (code, text, _) = status(&cluster, &[]);
     assert_eq!(code, 0);
-    assert!(text.lines().any(|line| line == sentence), "{text}");
+    assert!(text.lines().any(|line| line == summary), "{text}");
     let (code, text, error) = status(&cluster, &["--check", "-o", "json"]);
-    assert_eq!((code, error), (3, format!("error: {sentence}\n")));
+    assert_eq!((code, error), (3, format!("error: {summary}\n")));
     let json: serde_json::Value = serde_json::from_str(&text).unwrap();
-    assert_eq!((&json["takes_writes"], &json["problem"]), (&false.into(), &sentence.into()));
+    assert_eq!((&json["takes_writes"], &json["problem"]), (&false.into(), &summary.into()));
 
     cluster.kill9(leader);
     assert_eq!(status(&cluster, &[]).0, 3);
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_last_state_and_the_code_for_it() {
+async fn status_watch_exits_with_the_code_of_the_last_state() {
     let mut cluster = Cluster::start(1).await;
     for (signal, code) in [(Signal::INT, 0), (Signal::TERM, 0), (Signal::INT, 3)] {
         let mut command = Command::new(harness::QUICRAFT);
-        harness::without_variables(&mut command);
+        harness::clear_env(&mut command);
         command.args(["status", "--watch"]).current_dir(cluster.path(""));
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap());
         let mut line = String::new();
-        let wanted = if code == 3 { "writes wait" } else { "n1" };
+        let expected = if code == 3 { "writes wait" } else { "n1" };
         if code == 3 {
             lines.read_line(&mut line).unwrap();
             cluster.kill9(0);
         }
-        while !line.contains(wanted) {
+        while !line.contains(expected) {
             line.clear();
             assert!(lines.read_line(&mut line).unwrap() > 0, "unexpected end of output");
         }

@@ -7,13 +7,13 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 use quicraft::client::{Client, ScanRequest};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(args).current_dir(cluster.path("")).stdin(Stdio::null());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command
@@ -22,13 +22,13 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
 /// Runs a line in bash, where `quicraft` calls the binary under test.
 fn shell(cluster: &Cluster, line: &str) -> Output {
     let mut command = Command::new("bash");
-    without_variables(&mut command);
+    clear_env(&mut command);
     let line = format!("set -o pipefail; quicraft() {{ {QUICRAFT} \"$@\"; }}; {line}");
     command.args(["-c", &line]).current_dir(cluster.path("")).stdin(Stdio::null());
     command.output().unwrap()
 }
 
-fn ended(output: &Output, code: i32) -> String {
+fn assert_exit(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     assert!(!text.contains("panicked"), "{text}");
@@ -49,13 +49,13 @@ async fn fill(client: &Client, count: usize, bytes: usize) {
     }
 }
 
-async fn end_of(mut child: Child) -> Output {
+async fn output_of(mut child: Child) -> Output {
     until("the process exits", async || child.try_wait().unwrap()).await;
     child.wait_with_output().unwrap()
 }
 
 #[tokio::test]
-async fn snapshots_and_exports_go_wherever_a_shell_sends_data() {
+async fn backups_and_exports_work_with_pipes_devices_and_symlinks() {
     let cluster = Cluster::start(1).await;
     fill(&cluster.client().await, 20, 100).await;
     let out = cluster.path("out");
@@ -73,18 +73,20 @@ async fn snapshots_and_exports_go_wherever_a_shell_sends_data() {
         "[ $(wc -l < out/lines) = 20 ] && quicraft import <(cat out/lines)",
         "ln -s out/lines link && quicraft import link",
     ] {
-        ended(&shell(&cluster, line), 0);
+        assert_exit(&shell(&cluster, line), 0);
     }
     assert_eq!(names(&out), ["fifo", "lines", "open", "pipe", "plain"]);
     for name in ["out/plain", "all.json"] {
         if name == "all.json" {
-            ended(&cluster.cli(&["export", name]), 0);
+            assert_exit(&cluster.cli(&["export", name]), 0);
         }
-        let about = fs::metadata(cluster.path(name)).unwrap();
-        assert_eq!(about.permissions().mode() & 0o777, 0o600, "{name}");
+        let meta = fs::metadata(cluster.path(name)).unwrap();
+        assert_eq!(meta.permissions().mode() & 0o777, 0o600, "{name}");
     }
     for args in [&["snapshot", "save", "/dev/full"][..], &["export", "/dev/full"]] {
-        assert!(ended(&cluster.cli(args), 2).contains("cannot write /dev/full: No space left"));
+        assert!(
+            assert_exit(&cluster.cli(args), 2).contains("cannot write /dev/full: No space left")
+        );
     }
     assert!(fs::metadata("/dev/full").unwrap().file_type().is_char_device());
 }
@@ -93,42 +95,42 @@ async fn snapshots_and_exports_go_wherever_a_shell_sends_data() {
 async fn an_existing_file_is_safe_until_the_new_one_is_complete() {
     let cluster = Cluster::start(1).await;
     fill(&cluster.client().await, 20, 10_000).await;
-    let nobody = ["--endpoints", "127.0.0.1:1", "--timeout", "300ms"];
+    let unreachable = ["--endpoints", "127.0.0.1:1", "--timeout", "300ms"];
     for args in [&["export", "old"][..], &["snapshot", "save", "old"]] {
         fs::write(cluster.path("old"), "old").unwrap();
         // The command fails before it sends any request to the cluster.
-        let refused = cluster.cli(&[args, &nobody].concat());
-        assert!(ended(&refused, 2).contains("--overwrite"));
+        let refused = cluster.cli(&[args, &unreachable].concat());
+        assert!(assert_exit(&refused, 2).contains("--overwrite"));
         let overwrite = [args, &["--overwrite"]].concat();
-        ended(&cluster.cli(&[&overwrite[..], &nobody].concat()), 3);
+        assert_exit(&cluster.cli(&[&overwrite[..], &unreachable].concat()), 3);
         // A file size limit simulates a full disk.
         let line = format!("trap '' XFSZ; ulimit -f 8; {QUICRAFT} {}", overwrite.join(" "));
-        let text = ended(&shell(&cluster, &line), 2);
+        let text = assert_exit(&shell(&cluster, &line), 2);
         assert!(text.contains("cannot write old: File too large"), "{text}");
         assert_eq!(fs::read(cluster.path("old")).unwrap(), b"old");
-        ended(&cluster.cli(&overwrite), 0);
+        assert_exit(&cluster.cli(&overwrite), 0);
         assert!(fs::metadata(cluster.path("old")).unwrap().len() > 100_000);
     }
     assert!(names(&cluster.path("")).iter().all(|name| !name.contains("tmp")));
 }
 
 #[tokio::test]
-async fn overlapping_saves_do_not_touch_each_other_and_nothing_is_left_of_one_that_is_ended() {
+async fn concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_file() {
     let cluster = Cluster::start_with(1, "transfer_rate = \"2MiB\"").await;
     // A save takes five seconds, so that even a busy machine can interrupt it midway.
     fill(&cluster.client().await, 200, 50_000).await;
-    let (out, about_to) = (cluster.path("out"), ["snapshot", "save", "out/x", "--overwrite"]);
+    let (out, args) = (cluster.path("out"), ["snapshot", "save", "out/x", "--overwrite"]);
     fs::create_dir(&out).unwrap();
     fs::write(out.join("x.tmp"), "a user's own").unwrap();
-    let saves: Vec<_> = (0..3).map(|_| command(&cluster, &about_to).spawn().unwrap()).collect();
+    let saves: Vec<_> = (0..3).map(|_| command(&cluster, &args).spawn().unwrap()).collect();
     for save in saves {
-        ended(&end_of(save).await, 0);
+        assert_exit(&output_of(save).await, 0);
     }
-    ended(&cluster.cli(&["snapshot", "inspect", "out/x"]), 0);
+    assert_exit(&cluster.cli(&["snapshot", "inspect", "out/x"]), 0);
     let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL];
     for signal in signals.into_iter().filter(|&signal| !is_ignored(signal)) {
         let mut tries = 0;
-        while let Some(code) = end_in_the_middle(&cluster, signal).await {
+        while let Some(code) = interrupt_save(&cluster, signal).await {
             // The save finished before the signal arrived, because this test was delayed.
             tries += 1;
             assert!(code == 0 && tries < 5, "{signal:?} did not stop the save: {code}");
@@ -148,28 +150,28 @@ fn is_ignored(signal: Signal) -> bool {
 }
 
 /// Starts a save and sends it `signal` midway. Returns its exit code, or `None` if it was killed.
-async fn end_in_the_middle(cluster: &Cluster, signal: Signal) -> Option<i32> {
+async fn interrupt_save(cluster: &Cluster, signal: Signal) -> Option<i32> {
     let save = command(cluster, &["snapshot", "save", "out/y"]).spawn().unwrap();
     let open = format!("/proc/{}/fd", save.id());
     // Wait until the incomplete output file has grown.
     until("a partially written backup", async || {
         let mut files = fs::read_dir(&open).unwrap().flatten();
-        let is_new = |about: Metadata| about.is_file() && about.len() > 100_000;
+        let is_new = |meta: Metadata| meta.is_file() && meta.len() > 100_000;
         files.any(|file| fs::metadata(file.path()).is_ok_and(is_new)).then_some(())
     })
     .await;
     kill_process(Pid::from_child(&save), signal).unwrap();
-    end_of(save).await.status.code()
+    output_of(save).await.status.code()
 }
 
 #[tokio::test]
-async fn what_only_reads_follows_links_and_needs_no_right_to_write() {
+async fn read_only_commands_follow_symlinks_and_need_no_write_permission() {
     let mut cluster = Cluster::start(1).await;
     fill(&cluster.client().await, 20, 100).await;
-    ended(&cluster.cli(&["snapshot", "save", "real.snap"]), 0);
+    assert_exit(&cluster.cli(&["snapshot", "save", "real.snap"]), 0);
     fs::set_permissions(cluster.path("real.snap"), Permissions::from_mode(0o400)).unwrap();
     symlink("real.snap", cluster.path("link.snap")).unwrap();
-    ended(&cluster.cli(&["snapshot", "inspect", "link.snap"]), 0);
+    assert_exit(&cluster.cli(&["snapshot", "inspect", "link.snap"]), 0);
     cluster.term(0).await;
     // Make a copy of the WAL directory that has only symlinks and no `LOCK` file.
     fs::create_dir_all(cluster.path("copy/wal")).unwrap();
@@ -180,11 +182,11 @@ async fn what_only_reads_follows_links_and_needs_no_right_to_write() {
     fs::remove_file(cluster.path("copy/wal/LOCK")).unwrap();
     symlink("copy", cluster.path("linked")).unwrap();
     for command in ["verify", "dump"] {
-        ended(&cluster.cli(&["log", command, "linked"]), 0);
+        assert_exit(&cluster.cli(&["log", command, "linked"]), 0);
     }
     assert!(!cluster.path("copy/wal/LOCK").exists());
     let restore = ["snapshot", "restore", "link.snap", "--config", "n1.toml", "--data", "new"];
-    let text = ended(&cluster.cli(&restore), 4);
+    let text = assert_exit(&cluster.cli(&restore), 4);
     assert!(text.contains("new authority"), "the backup should have been read: {text}");
 }
 
@@ -195,7 +197,7 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
     let good = |key: &str| format!("{{\"key\": \"{key}\", \"value\": \"v\"}}\n");
     let long_value = format!("{{\"key\": \"b\", \"value\": \"{}\"}}\n", "v".repeat(2000));
     let long_key = good(&"k".repeat(5000));
-    let bads: [(&[u8], &str); 6] = [
+    let bad_lines: [(&[u8], &str); 6] = [
         (b"{\"key\": 3}\n", "neither text nor"),
         (b"no json\n", "no JSON"),
         (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}\n", "no base64"),
@@ -203,28 +205,32 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
         (long_value.as_bytes(), "at most 1024 bytes"),
         (long_key.as_bytes(), "a key has 1 to 4096 bytes"),
     ];
-    for (number, (bad, reason)) in bads.into_iter().enumerate() {
+    for (number, (bad, reason)) in bad_lines.into_iter().enumerate() {
         let before: String = (0..300).map(|line| good(&format!("{number} {line}"))).collect();
         // Windows editors write a byte order mark and CRLF line endings.
         let before = format!("\u{feff}{}", before.replace('\n', "\r\n"));
         fs::write(cluster.path("x.json"), [before.as_bytes(), bad, good("z").as_bytes()].concat())
             .unwrap();
-        let text = ended(&cluster.cli(&["import", "x.json"]), 7);
+        let text = assert_exit(&cluster.cli(&["import", "x.json"]), 7);
         assert!(text.contains("x.json line 301: ") && text.contains(reason), "{text}");
         assert!(text.contains("the lines before it are written (300)"), "{text}");
         let mut written = client.scan(ScanRequest::prefix(format!("{number} "))).await.unwrap();
         assert_eq!(written.finish().await.unwrap().rows, 300);
         fs::write(cluster.path("x.json"), bad).unwrap();
-        let text =
-            ended(&cluster.cli(&["import", "x.json"]), if reason.contains("1024") { 4 } else { 2 });
+        let text = assert_exit(
+            &cluster.cli(&["import", "x.json"]),
+            if reason.contains("1024") { 4 } else { 2 },
+        );
         assert!(text.contains("x.json line 1: ") && text.contains("no other line"), "{text}");
     }
-    assert_eq!(ended(&cluster.cli(&["import", "certs"]), 2).lines().count(), 1);
-    assert!(ended(&cluster.cli(&["import", "none.json"]), 2).contains("cannot read none.json"));
+    assert_eq!(assert_exit(&cluster.cli(&["import", "certs"]), 2).lines().count(), 1);
+    assert!(
+        assert_exit(&cluster.cli(&["import", "none.json"]), 2).contains("cannot read none.json")
+    );
 }
 
 #[tokio::test]
-async fn full_output_is_told_apart_from_a_change_that_was_not_made() {
+async fn an_output_error_is_distinguished_from_a_failed_change() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     client.put("k", "0").await.unwrap();
@@ -244,7 +250,7 @@ async fn full_output_is_told_apart_from_a_change_that_was_not_made() {
         ("snapshot inspect new.snap", 2),
     ] {
         let line = format!("quicraft {args} > /dev/full");
-        let text = ended(&shell(&cluster, &line), code);
+        let text = assert_exit(&shell(&cluster, &line), code);
         assert!(text.contains("No space left") && text.lines().count() == 1, "{args}: {text}");
         let line = format!("quicraft {args} --overwrite 2> /dev/full");
         assert_ne!(shell(&cluster, &line).status.code(), Some(101), "{args}");
@@ -253,7 +259,7 @@ async fn full_output_is_told_apart_from_a_change_that_was_not_made() {
 }
 
 #[tokio::test]
-async fn a_scan_whose_reader_rests_goes_on_also_when_its_node_was_away_meanwhile() {
+async fn a_scan_with_a_stalled_reader_resumes_after_a_node_restart() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     // Write more than all the buffers between the node and the reader can hold.
@@ -268,7 +274,7 @@ async fn a_scan_whose_reader_rests_goes_on_also_when_its_node_was_away_meanwhile
     client.put("k00059", "later").await.unwrap();
     client.delete("k00058").await.unwrap();
     out.read_to_end(&mut text).unwrap();
-    ended(&end_of(scan).await, 0);
+    assert_exit(&output_of(scan).await, 0);
     let mut expected = Vec::new();
     for number in 0..60 {
         writeln!(expected, "k{number:05}\t{}", "v".repeat(50_000)).unwrap();
@@ -277,7 +283,7 @@ async fn a_scan_whose_reader_rests_goes_on_also_when_its_node_was_away_meanwhile
 }
 
 #[tokio::test]
-async fn an_import_waits_for_a_source_that_rests() {
+async fn an_import_waits_for_stalled_input() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let mut import = command(&cluster, &["import", "-"]);
@@ -289,8 +295,8 @@ async fn an_import_waits_for_a_source_that_rests() {
         until("the line is imported", async || client.get(key).await.unwrap()).await;
     }
     drop(stdin);
-    ended(&end_of(import).await, 0);
+    assert_exit(&output_of(import).await, 0);
     let closed = File::open("/dev/null").unwrap();
     let nothing = command(&cluster, &["import", "-"]).stdin(closed).output().unwrap();
-    ended(&nothing, 0);
+    assert_exit(&nothing, 0);
 }

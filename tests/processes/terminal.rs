@@ -3,17 +3,17 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env};
 
 /// Runs a command on a terminal. Returns its output, including standard error, and its exit code.
-fn shown(cluster: &Cluster, line: &str) -> (String, i32) {
-    shown_typing(cluster, line, "")
+fn on_tty(cluster: &Cluster, line: &str) -> (String, i32) {
+    on_tty_with_input(cluster, line, "")
 }
 
 /// Runs a command on a terminal with `typed` as keyboard input. Returns its output and exit code.
-fn shown_typing(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
+fn on_tty_with_input(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
     let mut command = Command::new("script");
-    without_variables(&mut command);
+    clear_env(&mut command);
     let line = format!("stty cols 80 rows 24; exec {QUICRAFT} {line}");
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
     command.current_dir(cluster.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -28,7 +28,7 @@ fn shown_typing(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
 }
 
 #[tokio::test]
-async fn no_byte_of_the_data_commands_a_terminal() {
+async fn control_characters_are_escaped_on_a_terminal() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let value = b"\xff\x00\x1b[2J\x07\xc2\x9b".to_vec();
@@ -47,12 +47,12 @@ async fn no_byte_of_the_data_commands_a_terminal() {
         "shell < script",
     ] {
         std::fs::write(cluster.path("script"), "ls\nget plain\n").unwrap();
-        let (text, code) = shown(&cluster, line);
+        let (text, code) = on_tty(&cluster, line);
         assert_eq!(code, 0, "{line}: {text:?}");
-        let is_shown = |c: char| c == '\n' || c == '\t' || c.is_ascii_graphic() || c == ' ';
-        assert!(!text.is_empty() && text.chars().all(is_shown), "{line}: {text:?}");
+        let is_printable = |c: char| c == '\n' || c == '\t' || c.is_ascii_graphic() || c == ' ';
+        assert!(!text.is_empty() && text.chars().all(is_printable), "{line}: {text:?}");
     }
-    assert!(shown(&cluster, "ls").0.contains("plain\t\\xff\\x00\\x1b[2J\\x07\\xc2\\x9b\n"));
+    assert!(on_tty(&cluster, "ls").0.contains("plain\t\\xff\\x00\\x1b[2J\\x07\\xc2\\x9b\n"));
     // Output to a pipe is not escaped.
     let piped = cluster.cli(&["ls", "--prefix", "plain"]).stdout;
     assert_eq!(piped, [b"plain\t", &value[..], b"\n"].concat());
@@ -60,31 +60,31 @@ async fn no_byte_of_the_data_commands_a_terminal() {
 }
 
 #[tokio::test]
-async fn a_missing_key_is_named_to_a_person_and_a_script_asks_quietly() {
+async fn a_missing_key_is_reported_only_on_a_terminal() {
     let cluster = Cluster::start(1).await;
     for line in ["get color", "get color --local", "get color -o json", "del color"] {
-        assert_eq!(shown(&cluster, line), ("not found: color\n".to_owned(), 1), "{line}");
+        assert_eq!(on_tty(&cluster, line), ("not found: color\n".to_owned(), 1), "{line}");
     }
     let quiet = cluster.cli(&["get", "color"]);
     assert_eq!((&*quiet.stdout, &*quiet.stderr), (&b""[..], &b""[..]));
 }
 
 #[tokio::test]
-async fn a_person_is_asked_before_many_keys_go_or_come_back() {
+async fn bulk_delete_and_undelete_prompt_for_confirmation() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let before = client.put("user/ann", "admin").await.unwrap();
-    let is_there = async || client.get("user/ann").await.unwrap().is_some();
+    let exists = async || client.get("user/ann").await.unwrap().is_some();
     let undelete = format!("undelete --prefix user/ --at {before}");
-    for (line, question, typed, expected) in [
+    for (line, prompt, typed, expected) in [
         ("del --prefix user/", "remove 1 key with 'user/'? [y/N] ", "\n", true),
         ("del --prefix user/", "? [y/N] ", "y\n", false),
         (&undelete, "bring back 1 key with 'user/' of revision ", "no\n", false),
         (&undelete, "? [y/N] ", "Yes\n", true),
     ] {
-        let (text, code) = shown_typing(&cluster, line, typed);
-        assert!(text.contains(question) && code == 0, "{line}: {text}");
-        assert_eq!(is_there().await, expected, "{line}: {text}");
+        let (text, code) = on_tty_with_input(&cluster, line, typed);
+        assert!(text.contains(prompt) && code == 0, "{line}: {text}");
+        assert_eq!(exists().await, expected, "{line}: {text}");
     }
 }
 
@@ -92,13 +92,13 @@ async fn a_person_is_asked_before_many_keys_go_or_come_back() {
 fn tables_fit_a_terminal_of_80_columns() {
     let cluster = Cluster::prepare(3, "");
     let fits = |text: &str| text.lines().all(|line| line.chars().count() <= 80);
-    let (text, code) = shown(&cluster, "cert show");
+    let (text, code) = on_tty(&cluster, "cert show");
     assert!(code == 0 && fits(&text), "{text}");
-    for part in ["certs/n1.crt", "node n1", "client client", "days left", "VALID UNTIL"] {
-        assert!(text.contains(part), "{part}: {text}");
+    for needle in ["certs/n1.crt", "node n1", "client client", "days left", "VALID UNTIL"] {
+        assert!(text.contains(needle), "{needle}: {text}");
     }
     let more = ["cert", "node", "node-with-a-long-name", "--host", "a-long-name.example.com"];
     assert!(cluster.cli(&more).status.success());
-    let (text, _) = shown(&cluster, "cert show");
+    let (text, _) = on_tty(&cluster, "cert show");
     assert!(fits(&text) && text.contains("client client"), "{text}");
 }

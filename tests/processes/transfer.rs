@@ -13,13 +13,13 @@ const KEYS: u64 = 500;
 
 /// Starts three nodes and waits until a lagging follower has received part of a snapshot. Returns
 /// the cluster, a client and the index of that follower.
-async fn in_transfer() -> (Cluster, Client, usize) {
+async fn start_transfer() -> (Cluster, Client, usize) {
     let mut cluster = Cluster::start_with(3, SLOW).await;
     let client = cluster.client().await;
     let missing = cluster.converge().await.last_log_index;
-    let behind = (cluster.leader().await + 1) % 3;
-    cluster.kill9(behind);
-    cluster.until_inactive(behind).await;
+    let lagging = (cluster.leader().await + 1) % 3;
+    cluster.kill9(lagging);
+    cluster.until_inactive(lagging).await;
     for number in 0..KEYS {
         client.put(format!("key {number}"), vec![number as u8; 4096]).await.unwrap();
     }
@@ -29,13 +29,13 @@ async fn in_transfer() -> (Cluster, Client, usize) {
         (done == 2).then_some(())
     })
     .await;
-    cluster.spawn(behind);
-    some_arrived(&cluster, behind).await;
-    (cluster, client, behind)
+    cluster.spawn(lagging);
+    wait_for_progress(&cluster, lagging).await;
+    (cluster, client, lagging)
 }
 
-async fn some_arrived(cluster: &Cluster, behind: usize) {
-    let path = cluster.path(&format!("data/n{}/snapshots/incoming.values.tmp", behind + 1));
+async fn wait_for_progress(cluster: &Cluster, lagging: usize) {
+    let path = cluster.path(&format!("data/n{}/snapshots/incoming.values.tmp", lagging + 1));
     until("part of the snapshot arrives", async || {
         let bytes = fs::metadata(&path).map_or(0, |file| file.len());
         (bytes > 200_000).then_some(())
@@ -43,9 +43,9 @@ async fn some_arrived(cluster: &Cluster, behind: usize) {
     .await;
 }
 
-async fn assert_all_there(mut cluster: Cluster, client: &Client, behind: usize) {
+async fn assert_caught_up(mut cluster: Cluster, client: &Client, lagging: usize) {
     assert_eq!(cluster.converge().await.keys, KEYS);
-    let id = behind as u64 + 1;
+    let id = lagging as u64 + 1;
     for number in (0..KEYS).step_by(50) {
         let value = client.get_local(format!("key {number}"), Some(id)).await.unwrap().unwrap();
         assert_eq!(value.bytes, vec![number as u8; 4096]);
@@ -53,38 +53,38 @@ async fn assert_all_there(mut cluster: Cluster, client: &Client, behind: usize) 
 }
 
 #[tokio::test]
-async fn a_transfer_goes_on_where_its_connection_broke() {
-    let (mut cluster, client, behind) = in_transfer().await;
+async fn a_transfer_resumes_after_a_broken_connection() {
+    let (mut cluster, client, lagging) = start_transfer().await;
     let sender = cluster.leader().await;
     // Wait for the lost peer to be logged: the failed-transfer warning may be rate-limited.
-    let given_up = || cluster.log(sender).matches(&format!("lost n{}", behind + 1)).count();
-    let before = given_up();
-    cluster.halt(behind).await;
-    until("the sender loses the connection", async || (given_up() > before).then_some(())).await;
-    cluster.resume(behind);
+    let disconnects = || cluster.log(sender).matches(&format!("lost n{}", lagging + 1)).count();
+    let before = disconnects();
+    cluster.pause(lagging).await;
+    until("the sender loses the connection", async || (disconnects() > before).then_some(())).await;
+    cluster.resume(lagging);
     until("the transfer resumes", async || {
         // After an election, the new leader starts over with its own snapshot.
-        let is_other = cluster.leader_now().await.is_some_and(|leader| leader != sender);
-        (is_other || cluster.log(behind).contains("goes on with the snapshot")).then_some(())
+        let is_other = cluster.current_leader().await.is_some_and(|leader| leader != sender);
+        (is_other || cluster.log(lagging).contains("goes on with the snapshot")).then_some(())
     })
     .await;
-    assert_all_there(cluster, &client, behind).await;
+    assert_caught_up(cluster, &client, lagging).await;
 }
 
 #[tokio::test]
 async fn a_kill_of_either_side_during_a_transfer_loses_nothing() {
-    let (mut cluster, client, behind) = in_transfer().await;
-    cluster.kill9(behind);
-    cluster.spawn(behind);
+    let (mut cluster, client, lagging) = start_transfer().await;
+    cluster.kill9(lagging);
+    cluster.spawn(lagging);
     // The keys arrived before the values and are not sent again, unless disk space is low.
     let disk = rustix::fs::statvfs(cluster.path("")).unwrap();
     if disk.f_bavail * disk.f_frsize > 9 << 30 {
-        let goes_on = async || cluster.log(behind).contains("bytes are here").then_some(());
-        until("the transfer resumes", goes_on).await;
+        let resumed = async || cluster.log(lagging).contains("bytes are here").then_some(());
+        until("the transfer resumes", resumed).await;
     }
-    some_arrived(&cluster, behind).await;
+    wait_for_progress(&cluster, lagging).await;
     let leader = cluster.leader().await;
     cluster.kill9(leader);
     cluster.spawn(leader);
-    assert_all_there(cluster, &client, behind).await;
+    assert_caught_up(cluster, &client, lagging).await;
 }

@@ -18,14 +18,14 @@ use quinn::{Connection, ConnectionError};
 use tokio::time::timeout;
 
 use crate::harness::{Cluster, until};
-use crate::wire::{connect, frame, say, serves};
+use crate::wire::{assert_serving, connect, exchange, frame};
 
 const NEWER: Versions = Versions { min: VERSIONS.max + 1, max: VERSIONS.max + 2 };
 const OLDER: Versions = Versions { min: 0, max: VERSIONS.min - 1 };
 const BOTH: Versions = Versions { min: VERSIONS.min, max: VERSIONS.max + 5 };
 
 /// Encodes a hello message with a long extension tail, which is empty in the current version.
-fn greeting(versions: Versions, fields: &[u8]) -> Vec<u8> {
+fn hello_bytes(versions: Versions, fields: &[u8]) -> Vec<u8> {
     let mut bytes = versions.to_bytes();
     bytes.extend(fields);
     encode(&serde_bytes::Bytes::new(&[0xA5; 3000]), &mut bytes);
@@ -33,7 +33,7 @@ fn greeting(versions: Versions, fields: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes the hello of a node that contacts an arbitrary peer to request the member list.
-fn node_greeting(versions: Versions) -> Vec<u8> {
+fn peer_hello_bytes(versions: Versions) -> Vec<u8> {
     let hello = PeerHello {
         versions,
         from: NodeId(3),
@@ -50,17 +50,17 @@ fn node_greeting(versions: Versions) -> Vec<u8> {
     encode(&hello, &mut bytes);
     // Strip the version range and the empty tail.
     let fields = &bytes[versions.to_bytes().len()..bytes.len() - 1];
-    greeting(versions, fields)
+    hello_bytes(versions, fields)
 }
 
-async fn greet_as_node(connection: &Connection, versions: Versions, then: &[u8]) {
-    let bytes = [frame(FrameKind::PeerHello, &node_greeting(versions)), then.to_vec()].concat();
+async fn send_peer_hello(connection: &Connection, versions: Versions, then: &[u8]) {
+    let bytes = [frame(FrameKind::PeerHello, &peer_hello_bytes(versions)), then.to_vec()].concat();
     let mut stream = connection.open_uni().await.unwrap();
     stream.write_all(&bytes).await.unwrap();
 }
 
 /// Waits for a version-mismatch close, whose format is the same in all protocol versions.
-async fn refusal(connection: &Connection) {
+async fn expect_rejection(connection: &Connection) {
     let closed = timeout(Duration::from_secs(5), connection.closed()).await.unwrap();
     let ConnectionError::ApplicationClosed(closed) = closed else { panic!("{closed}") };
     assert_eq!(closed.error_code, Closing::VersionMismatch.into());
@@ -72,34 +72,35 @@ fn count(cluster: &Cluster, line: &str) -> usize {
 }
 
 #[tokio::test]
-async fn a_greeting_of_a_later_version_is_understood_if_both_have_one_in_common() {
+async fn a_newer_hello_is_accepted_if_the_version_ranges_overlap() {
     let cluster = Cluster::start(1).await;
     let client = connect(&cluster, 0, PortKind::Client, "client").await;
-    let answers = say(&client, &frame(FrameKind::Hello, &greeting(BOTH, &[]))).await;
-    let Reply::Hello(hello) = decode(&answers[0].body, "reply").unwrap() else {
+    let replies = exchange(&client, &frame(FrameKind::Hello, &hello_bytes(BOTH, &[]))).await;
+    let Reply::Hello(hello) = decode(&replies[0].body, "reply").unwrap() else {
         panic!("expected a hello reply");
     };
     assert_eq!(hello.version, VERSIONS.max);
 
     let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
-    greet_as_node(&node, BOTH, &[]).await;
-    let answers = say(&node, &frame(FrameKind::GetMembers, &[])).await;
-    let members: MembershipAt = decode(&answers[0].body, "members").unwrap();
+    send_peer_hello(&node, BOTH, &[]).await;
+    let replies = exchange(&node, &frame(FrameKind::GetMembers, &[])).await;
+    let members: MembershipAt = decode(&replies[0].body, "members").unwrap();
     assert!(members.membership.name_of(NodeId(1)) == Some("n1"));
 }
 
 #[tokio::test]
-async fn who_speaks_no_common_version_is_told_so_and_logged_once() {
+async fn an_incompatible_version_is_rejected_and_logged_once() {
     let cluster = Cluster::start(1).await;
     for (versions, older) in [(NEWER, ["this node"; 2]), (OLDER, ["client", "n1"])] {
         for _ in 0..3 {
             let client = connect(&cluster, 0, PortKind::Client, "client").await;
-            say(&client, &frame(FrameKind::Hello, &greeting(versions, b"fields of later"))).await;
-            refusal(&client).await;
+            exchange(&client, &frame(FrameKind::Hello, &hello_bytes(versions, b"fields of later")))
+                .await;
+            expect_rejection(&client).await;
             let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
             // The bytes after the hello are not a valid frame in this version.
-            greet_as_node(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
-            refusal(&node).await;
+            send_peer_hello(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
+            expect_rejection(&node).await;
         }
         for (who, older) in ["client", "n1"].into_iter().zip(older) {
             let line = format!(
@@ -109,12 +110,12 @@ async fn who_speaks_no_common_version_is_told_so_and_logged_once() {
             assert_eq!(count(&cluster, &line), 1, "{line}\n{}", cluster.log(0));
         }
     }
-    serves(&cluster, "after").await;
+    assert_serving(&cluster, "after").await;
 }
 
 /// Simulates a newer node that rejects every connection until the test binary exits. It runs on a
 /// separate thread, because the test blocks while it waits for subprocesses.
-fn refuse_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
+fn reject_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
     let credentials = Credentials::load(&cluster.path("certs"), name).unwrap();
     let address = address.parse().unwrap();
     let (ready, listens) = std::sync::mpsc::sync_channel(1);
@@ -140,29 +141,29 @@ fn refuse_all(cluster: &Cluster, name: &str, kind: PortKind, address: &str) {
 }
 
 #[tokio::test]
-async fn a_node_and_a_client_that_are_refused_say_which_versions_both_speak() {
+async fn rejected_nodes_and_clients_report_both_version_ranges() {
     let mut cluster = Cluster::start(3).await;
-    serves(&cluster, "before").await;
+    assert_serving(&cluster, "before").await;
     cluster.kill9(2);
     let (peer, client) = (cluster.peer_endpoint(2), cluster.endpoint(2));
-    refuse_all(&cluster, "n3", PortKind::Peer, &peer);
+    reject_all(&cluster, "n3", PortKind::Peer, &peer);
     let line = format!(
         "the other side speaks protocol versions {NEWER}, this side speaks {VERSIONS}: upgrade \
          this side"
     );
     until("the log line", async || cluster.log(0).contains(&line).then_some(())).await;
-    serves(&cluster, "meanwhile").await;
+    assert_serving(&cluster, "meanwhile").await;
     // The node is redialed several times per second, but the mismatch is logged at most twice.
     assert!(count(&cluster, &line) <= 2, "{}", cluster.log(0));
 
-    refuse_all(&cluster, "n3", PortKind::Client, &client);
+    reject_all(&cluster, "n3", PortKind::Client, &client);
     let output = cluster.cli(&["--timeout", "30s", "--endpoints", &client, "get", "before"]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     let expected = format!(
         "{client}: the node speaks protocol versions {NEWER}, this client speaks {VERSIONS}: \
          upgrade this client"
     );
-    assert!(said.contains(&expected) && said.lines().count() == 1, "{said}");
+    assert!(stderr.contains(&expected) && stderr.lines().count() == 1, "{stderr}");
     assert_eq!(output.status.code(), Some(4));
     // A client that contacts the incompatible node first falls back to the other nodes.
     let both = format!("{client},{}", cluster.endpoint(0));
@@ -171,11 +172,11 @@ async fn a_node_and_a_client_that_are_refused_say_which_versions_both_speak() {
     );
 
     // All nodes are upgraded while a client runs.
-    let running = cluster.client_of(vec![cluster.endpoint(0)], Duration::from_secs(30)).await;
+    let running = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(30)).await;
     assert!(running.get("before").await.unwrap().is_some());
     for (i, name) in ["n1", "n2"].into_iter().enumerate() {
         cluster.kill9(i);
-        refuse_all(&cluster, name, PortKind::Client, &cluster.endpoint(i));
+        reject_all(&cluster, name, PortKind::Client, &cluster.endpoint(i));
     }
     let error = running.get("before").await.unwrap_err();
     assert!(matches!(error, Error::OtherVersions { theirs: NEWER, .. }), "{error}");

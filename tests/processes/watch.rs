@@ -13,12 +13,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 
 const WATCHERS: u64 = 20;
 /// Settings that compact the Raft log early, so that a node that was down needs a snapshot.
 const SHORT_LOGS: &str = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -38,8 +38,8 @@ async fn follow(watch: Watch) -> Result<Rows, Error> {
             }
         }
         // Each transaction writes both of its keys.
-        let halves = revision.iter().filter(|change| change.key.starts_with(b"both")).count();
-        assert!(halves == 0 || halves == 2, "revision {newest} is torn");
+        let txn_keys = revision.iter().filter(|change| change.key.starts_with(b"both")).count();
+        assert!(txn_keys == 0 || txn_keys == 2, "revision {newest} is torn");
         if revision[0].key == "end" {
             return Ok(rows);
         }
@@ -49,14 +49,14 @@ async fn follow(watch: Watch) -> Result<Rows, Error> {
 /// Writes until the task is aborted.
 async fn write(client: Client) {
     for number in 0_u64.. {
-        let (place, value) = (number % 50, vec![number as u8; 16_000]);
+        let (slot, value) = (number % 50, vec![number as u8; 16_000]);
         let written = match number % 5 {
             0 => {
-                let put = |name: &str| key(format!("both/{name}{place}")).put(&*value);
+                let put = |name: &str| key(format!("both/{name}{slot}")).put(&*value);
                 client.txn().then(put("a")).then(put("b")).commit().await.map(|_| ())
             }
-            1 => client.delete(format!("one/{}", place + 1)).await.map(|_| ()),
-            _ => client.put(format!("one/{place}"), &value).await.map(|_| ()),
+            1 => client.delete(format!("one/{}", slot + 1)).await.map(|_| ()),
+            _ => client.put(format!("one/{slot}"), &value).await.map(|_| ()),
         };
         // A write may time out while the cluster is down.
         assert!(written.as_ref().err().is_none_or(|error| !error.outcome_known()), "{written:?}");
@@ -87,20 +87,20 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     (0..3).for_each(|node| cluster.kill9(node));
     (0..3).for_each(|node| cluster.spawn(node));
 
-    let behind = (cluster.leader().await + 1) % 3;
+    let lagging = (cluster.leader().await + 1) % 3;
     let all = cluster.statuses().await;
     let missing = all.iter().map(|status| status.last_log_index).max().unwrap();
-    cluster.kill9(behind);
-    cluster.until_inactive(behind).await;
+    cluster.kill9(lagging);
+    cluster.until_inactive(lagging).await;
     until("snapshots on the other nodes", async || {
         let all = cluster.statuses().await;
         let newer = all.iter().filter(|status| status.snapshot_index > missing + 50);
         (newer.count() == 2).then_some(())
     })
     .await;
-    cluster.spawn(behind);
+    cluster.spawn(lagging);
     until("the snapshot", async || {
-        cluster.log(behind).contains("received the snapshot").then_some(())
+        cluster.log(lagging).contains("received the snapshot").then_some(())
     })
     .await;
 
@@ -114,27 +114,27 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     while let Some(row) = stream.next().await.unwrap() {
         rows.insert(row.key.to_vec(), row.value.to_vec());
     }
-    while let Some(seen) = timeout(PATIENCE, watchers.join_next()).await.expect("a watch stalled") {
+    while let Some(seen) = timeout(TIMEOUT, watchers.join_next()).await.expect("a watch stalled") {
         assert!(seen.unwrap().unwrap() == rows, "the watched changes do not match the scan");
     }
 }
 
 /// A running `quicraft watch` process and its output lines.
-struct Watching {
+struct WatchProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
-impl Watching {
+impl WatchProcess {
     /// Starts a watch from the first revision in the history.
-    fn start(cluster: &Cluster, words: &[&str]) -> Watching {
+    fn start(cluster: &Cluster, args: &[&str]) -> WatchProcess {
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
-        command.args(["watch", "--rev", "2"]).args(words).current_dir(cluster.path(""));
+        clear_env(&mut command);
+        command.args(["watch", "--rev", "2"]).args(args).current_dir(cluster.path(""));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Watching { child, lines }
+        WatchProcess { child, lines }
     }
 
     fn next(&mut self) -> String {
@@ -149,7 +149,7 @@ impl Watching {
     }
 
     /// Stops the watch with SIGINT. Returns its exit code and standard error.
-    fn end(self) -> (Option<i32>, String) {
+    fn interrupt(self) -> (Option<i32>, String) {
         kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
         let output = self.child.wait_with_output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
@@ -160,8 +160,8 @@ impl Watching {
 async fn a_watch_prints_a_line_for_each_change_through_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client().await;
-    let mut all = Watching::start(&cluster, &["--prefix", "a", "--prev"]);
-    let mut json = Watching::start(&cluster, &["a", "-o", "json"]);
+    let mut all = WatchProcess::start(&cluster, &["--prefix", "a", "--prev"]);
+    let mut json = WatchProcess::start(&cluster, &["a", "-o", "json"]);
     client.put("a", "1\n").await.unwrap();
     client.put("b", "x").await.unwrap();
     client.put("a", "2").await.unwrap();
@@ -179,49 +179,49 @@ async fn a_watch_prints_a_line_for_each_change_through_a_restart() {
         (json["kind"].as_str().unwrap().to_owned(), json["revision"].as_u64().unwrap())
     });
     assert_eq!(kinds, [("put".into(), 2), ("put".into(), 4), ("del".into(), 5)]);
-    assert_eq!([all.end().0, json.end().0], [Some(0), Some(0)]);
+    assert_eq!([all.interrupt().0, json.interrupt().0], [Some(0), Some(0)]);
 }
 
 #[tokio::test]
-async fn a_command_runs_for_each_change_and_its_failure_is_no_end() {
+async fn a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     client.put("a", "one").await.unwrap();
     client.put("a", [0, 1, 2]).await.unwrap();
     client.delete("a").await.unwrap();
     let script = "cat > in.$WATCH_REVISION; echo $WATCH_KIND $WATCH_KEY $WATCH_VALUE; exit 3";
-    let mut watching = Watching::start(&cluster, &["a", "--", "sh", "-c", script]);
-    let lines = [watching.next(), watching.next(), watching.next()];
+    let mut watcher = WatchProcess::start(&cluster, &["a", "--", "sh", "-c", script]);
+    let lines = [watcher.next(), watcher.next(), watcher.next()];
     assert_eq!(lines, ["put a one", "put a", "del a"]);
     let input = |revision| fs::read(cluster.path(&format!("in.{revision}"))).unwrap();
     assert_eq!([input(2), input(3), input(4)], [&b"one"[..], &[0, 1, 2], b""]);
     client.put("a", "on").await.unwrap();
-    assert_eq!(watching.next(), "put a on");
-    let (code, errors) = watching.end();
+    assert_eq!(watcher.next(), "put a on");
+    let (code, errors) = watcher.interrupt();
     assert_eq!(code, Some(0), "{errors}");
     assert!(errors.starts_with("revision 2: the command ended with 3\nrevision 3: "), "{errors}");
 }
 
 #[tokio::test]
-async fn a_watch_behind_the_history_says_so_once_and_one_without_a_reader_ends() {
+async fn a_watch_warns_once_about_compaction_and_exits_when_its_reader_does() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for value in ["1", "2", "3"] {
         client.put("a", value).await.unwrap();
     }
     assert!(cluster.cli(&["compact", "4"]).status.success());
-    let mut watching = Watching::start(&cluster, &["a"]);
-    assert_eq!(watching.next(), "4\tput\ta\t3");
-    let (code, errors) = watching.end();
+    let mut watcher = WatchProcess::start(&cluster, &["a"]);
+    assert_eq!(watcher.next(), "4\tput\ta\t3");
+    let (code, errors) = watcher.interrupt();
     assert_eq!((code, errors.matches("the history begins with revision 4").count()), (Some(0), 1));
 
-    let Watching { child, lines } = Watching::start(&cluster, &["a"]);
+    let WatchProcess { child, lines } = WatchProcess::start(&cluster, &["a"]);
     drop(lines);
     client.put("a", "4").await.unwrap();
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0));
 
-    for (line, code, part) in [
+    for (line, code, needle) in [
         ("watch", 2, "required"),
         ("watch a --prefix b", 2, "cannot be used with"),
         ("watch --from b --to a", 4, ""),
@@ -230,17 +230,17 @@ async fn a_watch_behind_the_history_says_so_once_and_one_without_a_reader_ends()
         let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
         let error = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{line}: {error}");
-        assert!(error.contains(part), "{line}: {error}");
+        assert!(error.contains(needle), "{line}: {error}");
     }
 }
 
 /// Strips the revision column from `quicraft watch` output lines.
-fn short(lines: &[String]) -> Vec<&str> {
+fn without_revisions(lines: &[String]) -> Vec<&str> {
     lines.iter().map(|line| line.split_once('\t').unwrap().1).collect()
 }
 
 #[tokio::test]
-async fn a_gap_is_closed_by_what_the_missing_changes_have_led_to() {
+async fn a_watch_resynchronizes_after_compaction() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for (key, value) in [("a/old", "1"), ("a/new", "1"), ("a/new", "2"), ("b", "1")] {
@@ -251,38 +251,38 @@ async fn a_gap_is_closed_by_what_the_missing_changes_have_led_to() {
     client.put("a/new", "3").await.unwrap();
 
     // The watch starts before all keys were written, so it resynchronizes every existing key.
-    let mut all = Watching::start(&cluster, &["--prefix", "a/"]);
+    let mut all = WatchProcess::start(&cluster, &["--prefix", "a/"]);
     let lines = [all.next(), all.next(), all.next()];
     assert_eq!(lines, ["2\tput\ta/old\t1", "4\tput\ta/new\t2", "8\tput\ta/new\t3"]);
-    let mut one = Watching::start(&cluster, &["b"]);
-    assert_eq!(short(&[one.next()]), ["del\tb"]);
-    for watching in [all, one] {
-        let (code, errors) = watching.end();
+    let mut one = WatchProcess::start(&cluster, &["b"]);
+    assert_eq!(without_revisions(&[one.next()]), ["del\tb"]);
+    for watcher in [all, one] {
+        let (code, errors) = watcher.interrupt();
         assert_eq!((code, errors.matches("changes are missing").count()), (Some(0), 1), "{errors}");
     }
 
-    let present = |words: &[&str]| {
+    let present = |args: &[&str]| {
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
-        command.args(["watch", "--present"]).args(words).current_dir(cluster.path(""));
+        clear_env(&mut command);
+        command.args(["watch", "--present"]).args(args).current_dir(cluster.path(""));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Watching { child, lines }
+        WatchProcess { child, lines }
     };
     let mut all = present(&["--prefix", "a/"]);
-    assert_eq!(short(&[all.next(), all.next()]), ["put\ta/old\t1", "put\ta/new\t3"]);
+    assert_eq!(without_revisions(&[all.next(), all.next()]), ["put\ta/old\t1", "put\ta/new\t3"]);
     client.put("a/old", "2").await.unwrap();
-    assert_eq!(short(&[all.next()]), ["put\ta/old\t2"]);
+    assert_eq!(without_revisions(&[all.next()]), ["put\ta/old\t2"]);
     let mut one = present(&["b", "--", "sh", "-c", "echo $WATCH_KIND $WATCH_KEY $WATCH_VALUE"]);
     assert_eq!(one.next(), "del b");
     client.put("b", "2").await.unwrap();
     assert_eq!(one.next(), "put b 2");
-    assert_eq!([all.end().0, one.end().0], [Some(0), Some(0)]);
+    assert_eq!([all.interrupt().0, one.interrupt().0], [Some(0), Some(0)]);
 }
 
 #[tokio::test]
-async fn a_slow_watcher_hears_of_keys_that_were_removed_in_a_gap() {
+async fn a_slow_watcher_sees_deletions_from_compacted_revisions() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let mut changes = client.watch(prefix("k/")).fill_gaps().start().await.unwrap();
@@ -293,7 +293,7 @@ async fn a_slow_watcher_hears_of_keys_that_were_removed_in_a_gap() {
     let mut follow = async |until: &str| {
         let mut gaps = 0;
         loop {
-            match timeout(PATIENCE, changes.next()).await.unwrap() {
+            match timeout(TIMEOUT, changes.next()).await.unwrap() {
                 Err(Error::Compacted { .. }) => gaps += 1,
                 change => {
                     let change = change.unwrap();
@@ -329,7 +329,7 @@ async fn a_change_waits_until_its_command_can_be_started() {
     client.put("a", &long).await.unwrap();
     client.put("a", "two").await.unwrap();
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(["watch", "a", "--rev", "2", "--", "./hook"]).current_dir(cluster.path(""));
     // Passing a value to the command does not need a temporary directory.
     command.env("TMPDIR", "/nowhere").stdin(Stdio::null()).stdout(Stdio::piped());
@@ -344,10 +344,10 @@ async fn a_change_waits_until_its_command_can_be_started() {
     fs::set_permissions(cluster.path("new"), fs::Permissions::from_mode(0o755)).unwrap();
     fs::rename(cluster.path("new"), cluster.path("hook")).unwrap();
     let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let mut watching = Watching { child, lines };
-    assert_eq!([watching.next(), watching.next()], [" 2", "two 3"]);
+    let mut watcher = WatchProcess { child, lines };
+    assert_eq!([watcher.next(), watcher.next()], [" 2", "two 3"]);
     client.put("a", &long).await.unwrap();
-    assert_eq!(watching.next().len(), long.len() + " 4".len());
-    kill_process(Pid::from_child(&watching.child), Signal::INT).unwrap();
-    assert_eq!(watching.child.wait().unwrap().code(), Some(0));
+    assert_eq!(watcher.next().len(), long.len() + " 4".len());
+    kill_process(Pid::from_child(&watcher.child), Signal::INT).unwrap();
+    assert_eq!(watcher.child.wait().unwrap().code(), Some(0));
 }

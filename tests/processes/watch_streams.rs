@@ -13,10 +13,10 @@ use quinn::Connection;
 use tokio::time::timeout;
 
 use crate::harness::{Cluster, until};
-use crate::wire::{connect, frame, say};
+use crate::wire::{connect, exchange, frame};
 
 /// The receiving side of a watch's QUIC stream.
-struct Watching {
+struct WatchStream {
     reader: FrameReader,
     /// Received frames in reverse order, so that `pop` returns the next one.
     frames: Vec<Frame>,
@@ -25,23 +25,23 @@ struct Watching {
 const PLAIN: Watch<'static> =
     Watch { keys: KeyRange::ALL, from: None, previous: false, kinds: ChangeKinds::All };
 
-impl Watching {
-    async fn open(connection: &Connection, watch: &Watch<'_>) -> Watching {
+impl WatchStream {
+    async fn open(connection: &Connection, watch: &Watch<'_>) -> WatchStream {
         let (mut send, receive) = connection.open_bi().await.unwrap();
         let mut body = Vec::new();
         encode(watch, &mut body);
         send.write_all(&frame(FrameKind::Watch, &body)).await.unwrap();
         // No further requests are sent on this stream.
         send.finish().unwrap();
-        Watching { reader: FrameReader::new(receive, 1 << 26), frames: Vec::new() }
+        WatchStream { reader: FrameReader::new(receive, 1 << 26), frames: Vec::new() }
     }
 
     /// Opens a watch and waits for its confirmation. Returns the stream and its start revision.
-    async fn begin(connection: &Connection, watch: &Watch<'_>) -> (Watching, u64) {
-        let mut watching = Watching::open(connection, watch).await;
-        let first = watching.next().await.unwrap();
+    async fn subscribe(connection: &Connection, watch: &Watch<'_>) -> (WatchStream, u64) {
+        let mut stream = WatchStream::open(connection, watch).await;
+        let first = stream.next().await.unwrap();
         match decode(&first.body, "reply").unwrap() {
-            Reply::WatchStart { from } => (watching, from),
+            Reply::WatchStart { from } => (stream, from),
             other => panic!("{other:?}"),
         }
     }
@@ -73,7 +73,7 @@ impl Watching {
         let mut lines = String::new();
         loop {
             let frame = self.next().await.expect("the watch ended early");
-            let Reply::Changes { until, fragment: goes_on, changes } =
+            let Reply::Changes { until, fragment: has_more, changes } =
                 decode(&frame.body, "reply").unwrap()
             else {
                 panic!("{frame:?}")
@@ -85,10 +85,10 @@ impl Watching {
                     change.before.map_or(String::new(), |row| format!("<{}", text(row.value)));
                 lines += &format!("{}:{}={now}{before} ", change.revision, text(change.key));
             }
-            if !changes.is_empty() && !goes_on {
+            if !changes.is_empty() && !has_more {
                 lines.push_str("| ");
             }
-            if until >= last && !goes_on {
+            if until >= last && !has_more {
                 return lines;
             }
         }
@@ -98,7 +98,7 @@ impl Watching {
 /// Connects to node `i` and opens the first stream, which is reserved for short requests.
 async fn connection(cluster: &Cluster, i: usize) -> Connection {
     let connection = connect(cluster, i, PortKind::Client, "client").await;
-    say(&connection, &frame(FrameKind::Status, b"")).await;
+    exchange(&connection, &frame(FrameKind::Status, b"")).await;
     connection
 }
 
@@ -107,18 +107,18 @@ async fn revision(client: &Client) -> u64 {
 }
 
 #[tokio::test]
-async fn a_watch_reports_what_changes_from_its_beginning_on() {
+async fn a_watch_reports_all_changes_from_its_start_revision() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let newest = revision(&client).await;
     let first = connection(&cluster, 1).await;
-    let (mut all, from) = Watching::begin(&first, &PLAIN).await;
+    let (mut all, from) = WatchStream::subscribe(&first, &PLAIN).await;
     assert_eq!(from, newest + 1);
     let one = Watch { keys: KeyRange::key(b"b"), previous: true, from: Some(newest), ..PLAIN };
-    let (mut one, _) = Watching::begin(&first, &one).await;
-    let gone = Watch { kinds: ChangeKinds::Deletes, ..PLAIN };
-    let (mut gone, _) = Watching::begin(&first, &gone).await;
+    let (mut one, _) = WatchStream::subscribe(&first, &one).await;
+    let deletes = Watch { kinds: ChangeKinds::Deletes, ..PLAIN };
+    let (mut deletes, _) = WatchStream::subscribe(&first, &deletes).await;
 
     client.txn().then(key("b").put("1")).then(key("a").put("2")).commit().await.unwrap();
     client.put("b", "3").await.unwrap();
@@ -128,17 +128,17 @@ async fn a_watch_reports_what_changes_from_its_beginning_on() {
     assert_eq!(all.changes(third).await.replace("| ", ""), expected);
     let expected = format!("{first}:b=1 {second}:b=3<1 {third}:b=-<3 ");
     assert_eq!(one.changes(third).await.replace("| ", ""), expected);
-    assert_eq!(gone.changes(third).await, format!("{third}:b=- | "));
+    assert_eq!(deletes.changes(third).await, format!("{third}:b=- | "));
 
     // Replay the history on another node.
     let second = connection(&cluster, 2).await;
-    let (mut again, _) = Watching::begin(&second, &Watch { from: Some(1), ..PLAIN }).await;
+    let (mut again, _) = WatchStream::subscribe(&second, &Watch { from: Some(1), ..PLAIN }).await;
     let found = again.changes(third).await;
     assert!(found.starts_with("2:a=0 ") && found.contains(&format!("{first}:b=1 {first}:a=2 ")));
 }
 
 #[tokio::test]
-async fn a_watch_that_makes_no_sense_is_refused_with_a_reason() {
+async fn an_invalid_watch_is_rejected_with_a_reason() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for _ in 0..5 {
@@ -147,7 +147,7 @@ async fn a_watch_that_makes_no_sense_is_refused_with_a_reason() {
     client.compact(4).await.unwrap();
     let connection = connection(&cluster, 0).await;
     let refusal =
-        async |watch: &Watch<'_>| Watching::open(&connection, watch).await.refusal().await;
+        async |watch: &Watch<'_>| WatchStream::open(&connection, watch).await.refusal().await;
 
     let backwards = KeyRange { from: b"b", to: End::Before(b"a") };
     let reason = "the range has no keys: its end is not above its beginning".to_owned();
@@ -157,17 +157,20 @@ async fn a_watch_that_makes_no_sense_is_refused_with_a_reason() {
         let too_large = Refusal::TooLarge { limit: 4096 };
         assert_eq!(refusal(&Watch { keys, ..PLAIN }).await, too_large);
     }
-    let nameless = refusal(&Watch { keys: KeyRange::key(b""), ..PLAIN }).await;
-    assert!(matches!(nameless, Refusal::Invalid { .. }));
+    let empty_key = refusal(&Watch { keys: KeyRange::key(b""), ..PLAIN }).await;
+    assert!(matches!(empty_key, Refusal::Invalid { .. }));
     for from in [0, 1, 3] {
         let compacted = Refusal::Compacted { oldest: 4 };
         assert_eq!(refusal(&Watch { from: Some(from), ..PLAIN }).await, compacted);
     }
     // A watch can start at the oldest revision or at a future one.
-    let (mut oldest, _) = Watching::begin(&connection, &Watch { from: Some(4), ..PLAIN }).await;
+    let (mut oldest, _) =
+        WatchStream::subscribe(&connection, &Watch { from: Some(4), ..PLAIN }).await;
     assert_eq!(oldest.changes(6).await, "4:k=v 5:k=v 6:k=v | ");
-    let (mut future, _) = Watching::begin(&connection, &Watch { from: Some(9), ..PLAIN }).await;
-    let (_never, _) = Watching::begin(&connection, &Watch { from: Some(u64::MAX), ..PLAIN }).await;
+    let (mut future, _) =
+        WatchStream::subscribe(&connection, &Watch { from: Some(9), ..PLAIN }).await;
+    let (_never, _) =
+        WatchStream::subscribe(&connection, &Watch { from: Some(u64::MAX), ..PLAIN }).await;
     for _ in 7..=10 {
         client.put("k", "w").await.unwrap();
     }
@@ -175,7 +178,7 @@ async fn a_watch_that_makes_no_sense_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn ten_thousand_watches_on_one_connection_hear_each_their_own_key() {
+async fn ten_thousand_watches_on_one_connection_each_report_their_own_key() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
@@ -184,18 +187,18 @@ async fn ten_thousand_watches_on_one_connection_hear_each_their_own_key() {
     for number in 0..10_000_u32 {
         let key = number.to_be_bytes();
         let watch = Watch { keys: KeyRange::key(&key), from: Some(1), ..PLAIN };
-        watches.push(Watching::open(&connection, &watch).await);
+        watches.push(WatchStream::open(&connection, &watch).await);
     }
-    for watching in &mut watches {
-        let begins = watching.next().await.unwrap();
-        assert!(matches!(decode(&begins.body, "reply"), Ok(Reply::WatchStart { from: 1 })));
+    for stream in &mut watches {
+        let first = stream.next().await.unwrap();
+        assert!(matches!(decode(&first.body, "reply"), Ok(Reply::WatchStart { from: 1 })));
     }
     assert_eq!(client.status(1).await.unwrap().watches, 10_000);
     for number in [0_u32, 77, 9_999] {
         client.put(&number.to_be_bytes()[..], "v").await.unwrap();
         let revision = revision(&client).await;
-        let heard = watches[number as usize].changes(revision).await;
-        assert!(heard.starts_with(&format!("{revision}:")), "{heard}");
+        let changes = watches[number as usize].changes(revision).await;
+        assert!(changes.starts_with(&format!("{revision}:")), "{changes}");
     }
     drop(watches);
     until("the watches are closed", async || {
@@ -205,13 +208,13 @@ async fn ten_thousand_watches_on_one_connection_hear_each_their_own_key() {
 }
 
 #[tokio::test]
-async fn a_watch_that_nobody_reads_holds_up_neither_writes_nor_other_watches() {
+async fn an_unread_watch_blocks_neither_writes_nor_other_watches() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let connection = connection(&cluster, 0).await;
-    let (mut stuck, _) = Watching::begin(&connection, &PLAIN).await;
-    let (mut reads, _) = Watching::begin(&connection, &PLAIN).await;
+    let (mut stuck, _) = WatchStream::subscribe(&connection, &PLAIN).await;
+    let (mut reads, _) = WatchStream::subscribe(&connection, &PLAIN).await;
     let value = vec![b'v'; 100_000];
     for _ in 0..100 {
         client.put("k", &value).await.unwrap();
@@ -219,24 +222,24 @@ async fn a_watch_that_nobody_reads_holds_up_neither_writes_nor_other_watches() {
         assert!(reads.changes(revision).await.len() > value.len());
     }
     // The node buffers at most one response, in addition to QUIC's send buffer.
-    let held = client.status(1).await.unwrap().doors.reply_bytes;
-    assert!(held < 300_000, "{held} bytes are buffered");
+    let buffered = client.status(1).await.unwrap().doors.reply_bytes;
+    assert!(buffered < 300_000, "{buffered} bytes are buffered");
     let last = revision(&client).await;
-    let heard = stuck.changes(last).await;
-    assert_eq!(heard.matches(":k=").count(), 100);
+    let changes = stuck.changes(last).await;
+    assert_eq!(changes.matches(":k=").count(), 100);
 }
 
 #[tokio::test]
-async fn a_node_without_a_leader_ends_its_watches() {
+async fn a_node_without_a_leader_closes_its_watches() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let connection = connection(&cluster, 0).await;
-    let (mut watching, _) = Watching::begin(&connection, &PLAIN).await;
+    let (mut stream, _) = WatchStream::subscribe(&connection, &PLAIN).await;
     cluster.kill9(1);
     cluster.kill9(2);
-    assert_eq!(watching.refusal().await, Refusal::NotLeader { leader: None });
+    assert_eq!(stream.refusal().await, Refusal::NotLeader { leader: None });
     let late = Watch { from: Some(1), ..PLAIN };
-    let refusal = Watching::open(&connection, &late).await.refusal().await;
+    let refusal = WatchStream::open(&connection, &late).await.refusal().await;
     assert_eq!(refusal, Refusal::NotLeader { leader: None });
 }

@@ -27,8 +27,13 @@ impl Rng {
     }
 }
 
-pub(crate) async fn connect(cluster: &Cluster, i: usize, kind: PortKind, who: &str) -> Connection {
-    let credentials = Credentials::load(&cluster.path("certs"), who).unwrap();
+pub(crate) async fn connect(
+    cluster: &Cluster,
+    i: usize,
+    kind: PortKind,
+    principal: &str,
+) -> Connection {
+    let credentials = Credentials::load(&cluster.path("certs"), principal).unwrap();
     let address = match kind {
         PortKind::Client => cluster.endpoint(i),
         PortKind::Peer => cluster.peer_endpoint(i),
@@ -39,7 +44,7 @@ pub(crate) async fn connect(cluster: &Cluster, i: usize, kind: PortKind, who: &s
     until("a connection", async || {
         match dial(&endpoint, address, &name, &credentials, kind).await {
             Err(Error::TimedOut { .. }) => None,
-            dialled => Some(dialled.unwrap()),
+            dialed => Some(dialed.unwrap()),
         }
     })
     .await
@@ -47,7 +52,7 @@ pub(crate) async fn connect(cluster: &Cluster, i: usize, kind: PortKind, who: &s
 
 /// Sends `bytes` on a new stream. Returns the frames received until the stream or the connection
 /// closes.
-pub(crate) async fn say(connection: &Connection, bytes: &[u8]) -> Vec<Frame> {
+pub(crate) async fn exchange(connection: &Connection, bytes: &[u8]) -> Vec<Frame> {
     let Ok((mut send, receive)) = connection.open_bi().await else { return Vec::new() };
     // The write fails if the node has already closed the connection, which is allowed.
     let _ = send.write_all(bytes).await;
@@ -64,14 +69,14 @@ pub(crate) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-pub(crate) async fn serves(cluster: &Cluster, key: &str) {
+pub(crate) async fn assert_serving(cluster: &Cluster, key: &str) {
     let client = cluster.client().await;
     until("a write", async || client.put(key, "yes").await.ok()).await;
     assert_eq!(&client.get(key).await.unwrap().unwrap().bytes[..], b"yes");
 }
 
 #[tokio::test]
-async fn what_is_no_frame_costs_a_client_its_connection() {
+async fn a_malformed_frame_closes_the_connection() {
     let cluster = Cluster::start(1).await;
     let valid = frame(FrameKind::Status, b"");
     let mut wrong_kind = valid.clone();
@@ -85,14 +90,14 @@ async fn what_is_no_frame_costs_a_client_its_connection() {
     let cases = [wrong_kind, flagged, endless, empty, valid[..valid.len() - 1].to_vec()];
     for bytes in &cases {
         let connection = connect(&cluster, 0, PortKind::Client, "client").await;
-        assert_eq!(say(&connection, bytes).await.len(), 0, "{bytes:?}");
+        assert_eq!(exchange(&connection, bytes).await.len(), 0, "{bytes:?}");
         timeout(Duration::from_secs(5), connection.closed()).await.expect("not disconnected");
     }
-    serves(&cluster, "frames").await;
+    assert_serving(&cluster, "frames").await;
 }
 
 #[tokio::test]
-async fn a_request_that_is_taken_back_half_way_costs_no_other_one() {
+async fn resetting_a_stream_mid_request_does_not_affect_other_requests() {
     let cluster = Cluster::start(1).await;
     let connection = connect(&cluster, 0, PortKind::Client, "client").await;
     for _ in 0..3 {
@@ -102,13 +107,13 @@ async fn a_request_that_is_taken_back_half_way_costs_no_other_one() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         send.reset(0_u32.into()).unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
-        let frames = say(&connection, &frame(FrameKind::Status, b"")).await;
+        let frames = exchange(&connection, &frame(FrameKind::Status, b"")).await;
         assert_eq!(frames.len(), 1, "the connection was closed");
     }
 }
 
 #[tokio::test]
-async fn what_is_no_request_is_refused_with_a_reason() {
+async fn an_invalid_request_is_rejected_with_a_reason() {
     let cluster = Cluster::start(1).await;
     let connection = connect(&cluster, 0, PortKind::Client, "client").await;
     let mut rng = Rng(1);
@@ -133,7 +138,7 @@ async fn what_is_no_request_is_refused_with_a_reason() {
         cases.extend((0..50).map(|i| (kind, [vec![0xFF; 11], rng.bytes(i * 20)].concat())));
     }
     for (kind, body) in cases {
-        let frames = say(&connection, &frame(kind, &body)).await;
+        let frames = exchange(&connection, &frame(kind, &body)).await;
         let reply: Reply<'_> = decode(&frames[0].body, "reply").unwrap();
         let is_refusal = matches!(
             reply,
@@ -141,13 +146,13 @@ async fn what_is_no_request_is_refused_with_a_reason() {
         );
         assert!(is_refusal && frames.len() == 1, "{kind:?} {body:?}: {reply:?}");
     }
-    serves(&cluster, "requests").await;
+    assert_serving(&cluster, "requests").await;
 }
 
 #[tokio::test]
-async fn a_peer_that_sends_garbage_is_cut_off_and_the_others_go_on() {
+async fn garbage_from_a_peer_does_not_affect_the_cluster() {
     let mut cluster = Cluster::start(3).await;
-    serves(&cluster, "before").await;
+    assert_serving(&cluster, "before").await;
     cluster.kill9(2);
     let mut rng = Rng(2);
     for round in 0..60 {
@@ -164,19 +169,19 @@ async fn a_peer_that_sends_garbage_is_cut_off_and_the_others_go_on() {
         let _ = stream.write_all(&bytes).await;
         let _ = stream.finish();
         let snapshot = frame(FrameKind::Snapshot, &bytes);
-        for answer in say(&connection, &snapshot).await {
-            let done: SnapshotDone = decode(&answer.body, "done").unwrap();
+        for reply in exchange(&connection, &snapshot).await {
+            let done: SnapshotDone = decode(&reply.body, "done").unwrap();
             assert!(!done.installed, "garbage was installed as a snapshot");
         }
         connection.close(0_u32.into(), b"");
     }
-    serves(&cluster, "after").await;
+    assert_serving(&cluster, "after").await;
     cluster.spawn(2);
     cluster.converge().await;
 }
 
 #[tokio::test]
-async fn a_long_value_does_not_stand_before_short_ones() {
+async fn a_large_value_does_not_block_small_ones() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let long = vec![9; 3 << 20];
@@ -192,7 +197,7 @@ async fn a_long_value_does_not_stand_before_short_ones() {
         frame(FrameKind::Get, &body)
     };
     let both = [get(b"long"), get(b"short")].concat();
-    let frames = say(&connection, &both).await;
+    let frames = exchange(&connection, &both).await;
     let replies = frames.iter().map(|frame| decode::<Reply<'_>>(&frame.body, "reply").unwrap());
     let replies: Vec<_> = replies.collect();
     assert!(matches!(replies[..], [Reply::Large, Reply::Value { value: b"s", .. }]));

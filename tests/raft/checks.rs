@@ -17,7 +17,7 @@ pub(crate) struct Checks {
     commits: BTreeMap<NodeId, Index>,
     /// The cluster's commit index when each read was requested.
     reads: BTreeMap<ReadId, Index>,
-    answered: u64,
+    confirmed: u64,
 }
 
 type Nodes = BTreeMap<NodeId, Node>;
@@ -28,15 +28,15 @@ impl Checks {
         self.committed.len() as u64
     }
 
-    pub(crate) fn reads_answered(&self) -> u64 {
-        self.answered
+    pub(crate) fn reads_confirmed(&self) -> u64 {
+        self.confirmed
     }
 
-    pub(crate) fn forget_answers(&mut self) {
-        self.answered = 0;
+    pub(crate) fn reset_confirmed(&mut self) {
+        self.confirmed = 0;
     }
 
-    pub(crate) fn on_read_asked(&mut self, id: ReadId) {
+    pub(crate) fn on_read_requested(&mut self, id: ReadId) {
         self.reads.insert(id, Index(self.committed()));
     }
 
@@ -73,9 +73,9 @@ impl Checks {
             assert_eq!(first, id, "two leaders in term {term}");
             for (offset, committed) in self.committed.iter().enumerate() {
                 let index = Index(offset as u64 + 1);
-                let held = node.log.entry(index);
-                let is_there = held == Some(committed) || index <= node.log.base.0;
-                assert!(is_there, "leader {id} of {term} has {held:?} at {index}: {committed:?}");
+                let entry = node.log.entry(index);
+                let is_there = entry == Some(committed) || index <= node.log.base.0;
+                assert!(is_there, "leader {id} of {term} has {entry:?} at {index}: {committed:?}");
             }
         }
     }
@@ -128,9 +128,9 @@ impl Checks {
     /// A read sees everything that was committed when it was requested (thesis 6.4).
     fn read_freshness(&mut self, effects: &Effects) {
         for (id, index) in &effects.reads {
-            let asked = self.reads.remove(id).expect("each read is confirmed once");
-            assert!(*index >= asked, "read {id:?} at {index} misses {asked}");
-            self.answered += 1;
+            let at_request = self.reads.remove(id).expect("each read is confirmed once");
+            assert!(*index >= at_request, "read {id:?} at {index} misses {at_request}");
+            self.confirmed += 1;
         }
         for id in &effects.reads_refused {
             self.reads.remove(id).expect("each read is either confirmed or rejected, once");

@@ -16,7 +16,7 @@ pub(crate) struct Cluster {
     pub(crate) voters: BTreeSet<NodeId>,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) crashed: BTreeMap<NodeId, Disk>,
-    pub(crate) wires: VecDeque<Message>,
+    pub(crate) in_flight: VecDeque<Message>,
     pub(crate) cuts: BTreeSet<(NodeId, NodeId)>,
     starts: u64,
     out: String,
@@ -32,16 +32,16 @@ impl Cluster {
     }
 
     /// Creates a bootstrapping cluster, whose voters are not yet bound to data directories.
-    pub(crate) fn founding(config: Config, size: u64) -> Cluster {
+    pub(crate) fn bootstrapping(config: Config, size: u64) -> Cluster {
         let mut cluster = Cluster::empty(config, size);
         for id in cluster.voters.clone() {
-            cluster.found(id, DataId(id.0));
+            cluster.start_initial(id, DataId(id.0));
         }
         cluster
     }
 
     /// Starts an initial member with a new data directory.
-    pub(crate) fn found(&mut self, id: NodeId, data: DataId) {
+    pub(crate) fn start_initial(&mut self, id: NodeId, data: DataId) {
         self.starts += 1;
         let config = Config { data, ..self.config_of(id) };
         let members = self.voters.iter().map(|&id| (id, crate::trace::name(id)));
@@ -58,7 +58,7 @@ impl Cluster {
             voters,
             nodes: BTreeMap::new(),
             crashed: BTreeMap::new(),
-            wires: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cuts: BTreeSet::new(),
             starts: 0,
             out: String::new(),
@@ -88,7 +88,7 @@ impl Cluster {
     }
 
     /// Reports to a node the newest membership that any other node knows.
-    pub(crate) fn vouch(&mut self, id: NodeId) {
+    pub(crate) fn report_membership(&mut self, id: NodeId) {
         let others = self.nodes.iter().filter(|(other, _)| **other != id);
         let known = others.map(|(_, node)| node.raft.membership_at(node.raft.last_index()).clone());
         let newest = known.max_by_key(|at| at.index).expect("another node is up");
@@ -128,15 +128,15 @@ impl Cluster {
             let is_cut = self.cuts.contains(&(message.from, message.to));
             self.out.push_str(if is_cut { " (lost)\n" } else { "\n" });
             if !is_cut {
-                self.wires.push_back(message.with_promise(promise_ms));
+                self.in_flight.push_back(message.with_promise(promise_ms));
             }
         }
     }
 
     /// Delivers the oldest matching message. Returns false if there is none.
     pub(crate) fn deliver_one(&mut self, wanted: impl Fn(&Message) -> bool) -> bool {
-        let Some(at) = self.wires.iter().position(wanted) else { return false };
-        let message = self.wires.remove(at).expect("just found");
+        let Some(at) = self.in_flight.iter().position(wanted) else { return false };
+        let message = self.in_flight.remove(at).expect("just found");
         if self.nodes.contains_key(&message.to) {
             self.step(message.to, Event::Receive(message));
         }

@@ -2,9 +2,9 @@
 
 /// The test's random number generator (splitmix64), independent of the core's.
 #[derive(Debug)]
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -24,16 +24,16 @@ impl Dice {
 
 /// One event of a run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Act {
+pub(crate) enum Action {
     Deliver,
     Drop,
-    Double,
+    Duplicate,
     Tick,
     Persist,
     Propose,
     Read,
-    Ship,
-    LoseShipment,
+    DeliverSnapshot,
+    LoseSnapshot,
     Compact,
     Crash,
     CrashLeader,
@@ -46,26 +46,26 @@ pub(crate) enum Act {
 }
 
 /// Picks the relative frequency of each action for one run.
-pub(crate) fn weights(dice: &mut Dice) -> Vec<(Act, usize)> {
-    let rare = |dice: &mut Dice| dice.pick(&[0, 1, 4]);
+pub(crate) fn weights(rng: &mut Rng) -> Vec<(Action, usize)> {
+    let rare = |rng: &mut Rng| rng.pick(&[0, 1, 4]);
     vec![
-        (Act::Deliver, 400),
-        (Act::Drop, dice.pick(&[0, 5, 40])),
-        (Act::Double, dice.pick(&[0, 5, 40])),
-        (Act::Tick, dice.pick(&[100, 300])),
-        (Act::Persist, dice.pick(&[40, 200])),
-        (Act::Propose, dice.pick(&[10, 60])),
-        (Act::Read, 20),
-        (Act::Ship, dice.pick(&[2, 20])),
-        (Act::LoseShipment, rare(dice)),
-        (Act::Compact, dice.pick(&[0, 5, 30])),
-        (Act::Crash, rare(dice)),
-        (Act::CrashLeader, dice.pick(&[0, 2, 8])),
-        (Act::Restart, dice.pick(&[10, 40])),
-        (Act::Partition, rare(dice)),
-        (Act::Isolate, rare(dice)),
-        (Act::Heal, dice.pick(&[2, 8])),
-        (Act::Transfer, rare(dice)),
-        (Act::Unreachable, rare(dice)),
+        (Action::Deliver, 400),
+        (Action::Drop, rng.pick(&[0, 5, 40])),
+        (Action::Duplicate, rng.pick(&[0, 5, 40])),
+        (Action::Tick, rng.pick(&[100, 300])),
+        (Action::Persist, rng.pick(&[40, 200])),
+        (Action::Propose, rng.pick(&[10, 60])),
+        (Action::Read, 20),
+        (Action::DeliverSnapshot, rng.pick(&[2, 20])),
+        (Action::LoseSnapshot, rare(rng)),
+        (Action::Compact, rng.pick(&[0, 5, 30])),
+        (Action::Crash, rare(rng)),
+        (Action::CrashLeader, rng.pick(&[0, 2, 8])),
+        (Action::Restart, rng.pick(&[10, 40])),
+        (Action::Partition, rare(rng)),
+        (Action::Isolate, rare(rng)),
+        (Action::Heal, rng.pick(&[2, 8])),
+        (Action::Transfer, rare(rng)),
+        (Action::Unreachable, rare(rng)),
     ]
 }

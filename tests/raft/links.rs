@@ -25,13 +25,13 @@ fn tick_all(cluster: &mut Cluster, ticks: u32) {
 }
 
 fn leader(cluster: &Cluster) -> Option<NodeId> {
-    let leads = |id: &NodeId| cluster.nodes[id].raft.role() == RoleKind::Leader;
-    NODES.into_iter().filter(leads).max_by_key(|id| cluster.nodes[id].raft.hard_state().term)
+    let is_leader = |id: &NodeId| cluster.nodes[id].raft.role() == RoleKind::Leader;
+    NODES.into_iter().filter(is_leader).max_by_key(|id| cluster.nodes[id].raft.hard_state().term)
 }
 
 #[test]
 fn a_connected_majority_gets_a_stable_leader_whatever_else_is_cut() {
-    let (mut connected, mut lonely) = (0, 0);
+    let (mut connected, mut disconnected) = (0, 0);
     for first in NODES {
         for set in 0..1_u32 << links().len() {
             let mut cluster = Cluster::new(config(), 3);
@@ -50,7 +50,7 @@ fn a_connected_majority_gets_a_stable_leader_whatever_else_is_cut() {
             tick_all(&mut cluster, 10 * 20);
             let Some(before) = leader(&cluster).filter(|_| has_majority) else {
                 assert!(!has_majority, "no leader: {first} was leader, {:?} are cut", cluster.cuts);
-                lonely += 1;
+                disconnected += 1;
                 continue;
             };
             connected += 1;
@@ -64,5 +64,5 @@ fn a_connected_majority_gets_a_stable_leader_whatever_else_is_cut() {
             assert!(raft.hard_state().commit_index > commit, "{:?} are cut", cluster.cuts);
         }
     }
-    assert_eq!((connected, lonely), (3 * 37, 3 * 27));
+    assert_eq!((connected, disconnected), (3 * 37, 3 * 27));
 }

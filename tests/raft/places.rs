@@ -7,7 +7,7 @@ use crate::script::config;
 use crate::trace;
 
 /// How long the leader waits for a response to its probe: ten election timeouts.
-const PATIENCE: u32 = 100;
+const PROBE_TIMEOUT: u32 = 100;
 
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);
@@ -24,7 +24,7 @@ fn cluster() -> Cluster {
 }
 
 /// Asks the leader to replace `owner` with a new data directory. Returns the resulting trace line.
-fn ask(cluster: &mut Cluster, owner: NodeId) -> String {
+fn request_replacement(cluster: &mut Cluster, owner: NodeId) -> String {
     let contact = |id: NodeId, host: &str| Contact {
         name: trace::name(id),
         peer_address: format!("{host}:1"),
@@ -36,13 +36,13 @@ fn ask(cluster: &mut Cluster, owner: NodeId) -> String {
     cluster.take_trace();
     cluster.step(N1, Event::ChangeMembers { change, contacts });
     let trace = cluster.take_trace();
-    let answer =
+    let result =
         trace.lines().find(|line| line.contains(" refuses: ") || line.contains(" changes "));
-    answer.expect("a request gets an immediate result").to_owned()
+    result.expect("a request gets an immediate result").to_owned()
 }
 
 /// Ticks the leader, and delivers all messages.
-fn pass(cluster: &mut Cluster, ticks: u32) {
+fn tick(cluster: &mut Cluster, ticks: u32) {
     for _ in 0..ticks {
         cluster.step(N1, Event::Tick);
         cluster.stabilize();
@@ -50,43 +50,46 @@ fn pass(cluster: &mut Cluster, ticks: u32) {
 }
 
 #[test]
-fn a_member_that_answers_keeps_its_place() {
+fn a_responsive_member_is_not_replaced() {
     let mut cluster = cluster();
     for _ in 0..3 {
-        assert!(ask(&mut cluster, N3).contains("checking whether"));
+        assert!(request_replacement(&mut cluster, N3).contains("checking whether"));
         cluster.stabilize();
-        let refused = ask(&mut cluster, N3);
+        let refused = request_replacement(&mut cluster, N3);
         assert!(refused.contains("cannot be replaced"), "{refused}");
     }
-    let refused = ask(&mut cluster, N1);
+    let refused = request_replacement(&mut cluster, N1);
     assert!(refused.contains("cannot be replaced"), "the leader itself: {refused}");
 }
 
 #[test]
-fn a_member_that_has_ended_is_replaced_whatever_it_answered_before() {
+fn a_stopped_member_is_replaced_despite_earlier_responses() {
     let mut cluster = cluster();
-    assert!(ask(&mut cluster, N3).contains("checking whether"));
-    pass(&mut cluster, PATIENCE);
-    let ended = cluster.nodes.remove(&N3);
-    assert!(ended.is_some());
-    assert!(ask(&mut cluster, N3).contains("checking whether"), "an old response is ignored");
-    pass(&mut cluster, PATIENCE - 1);
-    assert!(ask(&mut cluster, N3).contains("checking whether"));
-    pass(&mut cluster, 1);
-    assert!(ask(&mut cluster, N3).contains("n1 changes n4"));
+    assert!(request_replacement(&mut cluster, N3).contains("checking whether"));
+    tick(&mut cluster, PROBE_TIMEOUT);
+    let stopped = cluster.nodes.remove(&N3);
+    assert!(stopped.is_some());
+    assert!(
+        request_replacement(&mut cluster, N3).contains("checking whether"),
+        "an old response is ignored"
+    );
+    tick(&mut cluster, PROBE_TIMEOUT - 1);
+    assert!(request_replacement(&mut cluster, N3).contains("checking whether"));
+    tick(&mut cluster, 1);
+    assert!(request_replacement(&mut cluster, N3).contains("n1 changes n4"));
 }
 
 #[test]
-fn a_member_that_is_heard_and_hears_nothing_keeps_its_place() {
+fn a_member_that_sends_but_cannot_receive_is_not_replaced() {
     let mut cluster = cluster();
     cluster.cuts.insert((N1, N3));
-    assert!(ask(&mut cluster, N3).contains("checking whether"));
-    for _ in 0..PATIENCE {
-        pass(&mut cluster, 1);
+    assert!(request_replacement(&mut cluster, N3).contains("checking whether"));
+    for _ in 0..PROBE_TIMEOUT {
+        tick(&mut cluster, 1);
         // n3 receives no heartbeats, so it campaigns.
         cluster.step(N3, Event::Tick);
         cluster.stabilize();
     }
-    let refused = ask(&mut cluster, N3);
+    let refused = request_replacement(&mut cluster, N3);
     assert!(refused.contains("cannot be replaced"), "{refused}");
 }

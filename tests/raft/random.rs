@@ -9,12 +9,12 @@ use quicraft::raft::{
 };
 
 use crate::checks::Checks;
-use crate::dice::{Act, Dice, weights};
+use crate::dice::{Action, Rng, weights};
 use crate::node::{Disk, Node};
 
 /// A snapshot in flight.
 #[derive(Clone, Copy, Debug)]
-struct Shipment {
+struct SnapshotInFlight {
     from: NodeId,
     to: NodeId,
     term: Term,
@@ -22,18 +22,18 @@ struct Shipment {
 }
 
 struct World {
-    dice: Dice,
+    rng: Rng,
     config: Config,
     voters: BTreeSet<NodeId>,
     up: BTreeMap<NodeId, Node>,
     down: BTreeMap<NodeId, Disk>,
-    wires: Vec<Message>,
-    shipments: Vec<Shipment>,
+    in_flight: Vec<Message>,
+    snapshots: Vec<SnapshotInFlight>,
     cuts: BTreeSet<(NodeId, NodeId)>,
     /// A node that receives no ticks.
     asleep: Option<NodeId>,
     /// The relative frequency of each action, which varies by seed.
-    weights: Vec<(Act, usize)>,
+    weights: Vec<(Action, usize)>,
     checks: Checks,
     starts: u64,
     reads: u64,
@@ -42,31 +42,31 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> World {
-        let mut dice = Dice(seed);
-        let size = dice.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 5]);
+        let mut rng = Rng(seed);
+        let size = rng.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 5]);
         let voters: BTreeSet<NodeId> = (1..=size).map(NodeId).collect();
         let config = Config {
             id: NodeId(0),
             data: DataId(0),
-            election_ticks: dice.pick(&[3, 5, 10]),
-            heartbeat_ticks: dice.pick(&[1, 2]),
+            election_ticks: rng.pick(&[3, 5, 10]),
+            heartbeat_ticks: rng.pick(&[1, 2]),
             seed: 0,
-            append_bytes_max: dice.pick(&[1, 5000, 1 << 40]),
-            append_entries_max: dice.pick(&[1, 1, 3, 64]),
-            window_bytes_max: dice.pick(&[1, 10_000, 1 << 40]),
-            uncommitted_bytes_max: dice.pick(&[10_000, 1 << 40]),
+            append_bytes_max: rng.pick(&[1, 5000, 1 << 40]),
+            append_entries_max: rng.pick(&[1, 1, 3, 64]),
+            window_bytes_max: rng.pick(&[1, 10_000, 1 << 40]),
+            uncommitted_bytes_max: rng.pick(&[10_000, 1 << 40]),
             has_leases: false,
         };
-        let weights = weights(&mut dice);
+        let weights = weights(&mut rng);
         let down = voters.iter().map(|&id| (id, Disk::new(&voters))).collect();
         let mut world = World {
-            dice,
+            rng,
             config,
             voters: voters.clone(),
             up: BTreeMap::new(),
             down,
-            wires: Vec::new(),
-            shipments: Vec::new(),
+            in_flight: Vec::new(),
+            snapshots: Vec::new(),
             cuts: BTreeSet::new(),
             asleep: None,
             weights,
@@ -83,7 +83,7 @@ impl World {
 
     fn act(&mut self) {
         let total = self.weights.iter().map(|&(_, weight)| weight).sum();
-        let mut at = self.dice.below(total);
+        let mut at = self.rng.below(total);
         let weights = self.weights.iter();
         let act = weights.copied().find_map(|(act, weight)| {
             let is_it = at < weight;
@@ -91,39 +91,39 @@ impl World {
             is_it.then_some(act)
         });
         let ids: Vec<NodeId> = self.voters.iter().copied().collect();
-        let id = self.dice.pick(&ids);
+        let id = self.rng.pick(&ids);
         match act.expect("the weights add up") {
-            Act::Deliver => self.deliver(true),
-            Act::Double => self.deliver(false),
-            Act::Drop => drop(self.take_message()),
-            Act::Tick if self.asleep == Some(id) => {}
-            Act::Tick => self.step(id, Event::Tick),
-            Act::Persist => self.persist(id),
-            Act::Propose => self.propose(id),
-            Act::Read => self.read(id),
-            Act::Ship => self.ship(),
-            Act::LoseShipment => self.lose_shipment(),
-            Act::Compact => self.compact(id),
-            Act::Crash => self.crash(id),
-            Act::CrashLeader => self.leaders().into_iter().for_each(|id| self.crash(id)),
-            Act::Restart => self.restart(id),
-            Act::Partition => self.partition(),
-            Act::Isolate => self.isolate(),
-            Act::Heal => {
+            Action::Deliver => self.deliver(true),
+            Action::Duplicate => self.deliver(false),
+            Action::Drop => drop(self.take_message()),
+            Action::Tick if self.asleep == Some(id) => {}
+            Action::Tick => self.step(id, Event::Tick),
+            Action::Persist => self.persist(id),
+            Action::Propose => self.propose(id),
+            Action::Read => self.read(id),
+            Action::DeliverSnapshot => self.deliver_snapshot(),
+            Action::LoseSnapshot => self.lose_snapshot(),
+            Action::Compact => self.compact(id),
+            Action::Crash => self.crash(id),
+            Action::CrashLeader => self.leaders().into_iter().for_each(|id| self.crash(id)),
+            Action::Restart => self.restart(id),
+            Action::Partition => self.partition(),
+            Action::Isolate => self.isolate(),
+            Action::Heal => {
                 self.cuts.clear();
                 self.asleep = None;
             }
-            Act::Transfer => self.step(id, Event::Transfer(None)),
-            Act::Unreachable => {
-                let peer = self.dice.pick(&ids);
+            Action::Transfer => self.step(id, Event::Transfer(None)),
+            Action::Unreachable => {
+                let peer = self.rng.pick(&ids);
                 self.step(id, Event::Unreachable(peer));
             }
         }
     }
 
     fn leaders(&self) -> Vec<NodeId> {
-        let leads = |node: &Node| node.raft.role() == RoleKind::Leader;
-        self.up.iter().filter(|(_, node)| leads(node)).map(|(&id, _)| id).collect()
+        let is_leader = |node: &Node| node.raft.role() == RoleKind::Leader;
+        self.up.iter().filter(|(_, node)| is_leader(node)).map(|(&id, _)| id).collect()
     }
 
     fn step(&mut self, id: NodeId, event: Event) {
@@ -136,30 +136,30 @@ impl World {
         self.checks.after_step(id, &self.up, &self.down, &effects);
         for message in effects.messages {
             if !self.cuts.contains(&(message.from, message.to)) {
-                self.wires.push(message);
+                self.in_flight.push(message);
             }
         }
         for to in effects.send_snapshots {
             let node = &self.up[&id];
             let term = node.raft.hard_state().term;
-            self.shipments.push(Shipment { from: id, to, term, last: node.disk.snapshot });
+            self.snapshots.push(SnapshotInFlight { from: id, to, term, last: node.disk.snapshot });
         }
     }
 
     fn take_message(&mut self) -> Option<Message> {
-        if self.wires.is_empty() {
+        if self.in_flight.is_empty() {
             return None;
         }
         // Mostly in order, so that pipelining is tested, and sometimes in any order.
-        let reach = self.dice.pick(&[1, 1, 4, self.wires.len()]).min(self.wires.len());
-        let at = self.dice.below(reach);
-        Some(self.wires.remove(at))
+        let reach = self.rng.pick(&[1, 1, 4, self.in_flight.len()]).min(self.in_flight.len());
+        let at = self.rng.below(reach);
+        Some(self.in_flight.remove(at))
     }
 
     fn deliver(&mut self, takes: bool) {
         let Some(message) = self.take_message() else { return };
         if !takes {
-            self.wires.push(message.clone());
+            self.in_flight.push(message.clone());
         }
         if !self.cuts.contains(&(message.from, message.to)) {
             self.step(message.to, Event::Receive(message));
@@ -167,7 +167,7 @@ impl World {
     }
 
     fn persist(&mut self, id: NodeId) {
-        let count = self.dice.pick(&[1, 2, usize::MAX]);
+        let count = self.rng.pick(&[1, 2, usize::MAX]);
         let event = self.up.get_mut(&id).and_then(|node| node.persist(count));
         if let Some(event) = event {
             self.step(id, event);
@@ -175,9 +175,9 @@ impl World {
     }
 
     fn propose(&mut self, id: NodeId) {
-        let count = self.dice.pick(&[1, 1, 5]);
+        let count = self.rng.pick(&[1, 1, 5]);
         let leaders = self.leaders();
-        let id = leaders.first().copied().filter(|_| self.dice.below(4) > 0).unwrap_or(id);
+        let id = leaders.first().copied().filter(|_| self.rng.below(4) > 0).unwrap_or(id);
         let commands = (1..=count).map(|offset| self.stamp + offset).collect();
         self.stamp += count;
         self.step(id, Event::Propose(commands));
@@ -185,27 +185,24 @@ impl World {
 
     fn read(&mut self, id: NodeId) {
         let leaders = self.leaders();
-        let id = if leaders.is_empty() || self.dice.below(2) == 0 {
-            id
-        } else {
-            self.dice.pick(&leaders)
-        };
+        let id =
+            if leaders.is_empty() || self.rng.below(2) == 0 { id } else { self.rng.pick(&leaders) };
         if self.up.contains_key(&id) {
             self.reads += 1;
             let read = ReadId(self.reads);
-            self.checks.on_read_asked(read);
+            self.checks.on_read_requested(read);
             self.step(id, Event::Read(read));
         }
     }
 
-    fn ship(&mut self) {
-        if self.shipments.is_empty() {
+    fn deliver_snapshot(&mut self) {
+        if self.snapshots.is_empty() {
             return;
         }
-        let at = self.dice.below(self.shipments.len());
-        let again = self.dice.below(4) == 0;
-        let shipment = if again { self.shipments[at] } else { self.shipments.swap_remove(at) };
-        let Shipment { from, to, term, last: (index, index_term) } = shipment;
+        let at = self.rng.below(self.snapshots.len());
+        let again = self.rng.below(4) == 0;
+        let snapshot = if again { self.snapshots[at] } else { self.snapshots.swap_remove(at) };
+        let SnapshotInFlight { from, to, term, last: (index, index_term) } = snapshot;
         let is_there = self.up.contains_key(&to) && !self.cuts.contains(&(from, to));
         if is_there {
             let membership = quicraft::raft::Membership::of(self.voters.iter().copied());
@@ -219,8 +216,8 @@ impl World {
         }
     }
 
-    fn lose_shipment(&mut self) {
-        if let Some(Shipment { from, to, .. }) = self.shipments.pop() {
+    fn lose_snapshot(&mut self) {
+        if let Some(SnapshotInFlight { from, to, .. }) = self.snapshots.pop() {
             self.step(from, Event::SnapshotSent { to, index: None });
         }
     }
@@ -228,7 +225,7 @@ impl World {
     fn compact(&mut self, id: NodeId) {
         let Some(node) = self.up.get_mut(&id) else { return };
         let commit = node.raft.hard_state().commit_index.0;
-        let index = Index(commit.saturating_sub(self.dice.pick(&[0, 0, 3])));
+        let index = Index(commit.saturating_sub(self.rng.pick(&[0, 0, 3])));
         if let Some(event) = node.compact(index) {
             self.step(id, event);
         }
@@ -237,8 +234,8 @@ impl World {
     fn crash(&mut self, id: NodeId) {
         let Some(mut node) = self.up.remove(&id) else { return };
         // Some writes may have reached the disk without being acknowledged.
-        let done = self.dice.pick(&[0, 0, 1, 3]);
-        let _unsaid = node.persist(done);
+        let done = self.rng.pick(&[0, 0, 1, 3]);
+        let _unacked = node.persist(done);
         self.checks.on_crash(id);
         self.down.insert(id, node.crash());
     }
@@ -253,8 +250,8 @@ impl World {
 
     fn partition(&mut self) {
         let side: BTreeSet<NodeId> =
-            self.voters.clone().into_iter().filter(|_| self.dice.below(2) == 0).collect();
-        let one_way = self.dice.below(4) == 0;
+            self.voters.clone().into_iter().filter(|_| self.rng.below(2) == 0).collect();
+        let one_way = self.rng.below(4) == 0;
         for &one in &side {
             for &other in self.voters.difference(&side) {
                 self.cuts.insert((one, other));
@@ -271,7 +268,7 @@ impl World {
         let leaders = self.leaders();
         let Some(&leader) = leaders.last() else { return };
         let ids: Vec<NodeId> = self.voters.iter().copied().collect();
-        let company = [leader, self.dice.pick(&ids)];
+        let company = [leader, self.rng.pick(&ids)];
         let cut = |one: &NodeId, other: &NodeId| company.contains(one) != company.contains(other);
         for &one in &ids {
             let others = ids.iter().filter(|other| cut(&one, other));
@@ -281,25 +278,25 @@ impl World {
     }
 
     /// Heals all faults, then requires that a proposal commits on every node and reads succeed.
-    fn demand_progress(&mut self) {
+    fn require_progress(&mut self) {
         self.cuts.clear();
         self.asleep = None;
         for id in self.voters.clone() {
             self.restart(id);
         }
-        self.checks.forget_answers();
+        self.checks.reset_confirmed();
         let goal = Index(self.checks.committed() + 1);
         for round in 0..ROUNDS_MAX {
-            self.calm_round(round);
+            self.fault_free_round(round);
             let all = self.up.values().all(|node| node.raft.hard_state().commit_index >= goal);
-            if all && self.checks.reads_answered() >= READS_DEMANDED {
+            if all && self.checks.reads_confirmed() >= READS_REQUIRED {
                 return;
             }
         }
         panic!("no progress: {:#?}", self.up.values().map(|node| &node.raft).collect::<Vec<_>>());
     }
 
-    fn calm_round(&mut self, round: usize) {
+    fn fault_free_round(&mut self, round: usize) {
         for id in self.voters.clone() {
             self.step(id, Event::Tick);
             if round.is_multiple_of(8) {
@@ -317,12 +314,12 @@ impl World {
                 let event = self.up.get_mut(&id).and_then(|node| node.persist(usize::MAX));
                 event.into_iter().for_each(|event| self.step(id, event));
             }
-            for message in std::mem::take(&mut self.wires) {
+            for message in std::mem::take(&mut self.in_flight) {
                 self.step(message.to, Event::Receive(message));
             }
         }
-        while !self.shipments.is_empty() {
-            self.ship();
+        while !self.snapshots.is_empty() {
+            self.deliver_snapshot();
         }
     }
 }
@@ -344,7 +341,7 @@ fn run(seed: u64) {
     for _ in 0..STEPS {
         world.act();
     }
-    world.demand_progress();
+    world.require_progress();
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -353,7 +350,7 @@ fn number(name: &str) -> Option<u64> {
 
 /// `QUICRAFT_RAFT_SEED` runs one seed, `QUICRAFT_RAFT_SEEDS` that many.
 #[test]
-fn random_runs_keep_every_promise() {
+fn random_runs_preserve_safety_and_liveness() {
     if let Some(seed) = number("QUICRAFT_RAFT_SEED") {
         return run(seed);
     }
@@ -367,4 +364,4 @@ const SEEDS: u64 = 300;
 const STEPS: usize = 4000;
 /// Ticks within which a healed cluster must work.
 const ROUNDS_MAX: usize = 600;
-const READS_DEMANDED: u64 = 5;
+const READS_REQUIRED: u64 = 5;

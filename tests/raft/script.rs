@@ -34,7 +34,7 @@ impl goldenscript::Runner for Script {
             config.uncommitted_bytes_max = uncommitted.unwrap_or(config.uncommitted_bytes_max);
             config.has_leases = lease;
             self.cluster = Some(match founding {
-                true => Cluster::founding(config, nodes),
+                true => Cluster::bootstrapping(config, nodes),
                 false => Cluster::new(config, nodes),
             });
             return Ok(String::new());
@@ -67,23 +67,23 @@ fn on_world(cluster: &mut Cluster, command: &Command) -> bool {
     };
     match command {
         Command::Deliver { from, to, count } => {
-            let there = cluster.wires.iter().filter(|m| is_between(m, *from, *to)).count();
+            let there = cluster.in_flight.iter().filter(|m| is_between(m, *from, *to)).count();
             for _ in 0..count.unwrap_or(there).min(there) {
                 cluster.deliver_one(|m| is_between(m, *from, *to));
             }
         }
         Command::Stabilize => cluster.stabilize(),
-        Command::Drop { from, to } => cluster.wires.retain(|m| !is_between(m, *from, *to)),
+        Command::Drop { from, to } => cluster.in_flight.retain(|m| !is_between(m, *from, *to)),
         Command::Overtake { from, to } => {
-            let newest = cluster.wires.iter().rposition(|m| m.from == from.0 && m.to == to.0);
-            let message = newest.and_then(|at| cluster.wires.remove(at));
-            cluster.wires.push_front(message.expect("there is a message"));
+            let newest = cluster.in_flight.iter().rposition(|m| m.from == from.0 && m.to == to.0);
+            let message = newest.and_then(|at| cluster.in_flight.remove(at));
+            cluster.in_flight.push_front(message.expect("there is a message"));
             cluster.deliver_one(|_| true);
         }
         Command::Double { from, to } => {
             let on_wire = |m: &&Message| m.from == from.0 && m.to == to.0;
-            let copies: Vec<Message> = cluster.wires.iter().filter(on_wire).cloned().collect();
-            cluster.wires.extend(copies);
+            let copies: Vec<Message> = cluster.in_flight.iter().filter(on_wire).cloned().collect();
+            cluster.in_flight.extend(copies);
         }
         Command::Partition { nodes } => {
             let inside: BTreeSet<NodeId> = nodes.iter().map(|id| id.0).collect();
@@ -94,11 +94,11 @@ fn on_world(cluster: &mut Cluster, command: &Command) -> bool {
                 }
             }
             let cuts = cluster.cuts.clone();
-            cluster.wires.retain(|m| !cuts.contains(&(m.from, m.to)));
+            cluster.in_flight.retain(|m| !cuts.contains(&(m.from, m.to)));
         }
         Command::Cut { from, to } => {
             cluster.cuts.insert((from.0, to.0));
-            cluster.wires.retain(|m| (m.from, m.to) != (from.0, to.0));
+            cluster.in_flight.retain(|m| (m.from, m.to) != (from.0, to.0));
         }
         Command::Heal => cluster.cuts.clear(),
         Command::Snapshot { from, to, index } => {
@@ -136,7 +136,7 @@ fn on_node(cluster: &mut Cluster, command: &Command) -> Result<(), Box<dyn Error
         Command::Crash { node } => {
             let node_before = cluster.nodes.remove(&node.0).ok_or("it is down already")?;
             cluster.crashed.insert(node.0, node_before.crash());
-            cluster.wires.retain(|m| m.from != node.0 && m.to != node.0);
+            cluster.in_flight.retain(|m| m.from != node.0 && m.to != node.0);
         }
         Command::Restart { node } => {
             let disk = cluster.crashed.remove(&node.0).ok_or("it is up already")?;
@@ -148,21 +148,21 @@ fn on_node(cluster: &mut Cluster, command: &Command) -> Result<(), Box<dyn Error
             let has_leases = lease.unwrap_or(before.has_leases);
             cluster.settings.insert(node.0, (election_ticks, has_leases));
             let disk = cluster.node(node.0).disk.clone();
-            cluster.wires.retain(|m| m.from != node.0 && m.to != node.0);
+            cluster.in_flight.retain(|m| m.from != node.0 && m.to != node.0);
             cluster.start(node.0, disk);
         }
         Command::Wipe { node, data } => {
             cluster.nodes.remove(&node.0);
             cluster.crashed.remove(&node.0);
-            cluster.wires.retain(|m| m.from != node.0 && m.to != node.0);
-            cluster.found(node.0, DataId(*data));
+            cluster.in_flight.retain(|m| m.from != node.0 && m.to != node.0);
+            cluster.start_initial(node.0, DataId(*data));
         }
         Command::Clock { node, ms } => cluster.node(node.0).raft.set_now(*ms),
         Command::Join { node } => {
             cluster.start(node.0, Disk::new(&BTreeSet::new()));
-            cluster.vouch(node.0);
+            cluster.report_membership(node.0);
         }
-        Command::Vouch { node } => cluster.vouch(node.0),
+        Command::Vouch { node } => cluster.report_membership(node.0),
         Command::Compact { node, index } => {
             let event = cluster.node(node.0).compact(Index(*index)).ok_or("not in the log")?;
             cluster.step(node.0, event);

@@ -15,19 +15,19 @@ use crate::node::Node;
 
 /// Writes keys with history, leases, a transaction, and writes with and without a session. All keys
 /// start with `prefix`.
-pub(crate) fn fill(node: &Node, part: &str) {
+pub(crate) fn fill(node: &Node, prefix: &str) {
     let lines = "put PART/ann guest\nput PART/bob guest\nappend PART/bob ', soon more'\n\
                  put PART/ann admin\nput PART/carl guest\ndel PART/carl\n\
                  put PART/session ann --ttl 30d\nput PART/theme dark --if-absent\n\
                  txn\nif exists PART/ann\nthen\n  put PART/stock 4\n  del PART/theme\nend\n\
                  commit\n";
-    node.script(&lines.replace("PART", part));
+    node.script(&lines.replace("PART", prefix));
     fs::write(node.cluster.path("bytes"), [0, 255, b'\n']).unwrap();
-    node.run(&format!("put {part}/binary @bytes"));
-    node.run(&format!("put {part}/once 1"));
+    node.run(&format!("put {prefix}/binary @bytes"));
+    node.run(&format!("put {prefix}/once 1"));
     let granted: Json = serde_json::from_str(&node.run("lease grant 1h")).unwrap();
     let lease = granted["lease"].as_str().unwrap();
-    node.run(&format!("put {part}/leased 1 --lease {lease}"));
+    node.run(&format!("put {prefix}/leased 1 --lease {lease}"));
     node.run(&format!("lease revoke {lease}"));
     let status: Json = serde_json::from_str(&node.run("status")).unwrap();
     let oldest = status["nodes"][0]["oldest_revision"].as_u64().unwrap();
@@ -87,17 +87,17 @@ pub(crate) struct Expected(Vec<Json>);
 
 impl Expected {
     /// Runs all queries against `node` and records the responses.
-    pub(crate) fn of(node: &Node) -> Expected {
-        let run = RUN.iter().map(|run| json!({"run": run, "gives": rows(&node.run(run))}));
+    pub(crate) fn record(node: &Node) -> Expected {
+        let run = CLI_QUERIES.iter().map(|run| json!({"run": run, "gives": rows(&node.run(run))}));
         let token = login(node);
-        let asked = ASKED.iter().map(|(path, body)| {
+        let posts = ETCD_QUERIES.iter().map(|(path, body)| {
             let body: Json = serde_json::from_str(body).unwrap();
             json!({"post": path, "body": body, "gives": node.post(path, &body, &token)})
         });
         let status: Json = serde_json::from_str(&node.run("status")).unwrap();
         let status = &status["nodes"][0];
         let state = json!({"index": status["applied_index"], "state_hash": status["state_hash"]});
-        Expected([state].into_iter().chain(run).chain(asked).collect())
+        Expected([state].into_iter().chain(run).chain(posts).collect())
     }
 
     /// Adds the number of tokens in a stopped node's data, which no command reports.
@@ -121,31 +121,36 @@ impl Expected {
     /// and new nodes would diverge during a rolling upgrade.
     pub(crate) fn check_state(&self, data: &Path) {
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
-        let found = salvage(&disk, data).unwrap();
-        let now = json!({
-            "index": found.last.0.0, "state_hash": format!("{:016x}", found.store.state_hash()),
-            "tokens": found.store.users().enrollment.invitations.len(),
+        let salvaged = salvage(&disk, data).unwrap();
+        let current = json!({
+            "index": salvaged.last.0.0, "state_hash": format!("{:016x}", salvaged.store.state_hash()),
+            "tokens": salvaged.store.users().enrollment.invitations.len(),
         });
-        assert!(holds(&self.0[0], &now), "{}: {now}, expected {}", data.display(), self.0[0]);
+        assert!(
+            is_compatible(&self.0[0], &current),
+            "{}: {current}, expected {}",
+            data.display(),
+            self.0[0]
+        );
     }
 
     /// Repeats the recorded queries. Skips historical reads after a restore, which drops history.
     pub(crate) fn check(&self, node: &Node, is_restored: bool) {
-        let has_users = self.0.iter().any(|question| question.get("post").is_some());
+        let has_users = self.0.iter().any(|query| query.get("post").is_some());
         let token = if has_users { login(node) } else { String::new() };
-        let mut asked = 0;
-        for question in &self.0 {
-            let now = match (&question["run"], &question["post"]) {
+        let mut checked = 0;
+        for query in &self.0 {
+            let current = match (&query["run"], &query["post"]) {
                 (Json::String(run), _) if !is_restored || !depends_on_revision(run) => {
                     rows(&node.run(run))
                 }
-                (_, Json::String(path)) => node.post(path, &question["body"], &token),
+                (_, Json::String(path)) => node.post(path, &query["body"], &token),
                 _ => continue,
             };
-            asked += 1;
-            assert!(holds(&question["gives"], &now), "{question}\nbut got {now}");
+            checked += 1;
+            assert!(is_compatible(&query["gives"], &current), "{query}\nbut got {current}");
         }
-        assert!(asked > 0, "no query was run");
+        assert!(checked > 0, "no query was run");
     }
 }
 
@@ -165,20 +170,24 @@ fn login(node: &Node) -> String {
 }
 
 /// Whether the current JSON value matches the recorded one. Objects may have gained fields.
-fn holds(then: &Json, now: &Json) -> bool {
-    match (then, now) {
-        (Json::Object(then), Json::Object(now)) => {
-            then.iter().all(|(name, value)| now.get(name).is_some_and(|now| holds(value, now)))
+fn is_compatible(recorded: &Json, current: &Json) -> bool {
+    match (recorded, current) {
+        (Json::Object(recorded), Json::Object(current)) => recorded.iter().all(|(name, value)| {
+            current.get(name).is_some_and(|current| is_compatible(value, current))
+        }),
+        (Json::Array(recorded), Json::Array(current)) => {
+            recorded.len() == current.len()
+                && recorded
+                    .iter()
+                    .zip(current)
+                    .all(|(recorded, current)| is_compatible(recorded, current))
         }
-        (Json::Array(then), Json::Array(now)) => {
-            then.len() == now.len() && then.iter().zip(now).all(|(then, now)| holds(then, now))
-        }
-        _ => then == now,
+        _ => recorded == current,
     }
 }
 
 /// CLI commands whose output depends only on the stored data.
-const RUN: &[&str] = &[
+const CLI_QUERIES: &[&str] = &[
     "export - --leased",
     "scan --count",
     "scan --rev 4",
@@ -188,7 +197,7 @@ const RUN: &[&str] = &[
     "scan --prefix two/ --rev 2425",
 ];
 /// The paths and bodies of requests to the etcd JSON gateway.
-const ASKED: &[(&str, &str)] = &[
+const ETCD_QUERIES: &[(&str, &str)] = &[
     ("/v3/auth/user/list", "{}"),
     ("/v3/auth/user/get", r#"{"name": "ann"}"#),
     ("/v3/auth/role/get", r#"{"role": "reader"}"#),

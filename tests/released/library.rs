@@ -16,17 +16,17 @@ use crate::house::{files, module};
 /// Returns one line for each public item of the library.
 pub(crate) fn lines() -> BTreeSet<String> {
     let mut library = Library::read(Path::new("src"));
-    library.show_module(&[], "quicraft");
+    library.add_module(&[], "quicraft");
     library.lines
 }
 
 /// The path of a module or an item, relative to the crate root.
-type Names = Vec<String>;
+type ItemPath = Vec<String>;
 
 struct Library {
-    modules: BTreeMap<Names, &'static [Item]>,
+    modules: BTreeMap<ItemPath, &'static [Item]>,
     /// All `impl` blocks, keyed by the path of the type that they are for.
-    impls: BTreeMap<Names, Vec<&'static syn::ItemImpl>>,
+    impls: BTreeMap<ItemPath, Vec<&'static syn::ItemImpl>>,
     lines: BTreeSet<String>,
 }
 
@@ -44,13 +44,16 @@ impl Library {
         let mut library = Library { modules, impls: BTreeMap::new(), lines: BTreeSet::new() };
         for (at, items) in library.modules.clone() {
             // Impl blocks in `cli` are not part of the library API.
-            for item in items.iter().filter(|_| at.first().is_none_or(|room| room != "cli")) {
+            for item in items.iter().filter(|_| at.first().is_none_or(|module| module != "cli")) {
                 let Item::Impl(found) = item else { continue };
-                let Type::Path(own) = &*found.self_ty else { continue };
-                let Some(own) = own.path.get_ident().or_else(|| last(&own.path)) else { continue };
-                if let Some((at, item)) = library.find(&at, &own.to_string()) {
-                    let place = library.impls.entry(joined(&at, &name_of(item))).or_default();
-                    place.push(found);
+                let Type::Path(self_type) = &*found.self_ty else { continue };
+                let Some(self_type) = self_type.path.get_ident().or_else(|| last(&self_type.path))
+                else {
+                    continue;
+                };
+                if let Some((at, item)) = library.find(&at, &self_type.to_string()) {
+                    let impls = library.impls.entry(joined(&at, &name_of(item))).or_default();
+                    impls.push(found);
                 }
             }
         }
@@ -58,7 +61,7 @@ impl Library {
     }
 
     /// Looks up `name` in module `at`, following imports. Returns the defining module and the item.
-    fn find(&self, at: &[String], name: &str) -> Option<(Names, &'static Item)> {
+    fn find(&self, at: &[String], name: &str) -> Option<(ItemPath, &'static Item)> {
         let items = self.modules.get(at)?;
         if let Some(item) = items.iter().find(|item| name_of(item) == name) {
             return Some((at.to_vec(), item));
@@ -67,33 +70,33 @@ impl Library {
             Item::Use(item) => Some(leaves(&item.tree)),
             _ => None,
         });
-        let (path, _) = used.flatten().find(|(_, known_as)| known_as == name)?;
+        let (path, _) = used.flatten().find(|(_, alias)| alias == name)?;
         let (name, module) =
             self.resolve(at, &path)?.split_last().map(|(n, m)| (n.clone(), m.to_vec()))?;
         (module != at).then(|| self.find(&module, &name))?
     }
 
     /// Resolves a path in module `at` to one from the crate root; `None` if it is in another crate.
-    fn resolve(&self, at: &[String], path: &[String]) -> Option<Names> {
-        let mut whole = at.to_vec();
+    fn resolve(&self, at: &[String], path: &[String]) -> Option<ItemPath> {
+        let mut resolved = at.to_vec();
         let mut names = path.iter().peekable();
         if names.next_if(|name| *name == "crate").is_some() {
-            whole.clear();
+            resolved.clear();
         }
         while let Some(name) = names.next_if(|name| ["self", "super"].contains(&name.as_str())) {
             if name == "super" {
-                whole.pop();
+                resolved.pop();
             }
         }
         let is_child = || self.modules.contains_key(&joined(at, &path[0]));
         if names.len() == path.len() && !is_child() {
             return None;
         }
-        whole.extend(names.cloned());
-        Some(whole)
+        resolved.extend(names.cloned());
+        Some(resolved)
     }
 
-    fn show_module(&mut self, at: &[String], shown: &str) {
+    fn add_module(&mut self, at: &[String], public_path: &str) {
         for item in self.modules[at] {
             let Some((visibility, attributes)) = visibility(item) else { continue };
             if !matches!(visibility, Visibility::Public(_)) || is_hidden(attributes) {
@@ -101,82 +104,97 @@ impl Library {
             }
             match item {
                 Item::Use(item) => {
-                    for (path, known_as) in leaves(&item.tree) {
-                        let shown = format!("{shown}::{known_as}");
-                        match self.find(at, &known_as) {
-                            Some((at, item)) => self.show(&at, item, &shown),
-                            None => self.line(format!("{shown} is {}", path.join("::"))),
+                    for (path, alias) in leaves(&item.tree) {
+                        let public_path = format!("{public_path}::{alias}");
+                        match self.find(at, &alias) {
+                            Some((at, item)) => self.add_item(&at, item, &public_path),
+                            None => self.line(format!("{public_path} is {}", path.join("::"))),
                         }
                     }
                 }
                 Item::Mod(item) => {
                     let name = item.ident.to_string();
-                    self.line(format!("mod {shown}::{name}"));
-                    self.show_module(&joined(at, &name), &format!("{shown}::{name}"));
+                    self.line(format!("mod {public_path}::{name}"));
+                    self.add_module(&joined(at, &name), &format!("{public_path}::{name}"));
                 }
-                _ => self.show(at, item, &format!("{shown}::{}", name_of(item))),
+                _ => self.add_item(at, item, &format!("{public_path}::{}", name_of(item))),
             }
         }
     }
 
-    fn show(&mut self, at: &[String], item: &Item, shown: &str) {
+    fn add_item(&mut self, at: &[String], item: &Item, public_path: &str) {
         match item {
             Item::Struct(item) => {
-                self.line(format!("struct {shown}{}{}", text(&item.generics), open(&item.attrs)));
-                self.derived(&item.attrs, shown);
-                self.fields(&item.fields, shown, false);
+                self.line(format!(
+                    "struct {public_path}{}{}",
+                    text(&item.generics),
+                    non_exhaustive_suffix(&item.attrs)
+                ));
+                self.derived(&item.attrs, public_path);
+                self.fields(&item.fields, public_path, false);
                 if item.fields.iter().all(|field| is_public(&field.vis, &field.attrs)) {
                     let names = item.fields.iter().filter_map(|field| field.ident.as_ref());
-                    self.closed(&item.attrs, shown, names.map(Ident::to_string).collect());
+                    self.exhaustive(
+                        &item.attrs,
+                        public_path,
+                        names.map(Ident::to_string).collect(),
+                    );
                 }
             }
             Item::Enum(item) => {
-                self.line(format!("enum {shown}{}{}", text(&item.generics), open(&item.attrs)));
-                self.derived(&item.attrs, shown);
+                self.line(format!(
+                    "enum {public_path}{}{}",
+                    text(&item.generics),
+                    non_exhaustive_suffix(&item.attrs)
+                ));
+                self.derived(&item.attrs, public_path);
                 let names = item.variants.iter().map(|variant| variant.ident.to_string());
-                self.closed(&item.attrs, shown, names.collect());
+                self.exhaustive(&item.attrs, public_path, names.collect());
                 for variant in &item.variants {
-                    let shown = format!("{shown}::{}", variant.ident);
-                    self.line(format!("variant {shown}{}", open(&variant.attrs)));
-                    self.fields(&variant.fields, &shown, true);
+                    let public_path = format!("{public_path}::{}", variant.ident);
+                    self.line(format!(
+                        "variant {public_path}{}",
+                        non_exhaustive_suffix(&variant.attrs)
+                    ));
+                    self.fields(&variant.fields, &public_path, true);
                 }
             }
-            Item::Fn(item) => self.function(&item.sig, shown),
-            Item::Const(item) => self.line(format!("const {shown}: {}", text(&item.ty))),
-            Item::Type(item) => self.line(format!("type {shown} = {}", text(&item.ty))),
+            Item::Fn(item) => self.function(&item.sig, public_path),
+            Item::Const(item) => self.line(format!("const {public_path}: {}", text(&item.ty))),
+            Item::Type(item) => self.line(format!("type {public_path} = {}", text(&item.ty))),
             Item::Trait(item) => {
-                self.line(format!("trait {shown}{}", text(&item.generics)));
+                self.line(format!("trait {public_path}{}", text(&item.generics)));
                 for item in &item.items {
                     if let TraitItem::Fn(method) = item {
-                        self.function(&method.sig, &format!("{shown}::{}", method.sig.ident));
+                        self.function(&method.sig, &format!("{public_path}::{}", method.sig.ident));
                     }
                 }
             }
-            other => panic!("{shown}: unsupported kind of public item: {}", text(other)),
+            other => panic!("{public_path}: unsupported kind of public item: {}", text(other)),
         }
         for found in self.impls.get(&joined(at, &name_of(item))).cloned().unwrap_or_default() {
-            self.implementation(found, shown);
+            self.implementation(found, public_path);
         }
     }
 
-    fn implementation(&mut self, found: &syn::ItemImpl, shown: &str) {
+    fn implementation(&mut self, found: &syn::ItemImpl, public_path: &str) {
         if let Some((path, _)) = &found.trait_ {
-            return self.line(format!("impl {} for {shown}", text(path)));
+            return self.line(format!("impl {} for {public_path}", text(path)));
         }
         for item in &found.items {
             match item {
                 ImplItem::Fn(item) if is_public(&item.vis, &item.attrs) => {
-                    self.function(&item.sig, &format!("{shown}::{}", item.sig.ident));
+                    self.function(&item.sig, &format!("{public_path}::{}", item.sig.ident));
                 }
                 ImplItem::Const(item) if is_public(&item.vis, &item.attrs) => {
-                    self.line(format!("const {shown}::{}: {}", item.ident, text(&item.ty)));
+                    self.line(format!("const {public_path}::{}: {}", item.ident, text(&item.ty)));
                 }
                 _ => (),
             }
         }
     }
 
-    fn function(&mut self, signature: &syn::Signature, shown: &str) {
+    fn function(&mut self, signature: &syn::Signature, public_path: &str) {
         let arguments = signature.inputs.iter().map(|argument| match argument {
             syn::FnArg::Receiver(receiver) => text(receiver).replace("mut self", "self"),
             syn::FnArg::Typed(argument) => text(&argument.ty),
@@ -188,16 +206,16 @@ impl Library {
             syn::ReturnType::Type(_, result) => format!(" -> {}", text(result)),
         };
         let generics = text(&signature.generics);
-        self.line(format!("{is_async}fn {shown}{generics}({arguments}){result}"));
+        self.line(format!("{is_async}fn {public_path}{generics}({arguments}){result}"));
     }
 
-    fn derived(&mut self, attributes: &[Attribute], shown: &str) {
+    fn derived(&mut self, attributes: &[Attribute], public_path: &str) {
         for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("derive")) {
             let _ = attribute.parse_nested_meta(|meta| {
                 let name = text(&meta.path);
                 // The serde implementations are internal, and not part of the API.
                 if !["Serialize", "Deserialize"].contains(&name.as_str()) {
-                    self.line(format!("impl {name} for {shown}"));
+                    self.line(format!("impl {name} for {public_path}"));
                 }
                 Ok(())
             });
@@ -205,17 +223,17 @@ impl Library {
     }
 
     /// Records all members of an exhaustive type, because adding a member breaks callers.
-    fn closed(&mut self, attributes: &[Attribute], shown: &str, parts: Vec<String>) {
-        if open(attributes).is_empty() && !parts.is_empty() {
-            self.line(format!("all of {shown}: {}", parts.join(", ")));
+    fn exhaustive(&mut self, attributes: &[Attribute], public_path: &str, members: Vec<String>) {
+        if non_exhaustive_suffix(attributes).is_empty() && !members.is_empty() {
+            self.line(format!("all of {public_path}: {}", members.join(", ")));
         }
     }
 
-    fn fields(&mut self, fields: &Fields, shown: &str, all: bool) {
+    fn fields(&mut self, fields: &Fields, public_path: &str, all: bool) {
         for (at, field) in fields.iter().enumerate() {
             if all || is_public(&field.vis, &field.attrs) {
                 let name = field.ident.as_ref().map_or(at.to_string(), Ident::to_string);
-                self.line(format!("field {shown}.{name}: {}", text(&field.ty)));
+                self.line(format!("field {public_path}.{name}: {}", text(&field.ty)));
             }
         }
     }
@@ -225,7 +243,7 @@ impl Library {
     }
 }
 
-fn joined(at: &[String], name: &str) -> Names {
+fn joined(at: &[String], name: &str) -> ItemPath {
     at.iter().cloned().chain([name.to_owned()]).collect()
 }
 
@@ -261,10 +279,10 @@ fn visibility(item: &Item) -> Option<(&Visibility, &[Attribute])> {
 }
 
 /// Flattens a `use` tree into its paths, each with the name under which it is imported.
-fn leaves(tree: &UseTree) -> Vec<(Names, String)> {
+fn leaves(tree: &UseTree) -> Vec<(ItemPath, String)> {
     let inner = |name: &Ident, tree| {
         let leaves = leaves(tree).into_iter();
-        leaves.map(|(path, known_as)| ([vec![name.to_string()], path].concat(), known_as)).collect()
+        leaves.map(|(path, alias)| ([vec![name.to_string()], path].concat(), alias)).collect()
     };
     match tree {
         UseTree::Path(path) => inner(&path.ident, &path.tree),
@@ -284,7 +302,7 @@ fn is_hidden(attributes: &[Attribute]) -> bool {
 }
 
 /// Returns the suffix that marks a `#[non_exhaustive]` item, or an empty string.
-fn open(attributes: &[Attribute]) -> &'static str {
+fn non_exhaustive_suffix(attributes: &[Attribute]) -> &'static str {
     match attributes.iter().any(|attribute| attribute.path().is_ident("non_exhaustive")) {
         true => ", and more",
         false => "",
@@ -295,15 +313,15 @@ fn open(attributes: &[Attribute]) -> &'static str {
 fn text(code: &impl ToTokens) -> String {
     let mut text = String::new();
     let code = code.to_token_stream().to_string();
-    let mut letters = code.chars().peekable();
-    while let Some(letter) = letters.next() {
-        let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
+    let mut chars = code.chars().peekable();
+    while let Some(c) = chars.next() {
+        let is_word = |c: char| c.is_alphanumeric() || c == '_';
         let joins = |before: Option<char>, after: Option<&char>| {
             before.is_some_and(is_word) && after.is_some_and(|after| is_word(*after))
         };
         let is_after_comma = text.ends_with([',', ':']) && !text.ends_with("::");
-        if letter != ' ' || joins(text.chars().last(), letters.peek()) || is_after_comma {
-            text.push(letter);
+        if c != ' ' || joins(text.chars().last(), chars.peek()) || is_after_comma {
+            text.push(c);
         }
     }
     text

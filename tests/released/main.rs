@@ -43,14 +43,14 @@ use node::{Node, copy};
 /// Returns the directory of each release that contains `file`.
 fn releases(file: &str) -> Vec<PathBuf> {
     let entries = fs::read_dir(ROOT).unwrap().map(|entry| entry.unwrap().path());
-    let mut folders: Vec<_> = entries.filter(|path| path.join(file).exists()).collect();
-    folders.sort();
-    assert!(!folders.is_empty(), "no release has {file}");
-    folders
+    let mut dirs: Vec<_> = entries.filter(|path| path.join(file).exists()).collect();
+    dirs.sort();
+    assert!(!dirs.is_empty(), "no release has {file}");
+    dirs
 }
 
 /// Prepares a node with the certificates and settings of a release, but without data.
-fn successor(release: &Path) -> Node {
+fn prepare_upgrade(release: &Path) -> Node {
     let node = Node::prepare();
     let certs = release.join("certs");
     if certs.exists() {
@@ -71,17 +71,17 @@ fn is_bootstrapped(release: &Path) -> bool {
 }
 
 /// Whether a release cannot be upgraded in place, so that its data must be restored instead.
-fn is_restored(release: &Path) -> bool {
+fn needs_restore(release: &Path) -> bool {
     ["b5d0f59", "6e0ecbd"].iter().any(|old| release.ends_with(old))
 }
 
 #[tokio::test]
-async fn data_of_each_release_is_gone_on_with() {
+async fn the_data_of_each_release_can_be_upgraded() {
     for release in releases("data") {
         let expected = Expected::read(&release.join("expected.jsonl"));
-        let mut node = successor(&release);
+        let mut node = prepare_upgrade(&release);
         let data = node.cluster.path("data/n1");
-        if is_restored(&release) {
+        if needs_restore(&release) {
             let old = node.cluster.path("old");
             copy(&release.join("data"), &old);
             copy(&old, &data);
@@ -98,7 +98,7 @@ async fn data_of_each_release_is_gone_on_with() {
             expected.check_state(&data);
         }
         node.start().await;
-        expected.check(&node, is_restored(&release));
+        expected.check(&node, needs_restore(&release));
         if is_bootstrapped(&release) {
             check_clients(&node);
         }
@@ -117,10 +117,10 @@ async fn backups_of_each_release_can_be_restored() {
 }
 
 #[tokio::test]
-async fn what_a_release_offered_is_there() {
-    let now = surface::lines(&filled().await);
-    let unexplained = surface::unexplained(&now);
-    assert!(unexplained.is_empty(), "docs/commands.md does not document {unexplained:?}");
+async fn the_surface_of_each_release_is_still_provided() {
+    let current = surface::lines(&populated_node().await);
+    let undocumented = surface::undocumented(&current);
+    assert!(undocumented.is_empty(), "docs/commands.md does not document {undocumented:?}");
     let protocol = fs::read_to_string(PROTOCOL).unwrap();
     let protocol: BTreeSet<String> = frames(&protocol).into_iter().collect();
     let breaks = fs::read_to_string(Path::new(ROOT).join("breaks.txt")).unwrap();
@@ -132,7 +132,7 @@ async fn what_a_release_offered_is_there() {
         let read = |file: &str| fs::read_to_string(release.join(file)).unwrap();
         let frames =
             frames(&read("protocol.txt")).into_iter().filter(|frame| !protocol.contains(frame));
-        missing.extend(surface::missing(&read("surface.txt"), &now).into_iter().chain(frames));
+        missing.extend(surface::missing(&read("surface.txt"), &current).into_iter().chain(frames));
     }
     missing.retain(|line| breaks.remove(&**line).is_none());
     assert!(missing.is_empty(), "removed or changed since a release:\n{}", missing.join("\n"));
@@ -147,9 +147,12 @@ fn frames(text: &str) -> Vec<String> {
 #[test]
 fn no_file_of_a_release_was_changed() {
     let digests = fs::read_to_string(Path::new(ROOT).join("digests.txt")).unwrap();
-    let then: BTreeSet<String> = digests.lines().map(|line| format!("{line}\n")).collect();
-    let now = releases("expected.jsonl").iter().map(|release| digest_line(release)).collect();
-    assert_eq!(then, now, "the files of a release and its line in digests.txt must not change");
+    let recorded: BTreeSet<String> = digests.lines().map(|line| format!("{line}\n")).collect();
+    let current = releases("expected.jsonl").iter().map(|release| digest_line(release)).collect();
+    assert_eq!(
+        recorded, current,
+        "the files of a release and its line in digests.txt must not change"
+    );
 }
 
 fn digest_line(release: &Path) -> String {
@@ -157,10 +160,10 @@ fn digest_line(release: &Path) -> String {
 }
 
 /// Computes a SHA-256 digest of all file names and contents under a directory.
-fn digest(folder: &Path) -> String {
-    fn add(folder: &Path, context: &mut Context) {
+fn digest(dir: &Path) -> String {
+    fn add(dir: &Path, context: &mut Context) {
         let mut paths: Vec<_> =
-            fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+            fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
         paths.sort();
         for path in paths {
             context.update(path.file_name().unwrap().as_encoded_bytes());
@@ -174,12 +177,12 @@ fn digest(folder: &Path) -> String {
         }
     }
     let mut context = Context::new(&SHA256);
-    add(folder, &mut context);
+    add(dir, &mut context);
     context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Starts a node and writes every kind of data to it. None of the recorded queries has run yet.
-async fn filled() -> Node {
+async fn populated_node() -> Node {
     let node = Node::bootstrap().await;
     fill(&node, "one");
     add_clients(&node, "one");
@@ -202,8 +205,8 @@ async fn freeze() {
     let name = std::env::var("RELEASE").unwrap_or(env!("CARGO_PKG_VERSION").to_owned());
     let release = Path::new(ROOT).join(name);
     fs::create_dir(&release).expect("this release is already recorded");
-    let mut node = filled().await;
-    let mut expected = Expected::of(&node);
+    let mut node = populated_node().await;
+    let mut expected = Expected::record(&node);
     node.cluster.kill9(0);
     expected.check_state(&node.cluster.path("data/n1"));
     expected.record_tokens(&node.cluster.path("data/n1"));

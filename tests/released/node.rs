@@ -8,9 +8,9 @@ use std::process::{Command, Output};
 
 use serde_json::Value as Json;
 
-use crate::harness::programs::{Running, first_line};
-use crate::harness::web::{self, Answer, free_address};
-use crate::harness::{Cluster, QUICRAFT, until, without_variables};
+use crate::harness::programs::{ChildGuard, first_line};
+use crate::harness::web::{self, Response, free_address};
+use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 
 /// A single-node cluster with the native, etcd and HTTP ports enabled.
 pub(crate) struct Node {
@@ -48,7 +48,7 @@ impl Node {
             node.http,
         );
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
+        clear_env(&mut command);
         command.args(flags.split(' ')).current_dir(cluster.path(""));
         let log = File::create(cluster.path("n1.log")).unwrap();
         let child = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
@@ -76,7 +76,7 @@ impl Node {
     /// Restores a backup file or a data directory as the data of a new cluster.
     pub(crate) fn restore(&self, from: &str) {
         let output = self.cluster.cli(&["snapshot", "restore", from, "--config", "n1.toml"]);
-        printed(from, &output);
+        checked_stdout(from, &output);
     }
 
     /// Runs a command that must succeed, and returns its JSON output.
@@ -86,15 +86,15 @@ impl Node {
 
     /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn run_plain(&self, command: &str) -> String {
-        printed(command, &self.cluster.cli(&command.split(' ').collect::<Vec<_>>()))
+        checked_stdout(command, &self.cluster.cli(&command.split(' ').collect::<Vec<_>>()))
     }
 
     /// Returns the first JSON line of a command that may run indefinitely, then kills the command.
-    pub(crate) fn begin(&self, command: &str) -> String {
-        let mut begun = Command::new(QUICRAFT);
-        without_variables(&mut begun);
-        let begun = begun.args(["--output", "json"]).args(command.split(' '));
-        first_line(&mut Running::start(begun.current_dir(self.cluster.path(""))))
+    pub(crate) fn run_first_line(&self, command: &str) -> String {
+        let mut process = Command::new(QUICRAFT);
+        clear_env(&mut process);
+        let process = process.args(["--output", "json"]).args(command.split(' '));
+        first_line(&mut ChildGuard::start(process.current_dir(self.cluster.path(""))))
     }
 
     /// Runs a script in `quicraft shell`, which uses one connection for all its commands.
@@ -102,13 +102,13 @@ impl Node {
         let path = self.cluster.path("script");
         fs::write(&path, lines).unwrap();
         let mut shell = Command::new(QUICRAFT);
-        without_variables(&mut shell);
+        clear_env(&mut shell);
         let shell = shell.arg("shell").current_dir(self.cluster.path(""));
-        printed(lines, &shell.stdin(File::open(path).unwrap()).output().unwrap());
+        checked_stdout(lines, &shell.stdin(File::open(path).unwrap()).output().unwrap());
     }
 
     /// Sends a GET request to the HTTP port.
-    pub(crate) fn get(&self, path: &str) -> Answer {
+    pub(crate) fn get(&self, path: &str) -> Response {
         web::get(self.http, path).unwrap_or_else(|| panic!("no response to {path}"))
     }
 
@@ -121,17 +121,17 @@ impl Node {
             self.etcd,
             body.len()
         );
-        let answer =
+        let response =
             web::send(self.etcd, &lines).unwrap_or_else(|| panic!("no response to {path}"));
-        let mut json: Json = serde_json::from_str(&answer.body).unwrap();
-        assert_eq!(answer.code, 200, "{path} {body}: {json}");
+        let mut json: Json = serde_json::from_str(&response.body).unwrap();
+        assert_eq!(response.code, 200, "{path} {body}: {json}");
         json.as_object_mut().unwrap().remove("header");
         json
     }
 }
 
 /// Asserts that a command succeeded, and returns its standard output.
-fn printed(command: &str, output: &Output) -> String {
+fn checked_stdout(command: &str, output: &Output) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command}: {errors}");
     String::from_utf8(output.stdout.clone()).unwrap()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::harness::programs::{Running, first_line, program};
+use crate::harness::programs::{ChildGuard, example_command, first_line};
 use crate::house::files;
 use crate::library;
 use crate::node::Node;
@@ -52,8 +52,8 @@ fn code(program: &Path) -> Vec<String> {
 fn the_examples_use_each_item_of_the_library() {
     let texts = files(Path::new("examples"), "rs").into_iter().map(fs::read_to_string);
     let texts: String = texts.collect::<Result<_, _>>().unwrap();
-    let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
-    let words: BTreeSet<&str> = texts.split(|letter| !is_word(letter)).collect();
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let words: BTreeSet<&str> = texts.split(|c| !is_word(c)).collect();
     // Structs and impls are used implicitly, through the signatures of functions.
     let others = [" impl ", " struct ", " all of "];
     let is_used = |line: &String| !others.iter().any(|other| line.contains(other));
@@ -82,14 +82,14 @@ async fn programs_of_each_release_compile_and_run() {
             if !seen.insert(name.clone()) {
                 continue;
             }
-            let mut program = program(&name, &dir);
+            let mut program = example_command(&name, &dir);
             // The consumer example connects to the provider example, so they run together.
             if path.ends_with("provider.rs") {
-                let mut provider = Running::start(program.args(["127.0.0.1:0", "certs", "n1"]));
+                let mut provider = ChildGuard::start(program.args(["127.0.0.1:0", "certs", "n1"]));
                 let first = first_line(&mut provider);
                 let address = first.strip_prefix("listening on ").unwrap();
                 let consumer = target_of(&path.with_file_name("consumer.rs"));
-                let mut consumer = crate::harness::programs::program(&consumer, &dir);
+                let mut consumer = crate::harness::programs::example_command(&consumer, &dir);
                 let output = consumer.args([address, "certs", "client"]).output().unwrap();
                 assert!(output.status.success(), "{consumer:?}: {output:?}");
             } else if !path.ends_with("consumer.rs") {

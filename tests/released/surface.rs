@@ -35,24 +35,24 @@ pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
     lines.extend(KEYS.iter().map(|key| format!("variable {}", key.variable())));
     let log = Path::new("tests/released/27ed185/data");
     copy(log, &node.cluster.path("stopped"));
-    let answers = ANSWERS.iter().map(|command| (*command, node.run(command)));
-    let first = FIRST_LINES.iter().map(|command| (*command, node.begin(command)));
-    for (command, answer) in first.chain(answers) {
-        for answer in answer.lines() {
-            let answer = serde_json::from_str(answer).unwrap_or_else(|error| {
-                panic!("{command}: {error} in {answer}");
+    let responses = JSON_COMMANDS.iter().map(|command| (*command, node.run(command)));
+    let first = STREAMING_COMMANDS.iter().map(|command| (*command, node.run_first_line(command)));
+    for (command, response) in first.chain(responses) {
+        for response in response.lines() {
+            let response = serde_json::from_str(response).unwrap_or_else(|error| {
+                panic!("{command}: {error} in {response}");
             });
-            fields(&answer, &format!("json {command}: "), &mut lines);
+            fields(&response, &format!("json {command}: "), &mut lines);
         }
     }
     for path in PATHS {
-        let answer = node.get(path);
-        lines.insert(format!("http {path} {}", answer.code));
-        if let Ok(answer) = serde_json::from_str(&answer.body) {
-            fields(&answer, &format!("http {path}: "), &mut lines);
+        let response = node.get(path);
+        lines.insert(format!("http {path} {}", response.code));
+        if let Ok(response) = serde_json::from_str(&response.body) {
+            fields(&response, &format!("http {path}: "), &mut lines);
         }
         if path.starts_with("/metrics") {
-            lines.extend(metrics(&answer.body));
+            lines.extend(metrics(&response.body));
         }
     }
     lines
@@ -74,18 +74,18 @@ fn log_targets() -> impl Iterator<Item = String> {
 }
 
 /// Returns the lines of a release's surface that the current build no longer provides.
-pub(crate) fn missing(released: &str, now: &BTreeSet<String>) -> Vec<String> {
-    let holds = |line: &&str| match line.strip_prefix("call ") {
+pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String> {
+    let is_provided = |line: &&str| match line.strip_prefix("call ") {
         Some(call) => definition().try_get_matches_from(call.split(' ')).is_ok(),
-        None => now.contains(*line),
+        None => current.contains(*line),
     };
-    released.lines().filter(|line| !holds(line)).map(str::to_owned).collect()
+    released.lines().filter(|line| !is_provided(line)).map(str::to_owned).collect()
 }
 
 /// Returns the JSON fields that `docs/commands.md` does not document.
-pub(crate) fn unexplained(now: &BTreeSet<String>) -> BTreeSet<&str> {
+pub(crate) fn undocumented(current: &BTreeSet<String>) -> BTreeSet<&str> {
     let page = include_str!("../../docs/commands.md");
-    let paths = now.iter().filter_map(|line| line.strip_prefix("json ")?.rsplit_once(": ."));
+    let paths = current.iter().filter_map(|line| line.strip_prefix("json ")?.rsplit_once(": ."));
     let names = paths.map(|(_, path)| match path.strip_suffix(".p99.9") {
         Some(_) => "p99.9",
         None => path.rsplit('.').next().unwrap_or(path),
@@ -105,9 +105,10 @@ fn commands(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
     for argument in command.get_arguments() {
         self::argument(argument, path, lines);
     }
-    for below in command.get_subcommands().filter(|below| below.get_name() != "help") {
-        for name in [below.get_name()].into_iter().chain(below.get_all_aliases()) {
-            commands(below, &format!("{path} {name}"), lines);
+    for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help")
+    {
+        for name in [subcommand.get_name()].into_iter().chain(subcommand.get_all_aliases()) {
+            commands(subcommand, &format!("{path} {name}"), lines);
         }
     }
 }
@@ -161,11 +162,11 @@ fn metrics(text: &str) -> impl Iterator<Item = String> {
 }
 
 /// Commands that print JSON and then keep running.
-const FIRST_LINES: &[&str] =
+const STREAMING_COMMANDS: &[&str] =
     &["watch one/ann --rev 5 --prev", "watch one/carl --rev 7", "lock backup", "elect boss ann"];
 
 /// Commands that print JSON and exit. Commands that modify data come last.
-const ANSWERS: &[&str] = &[
+const JSON_COMMANDS: &[&str] = &[
     "get one/ann one/binary",
     "scan --prefix one/",
     "scan --count",

@@ -12,13 +12,13 @@ use quicraft::raft::{Bootstrap, Config, Contact, DataId, NodeId, TICK_MS};
 use quicraft::store::{self, snapshot};
 use quicraft::wal;
 
-use crate::alone::Known;
+use crate::alone::CommitBounds;
 use crate::coverage::Coverage;
 use crate::options::{JOINERS_MAX, Options, Tuning};
 use crate::rng::Rng;
-pub(crate) use crate::running::Running;
-use crate::seats::Places;
-use crate::truth::Seen;
+pub(crate) use crate::running::Process;
+use crate::seats::BindingChecks;
+use crate::truth::NodeProgress;
 use crate::versions;
 use crate::watchers::Watches;
 
@@ -36,17 +36,17 @@ pub(crate) const SMALL_DISK_BYTES: u64 = 512 << 10;
 /// The wall-clock time at which a simulation starts, in Unix milliseconds.
 pub(crate) const START_MS: u64 = 1_700_000_000_000;
 
-pub(crate) struct Cell {
+pub(crate) struct Host {
     pub(crate) id: usize,
     pub(crate) disk: MemDisk,
     pub(crate) dir: PathBuf,
     /// Incremented on each process start and exit. Events for an earlier epoch are dropped.
-    pub(crate) life: u64,
-    pub(crate) running: Option<Running>,
+    pub(crate) epoch: u64,
+    pub(crate) process: Option<Process>,
     /// The repair in progress, if the node is fetching lost data from its peers.
     pub(crate) repair: Option<Box<Repair>>,
     /// Whether corruption was injected into the disk, so the node may never start again.
-    pub(crate) is_damaged: bool,
+    pub(crate) is_corrupt: bool,
     /// Whether a snapshot was corrupted too, possibly without being detected yet.
     pub(crate) has_bad_snapshot: bool,
     /// Whether the node is permanently down, for example because of unrepairable corruption.
@@ -57,49 +57,49 @@ pub(crate) struct Cell {
     /// The highest log index that was ever durable on this host.
     pub(crate) durable: u64,
     /// The commit index that the node must recover at its next start.
-    pub(crate) known: Known,
+    pub(crate) commit_bounds: CommitBounds,
     /// The generation of the data directory. Recreating the directory breaks all connections.
     pub(crate) directory: u64,
     /// Whether the member ID is bound to another data directory, or the node was bootstrapped with
     /// different members. The node stays down until an operator replaces the member.
-    pub(crate) is_unseated: bool,
+    pub(crate) is_superseded: bool,
     /// Whether the node has ever lost its data directory.
-    pub(crate) has_lost: bool,
+    pub(crate) was_wiped: bool,
     /// Whether the node was bootstrapped with different initial members than its peers.
-    pub(crate) is_odd: bool,
+    pub(crate) is_misconfigured: bool,
     /// The differing initial members of a misconfigured node.
-    pub(crate) other_founding: Option<Bootstrap>,
+    pub(crate) other_bootstrap: Option<Bootstrap>,
     /// The feature levels of the Quicraft version that the node runs.
     pub(crate) levels: Levels,
     pub(crate) tuning: Tuning,
 }
 
-impl Cell {
-    pub(crate) fn new(id: usize, options: &Options) -> Cell {
+impl Host {
+    pub(crate) fn new(id: usize, options: &Options) -> Host {
         let disk = MemDisk::new();
         if options.copies_on_write {
             disk.copy_on_write();
         }
-        Cell {
+        Host {
             id,
             disk,
             dir: PathBuf::from(format!("n{}", id + 1)),
-            life: 0,
-            running: None,
+            epoch: 0,
+            process: None,
             repair: None,
-            is_damaged: false,
+            is_corrupt: false,
             has_bad_snapshot: false,
             is_dead: false,
             paused_until: 0,
             sync_us: options.disk.sync_us,
             wall_ms: START_MS,
             durable: 0,
-            known: Known::default(),
+            commit_bounds: CommitBounds::default(),
             directory: 1,
-            is_unseated: false,
-            has_lost: false,
-            is_odd: false,
-            other_founding: None,
+            is_superseded: false,
+            was_wiped: false,
+            is_misconfigured: false,
+            other_bootstrap: None,
             levels: versions::first(id, options.seed, options.is_rolling),
             tuning: options.tuning[id],
         }
@@ -112,12 +112,12 @@ impl Cell {
 
     /// Initializes the data directory of an initial member.
     pub(crate) fn init(&self, options: &Options) -> Result<(), String> {
-        self.init_as(options, founding(options))
+        self.init_as(options, bootstrap_config(options))
     }
 
     /// Initializes the data directory with the given initial members.
-    pub(crate) fn init_as(&self, options: &Options, founding: Bootstrap) -> Result<(), String> {
-        node::init(&self.open_options(options), founding).map_err(|error| error.to_string())
+    pub(crate) fn init_as(&self, options: &Options, bootstrap: Bootstrap) -> Result<(), String> {
+        node::init(&self.open_options(options), bootstrap).map_err(|error| error.to_string())
     }
 
     /// Starts the node. Returns false if it cannot start, such as on a corrupt or full disk.
@@ -128,20 +128,20 @@ impl Cell {
     ) -> Result<bool, String> {
         self.note_start();
         let opening = node::open(self.open_options(options));
-        self.go_on(opening, coverage)
+        self.finish_start(opening, coverage)
     }
 
     /// Continues startup with the result of opening the data directory.
-    pub(crate) fn go_on(
+    pub(crate) fn finish_start(
         &mut self,
         opening: Result<Opening, node::Error>,
         coverage: &mut Coverage,
     ) -> Result<bool, String> {
-        self.life += 1;
+        self.epoch += 1;
         let opened = match opening {
             Ok(Opening::Ready(opened)) => *opened,
             Ok(Opening::Repair(repair)) => {
-                if !self.is_damaged {
+                if !self.is_corrupt {
                     return Err(format!("n{} is corrupt: {:?}", self.id + 1, repair.corruptions()));
                 }
                 coverage.count("repair: started");
@@ -167,7 +167,7 @@ impl Cell {
                 self.levels = versions::NEW;
                 return Ok(false);
             }
-            Err(error) if self.is_damaged => {
+            Err(error) if self.is_corrupt => {
                 coverage.count("recovery: unrepairable corruption");
                 self.is_dead = true;
                 let _ = error;
@@ -181,7 +181,7 @@ impl Cell {
         }
         self.durable = self.durable.max(opened.node.core().durable_index().0);
         let snapshots = self.snapshots().with_reserve(opened.writer.reserve());
-        self.running = Some(Running {
+        self.process = Some(Process {
             snapshots,
             node: opened.node,
             writer: opened.writer,
@@ -196,14 +196,14 @@ impl Cell {
             spare: None,
             transfer: None,
             sender: None,
-            seen: Seen::default(),
+            seen: NodeProgress::default(),
             admission: None,
-            lonely_ticks: 0,
-            places: Places::default(),
+            leaderless_ticks: 0,
+            bindings: BindingChecks::default(),
             watches: Watches::default(),
             outlasts: ticks_left(opened.promise, coverage),
         });
-        self.check_known()?;
+        self.check_recovered_commit()?;
         Ok(true)
     }
 
@@ -217,22 +217,22 @@ impl Cell {
         coverage: &mut Coverage,
     ) {
         if self.repair.take().is_some() {
-            self.life += 1;
+            self.epoch += 1;
             self.disk.kill();
             return;
         }
-        let Some(mut running) = self.running.take() else { return };
-        self.life += 1;
-        if power && !running.writing.is_empty() && rng.coin() {
+        let Some(mut process) = self.process.take() else { return };
+        self.epoch += 1;
+        if power && !process.writing.is_empty() && rng.coin() {
             coverage.count("crash: between two disk operations");
             self.disk.cut_power_after(rng.below(6));
             // The write may fail partway. Its result is lost in the crash either way.
-            let _ = running.writer.write_and_sync(std::mem::take(&mut running.writing));
+            let _ = process.writer.write_and_sync(std::mem::take(&mut process.writing));
         }
-        if power || running.writer.failure().is_some() {
-            self.known.cut();
+        if power || process.writer.failure().is_some() {
+            self.commit_bounds.lose_unsynced();
         }
-        drop(running);
+        drop(process);
         if !power {
             self.disk.kill();
             return;
@@ -243,14 +243,14 @@ impl Cell {
         }
         let survivors = *rng.pick(&[0, 300, 1000]);
         let tears = may_tear && rng.permille(300);
-        let is_damaged = &mut self.is_damaged;
+        let is_corrupt = &mut self.is_corrupt;
         self.disk.crash_with(keep_names, |_, _| {
             if rng.permille(survivors) {
                 coverage.count("disk: sector kept");
                 SectorFate::Kept
             } else if tears && rng.permille(300) {
                 coverage.count("disk: sector torn");
-                *is_damaged = true;
+                *is_corrupt = true;
                 SectorFate::Torn(rng.below(512) as usize)
             } else {
                 coverage.count("disk: sector lost");
@@ -260,8 +260,8 @@ impl Cell {
     }
 
     pub(crate) fn snapshots(&self) -> snapshot::Dir {
-        match &self.running {
-            Some(running) => running.snapshots.clone(),
+        match &self.process {
+            Some(process) => process.snapshots.clone(),
             None => node::snapshots_dir(&self.any_disk(), &self.dir),
         }
     }
@@ -273,7 +273,7 @@ impl Cell {
         let is_filled = options.protocol.padding > 0;
         let least = if is_filled { 3 * options.protocol.store_bytes_max } else { 0 };
         let bytes = options.has_small_disks.then_some(SMALL_DISK_BYTES + least);
-        self.disk.set_capacity(bytes.filter(|_| !self.is_damaged && !self.has_lost));
+        self.disk.set_capacity(bytes.filter(|_| !self.is_corrupt && !self.was_wiped));
     }
 
     fn any_disk(&self) -> Arc<dyn Disk> {
@@ -283,7 +283,7 @@ impl Cell {
     pub(crate) fn open_options(&self, options: &Options) -> OpenOptions {
         let protocol = &options.protocol;
         let id = NodeId(self.id as u64 + 1);
-        let salt_seed = options.seed ^ (self.life << 8) ^ self.id as u64;
+        let salt_seed = options.seed ^ (self.epoch << 8) ^ self.id as u64;
         OpenOptions {
             dir: self.dir.clone(),
             disk: self.any_disk(),
@@ -322,7 +322,7 @@ impl Cell {
                 },
                 levels: self.levels,
             },
-            initial_members: founding(options).members,
+            initial_members: bootstrap_config(options).members,
             has_others: options.nodes > 1,
         }
     }
@@ -338,16 +338,16 @@ fn how_recovered(notes: &[String]) -> &'static str {
     }
 }
 
-impl Cell {
+impl Host {
     /// The process's monotonic clock, offset differently for each host and each restart.
     pub(crate) fn monotonic_ms(&self, now_ms: u64) -> u64 {
-        now_ms + (self.id as u64 * 7919 + self.life * 104_729) % 1_000_003 * 1000
+        now_ms + (self.id as u64 * 7919 + self.epoch * 104_729) % 1_000_003 * 1000
     }
 
     /// The running process, if it is still in the given epoch.
-    pub(crate) fn alive(&mut self, life: u64) -> Option<&mut Running> {
-        let is_same = self.life == life;
-        self.running.as_mut().filter(|_| is_same)
+    pub(crate) fn alive(&mut self, epoch: u64) -> Option<&mut Process> {
+        let is_same = self.epoch == epoch;
+        self.process.as_mut().filter(|_| is_same)
     }
 }
 
@@ -359,7 +359,7 @@ fn ticks_left(promise: Promise, coverage: &mut Coverage) -> Option<(u64, Promise
 }
 
 /// The initial members of the cluster.
-pub(crate) fn founding(options: &Options) -> Bootstrap {
+pub(crate) fn bootstrap_config(options: &Options) -> Bootstrap {
     Bootstrap::of((1..=options.nodes as u64).map(|id| (NodeId(id), format!("n{id}"))))
 }
 

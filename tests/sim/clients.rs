@@ -13,22 +13,22 @@ use quicraft::proto::txn::{Step, Txn};
 use quicraft::store::{Reader, TxnOutcome};
 
 use crate::coverage::Coverage;
-use crate::history::{Record, Told, What};
-use crate::minds::{Heard, Mind, Scene, Wish};
+use crate::history::{Invocation, OpResult, Record};
+use crate::minds::{Completion, Context, NextOp, Workload};
 use crate::rng::Rng;
-use crate::steps::Shown;
+use crate::steps::StepOutput;
 
 pub(crate) struct Client {
-    pub(crate) mind: Mind,
+    pub(crate) workload: Workload,
     session: Option<u64>,
     next_seq: u64,
     /// The request in flight. It has no history record while a session is being opened.
-    asking: Option<Asking>,
+    in_flight: Option<InFlight>,
     /// The lowest request ID that is still current. Responses to earlier IDs are ignored.
     pub(crate) first_request: u64,
     pub(crate) target: usize,
     /// Whether the client has sent its final request, after fault injection stopped.
-    pub(crate) has_asked_last: bool,
+    pub(crate) has_sent_last: bool,
     /// A commit index that the client has observed, sent with sessionless writes. It does not
     /// change while a request is in flight.
     pub(crate) born: u64,
@@ -36,13 +36,13 @@ pub(crate) struct Client {
     pub(crate) promise: Option<(LeaseId, u64)>,
 }
 
-struct Asking {
+struct InFlight {
     record: Option<usize>,
     /// Whether the request is a write without a session.
     is_once: bool,
     tries: u32,
     /// The times of the first and the latest attempt.
-    begun_us: u64,
+    started_us: u64,
     sent_us: u64,
 }
 
@@ -58,21 +58,21 @@ pub(crate) struct Now {
 /// The next step of a client.
 pub(crate) enum Next {
     /// Pause, then send a new request.
-    Rest,
+    Pause,
     /// Retry the same request after a delay.
-    Again,
+    Retry,
 }
 
 impl Client {
-    pub(crate) fn new(target: usize, mind: Mind) -> Client {
+    pub(crate) fn new(target: usize, workload: Workload) -> Client {
         Client {
-            mind,
+            workload,
             session: None,
             next_seq: 1,
-            asking: None,
+            in_flight: None,
             first_request: 0,
             target,
-            has_asked_last: false,
+            has_sent_last: false,
             born: 0,
             promise: None,
         }
@@ -84,22 +84,22 @@ impl Client {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.asking.is_none()
+        self.in_flight.is_none()
     }
 
     /// The request in flight, if any.
-    fn what<'r>(&self, records: &'r [Record]) -> Option<&'r What> {
-        let record = self.asking.as_ref().and_then(|asking| asking.record)?;
+    fn what<'r>(&self, records: &'r [Record]) -> Option<&'r Invocation> {
+        let record = self.in_flight.as_ref().and_then(|in_flight| in_flight.record)?;
         Some(&records[record].what)
     }
 
     /// Whether the request in flight is a local read, which may be stale.
     pub(crate) fn is_local(&self, records: &[Record]) -> bool {
-        matches!(self.what(records), Some(What::Query { is_local: true, .. }))
+        matches!(self.what(records), Some(Invocation::Query { is_local: true, .. }))
     }
 
     /// Starts a new request unless one is in flight, and returns the message to send.
-    pub(crate) fn ask(
+    pub(crate) fn next_request(
         &mut self,
         now: Now,
         number: usize,
@@ -107,44 +107,44 @@ impl Client {
         records: &mut Vec<Record>,
         rng: &mut Rng,
     ) -> RequestBody {
-        if self.asking.is_none() {
+        if self.in_flight.is_none() {
             let record = self.session.map(|session| {
                 let token = format!("{}.{};", (b'a' + number as u8) as char, self.next_seq);
-                let scene = Scene { keys, token: token.as_bytes(), now_us: now.us };
-                let what = match self.mind.choose(&scene, rng) {
-                    Wish::Write(op) => {
+                let context = Context { keys, token: token.as_bytes(), now_us: now.us };
+                let what = match self.workload.choose(&context, rng) {
+                    NextOp::Write(op) => {
                         self.next_seq += 1;
                         // Some writes are sessionless, with an ID that no session can have.
                         let is_once = rng.permille(300);
                         let once = (rng.next() | 1 << 63, 0);
                         let (session, seq) =
                             if is_once { once } else { (session, self.next_seq - 1) };
-                        What::Write { session, seq, op }
+                        Invocation::Write { session, seq, op }
                     }
-                    Wish::Other(what) => what,
+                    NextOp::Other(what) => what,
                 };
-                records.push(Record { begin: now.moment, end: None, what });
+                records.push(Record { start: now.moment, end: None, what });
                 records.len() - 1
             });
             let what = record.map(|record| &records[record].what);
-            let is_once = matches!(what, Some(What::Write { seq: 0, .. }));
-            let (begun_us, sent_us) = (now.us, now.us);
-            self.asking = Some(Asking { record, is_once, tries: 0, begun_us, sent_us });
+            let is_once = matches!(what, Some(Invocation::Write { seq: 0, .. }));
+            let (started_us, sent_us) = (now.us, now.us);
+            self.in_flight = Some(InFlight { record, is_once, tries: 0, started_us, sent_us });
         }
-        let asking = self.asking.as_mut().expect("a request is in flight");
-        asking.tries += 1;
-        asking.sent_us = now.us;
+        let in_flight = self.in_flight.as_mut().expect("a request is in flight");
+        in_flight.tries += 1;
+        in_flight.sent_us = now.us;
         match self.what(records) {
             None => encoded(number, &Command::OpenSession),
-            Some(What::Get { .. } | What::Query { .. }) => RequestBody::Read,
-            Some(What::KeepAlive { id }) => {
+            Some(Invocation::Get { .. } | Invocation::Query { .. }) => RequestBody::Read,
+            Some(Invocation::KeepAlive { id }) => {
                 RequestBody::Lease { request: LeaseRequest::KeepAlive { id: *id }, client: None }
             }
-            Some(What::Write { session, seq: 0, op }) => {
+            Some(Invocation::Write { session, seq: 0, op }) => {
                 let (id, born, op) = (*session, self.born, op.op());
                 encoded(number, &Command::WriteOnce { id, since_index: born, op })
             }
-            Some(What::Write { session, seq, op }) => {
+            Some(Invocation::Write { session, seq, op }) => {
                 let (session, seq, op) = (SessionId(*session), *seq, op.op());
                 encoded(number, &Command::Write { session, seq, acked_below: seq, op })
             }
@@ -152,115 +152,115 @@ impl Client {
     }
 
     /// Handles a request timeout: retries at a random node, or gives up.
-    pub(crate) fn time_out(&mut self, nodes: usize, patient: bool, rng: &mut Rng) -> Next {
+    pub(crate) fn time_out(&mut self, nodes: usize, never_gives_up: bool, rng: &mut Rng) -> Next {
         self.target = rng.below(nodes as u64) as usize;
-        let Some(asking) = &self.asking else { return Next::Rest };
-        if !patient && asking.tries >= TRIES_MAX && rng.coin() {
+        let Some(in_flight) = &self.in_flight else { return Next::Pause };
+        if !never_gives_up && in_flight.tries >= TRIES_MAX && rng.coin() {
             // The sequence number is never reused. The checker determines if the write applied.
-            self.asking = None;
-            return Next::Rest;
+            self.in_flight = None;
+            return Next::Pause;
         }
-        Next::Again
+        Next::Retry
     }
 
     /// Builds the client's reply as a frontend would, by reading from the read view or, after a
     /// transaction, from the store. The reply to an outdated request is ignored later anyway.
     pub(crate) fn read(
         &self,
-        answer: node::Response,
+        response: node::Response,
         records: &[Record],
         reader: Option<&Reader>,
-    ) -> Answer {
-        match (answer, self.what(records)) {
-            (node::Response::Refused(refusal), _) => Answer::Refused(refusal),
-            (node::Response::Applied(outcome), Some(What::Write { op, .. })) => {
+    ) -> Reply {
+        match (response, self.what(records)) {
+            (node::Response::Refused(refusal), _) => Reply::Refused(refusal),
+            (node::Response::Applied(outcome), Some(Invocation::Write { op, .. })) => {
                 let txn = op.txn();
                 let results = txn.zip(reader).and_then(|(txn, it)| results(&txn, outcome, it));
-                Answer::Outcome(outcome, results)
+                Reply::Outcome(outcome, results)
             }
-            (node::Response::Applied(outcome), _) => Answer::Outcome(outcome, None),
-            (node::Response::ReadView(ticket), Some(What::Query { txn, .. })) => {
-                look(&txn.txn().expect("a query is a transaction"), &ticket)
+            (node::Response::Applied(outcome), _) => Reply::Outcome(outcome, None),
+            (node::Response::ReadView(view), Some(Invocation::Query { txn, .. })) => {
+                run_query(&txn.txn().expect("a query is a transaction"), &view)
             }
-            (node::Response::ReadView(ticket), Some(What::Get { key })) => {
-                let found = ticket.reader.get(key, ticket.at);
-                Answer::Value(found.map(|found| found.value.to_vec()))
+            (node::Response::ReadView(view), Some(Invocation::Get { key })) => {
+                let found = view.reader.get(key, view.at);
+                Reply::Value(found.map(|found| found.value.to_vec()))
             }
-            (node::Response::ReadView(_), _) => Answer::Value(None),
+            (node::Response::ReadView(_), _) => Reply::Value(None),
             (other, _) => panic!("unexpected response to a client: {other:?}"),
         }
     }
 
     /// Handles a reply from a node.
-    pub(crate) fn hear(
+    pub(crate) fn on_reply(
         &mut self,
         now: Now,
-        reply: Answer,
+        reply: Reply,
         records: &mut [Record],
         nodes: usize,
         rng: &mut Rng,
         coverage: &mut Coverage,
     ) -> Result<Next, String> {
-        let Some(asking) = &self.asking else { return Ok(Next::Rest) };
-        let told = match reply {
-            Answer::Found { at, results } => {
+        let Some(in_flight) = &self.in_flight else { return Ok(Next::Pause) };
+        let observed = match reply {
+            Reply::Found { at, results } => {
                 coverage.count("response: query");
-                Told::Found { at, results }
+                OpResult::Found { at, results }
             }
-            Answer::Gone { at, oldest } => {
+            Reply::Gone { at, oldest } => {
                 coverage.count("response: revision compacted");
-                Told::Gone { at, oldest }
+                OpResult::Gone { at, oldest }
             }
-            Answer::Outcome(Outcome::SessionOpened(session), _) => {
+            Reply::Outcome(Outcome::SessionOpened(session), _) => {
                 self.session = Some(session.0);
-                self.asking = None;
-                return Ok(Next::Rest);
+                self.in_flight = None;
+                return Ok(Next::Pause);
             }
-            Answer::Outcome(Outcome::SessionUnknown, _) if asking.is_once => {
+            Reply::Outcome(Outcome::SessionUnknown, _) if in_flight.is_once => {
                 // The checker determines whether the write was applied.
                 coverage.count("response: sessionless write too old");
-                self.asking = None;
-                return Ok(Next::Rest);
+                self.in_flight = None;
+                return Ok(Next::Pause);
             }
-            Answer::Outcome(outcome, results) => {
+            Reply::Outcome(outcome, results) => {
                 coverage.count(name_of(outcome)?);
-                Told::Done { outcome, results }
+                OpResult::Done { outcome, results }
             }
-            Answer::Value(value) => {
+            Reply::Value(value) => {
                 if value.is_some() {
                     coverage.count("response: value");
                 }
-                Told::Value(value)
+                OpResult::Value(value)
             }
-            Answer::Refused(Refusal::LevelTooLow { .. }) => {
+            Reply::Refused(Refusal::LevelTooLow { .. }) => {
                 return self.fall_back(records, coverage);
             }
-            Answer::Refused(Refusal::Invalid { .. }) if self.is_invalid(records) => {
+            Reply::Refused(Refusal::Invalid { .. }) if self.is_invalid(records) => {
                 coverage.count("transaction: rejected as invalid");
-                Told::Invalid
+                OpResult::Invalid
             }
-            Answer::Refused(refusal) => return self.refused(&refusal, nodes, rng, coverage),
+            Reply::Refused(refusal) => return self.refused(&refusal, nodes, rng, coverage),
         };
-        self.finish(now, told, records, coverage)
+        self.finish(now, observed, records, coverage)
     }
 
     /// Completes the request in flight and records its result in the history.
     fn finish(
         &mut self,
         now: Now,
-        told: Told,
+        observed: OpResult,
         records: &mut [Record],
         coverage: &mut Coverage,
     ) -> Result<Next, String> {
-        let asking = self.asking.take().expect("a request is in flight");
-        let Some(record) = asking.record else { return Ok(Next::Rest) };
+        let in_flight = self.in_flight.take().expect("a request is in flight");
+        let Some(record) = in_flight.record else { return Ok(Next::Pause) };
         let record = &mut records[record];
-        if let Told::Done { outcome: Outcome::LeaseGranted { ttl_s }, .. } = told {
+        if let OpResult::Done { outcome: Outcome::LeaseGranted { ttl_s }, .. } = observed {
             let (id, from_us) = match &record.what {
-                What::KeepAlive { id } => (*id, asking.sent_us),
+                Invocation::KeepAlive { id } => (*id, in_flight.sent_us),
                 // The response may be to any attempt, so count from the first.
-                What::Write { op, .. } => match op.op() {
-                    Op::GrantLease { id, .. } => (id, asking.begun_us),
+                Invocation::Write { op, .. } => match op.op() {
+                    Op::GrantLease { id, .. } => (id, in_flight.started_us),
                     other => return Err(format!("{other:?} got a lease as its response")),
                 },
                 other => return Err(format!("{other:?} got a lease as its response")),
@@ -268,15 +268,16 @@ impl Client {
             self.promise = Some((id, from_us + ttl_s * 1_000_000));
         }
         let until_us = self.promise.map(|(_, until_us)| until_us);
-        let heard = Heard { what: &record.what, told: &told, now_us: now.us, until_us };
-        self.mind.hear(&heard, coverage)?;
-        record.end = Some((now.moment, told));
-        Ok(Next::Rest)
+        let completion =
+            Completion { what: &record.what, observed: &observed, now_us: now.us, until_us };
+        self.workload.on_reply(&completion, coverage)?;
+        record.end = Some((now.moment, observed));
+        Ok(Next::Pause)
     }
 
     /// Whether the request in flight is a transaction that fails validation.
     fn is_invalid(&self, records: &[Record]) -> bool {
-        let Some(What::Write { op, .. }) = self.what(records) else { return false };
+        let Some(Invocation::Write { op, .. }) = self.what(records) else { return false };
         op.txn().is_some_and(|txn| txn.check(TXN_OPERATIONS_MAX_DEFAULT).is_err())
     }
 
@@ -287,28 +288,29 @@ impl Client {
         records: &mut [Record],
         coverage: &mut Coverage,
     ) -> Result<Next, String> {
-        let needs_level = matches!(self.what(records), Some(What::Write { op, .. }) if op.is_new());
-        let asking = self.asking.take().ok_or("no request is in flight")?;
-        if !asking.is_once && needs_level {
+        let needs_level =
+            matches!(self.what(records), Some(Invocation::Write { op, .. }) if op.is_new());
+        let in_flight = self.in_flight.take().ok_or("no request is in flight")?;
+        if !in_flight.is_once && needs_level {
             coverage.count("level: write not supported yet");
-            return Ok(Next::Rest);
+            return Ok(Next::Pause);
         }
-        if !asking.is_once {
+        if !in_flight.is_once {
             return Err("a session write was rejected for its feature level".to_owned());
         }
-        if asking.tries > 1 {
+        if in_flight.tries > 1 {
             coverage.count("level: retried write abandoned");
-            return Ok(Next::Rest);
+            return Ok(Next::Pause);
         }
         coverage.count("level: write resent in a session");
-        let record = asking.record.expect("a write has a record");
-        if let What::Write { session, seq, .. } = &mut records[record].what {
+        let record = in_flight.record.expect("a write has a record");
+        if let Invocation::Write { session, seq, .. } = &mut records[record].what {
             // Use the sequence number that was allocated for this write.
             let own = self.session.expect("a writing client has a session");
             (*session, *seq) = (own, self.next_seq - 1);
         }
-        self.asking = Some(Asking { is_once: false, ..asking });
-        Ok(Next::Again)
+        self.in_flight = Some(InFlight { is_once: false, ..in_flight });
+        Ok(Next::Retry)
     }
 
     fn refused(
@@ -331,17 +333,17 @@ impl Client {
             Refusal::NoSpace => coverage.count("response: no space"),
             other => return Err(format!("unexpected rejection: {other:?}")),
         }
-        Ok(Next::Again)
+        Ok(Next::Retry)
     }
 }
 
 /// A reply on its way from a node to a client.
 #[derive(Clone, Debug)]
-pub(crate) enum Answer {
-    Outcome(Outcome, Option<Vec<Shown>>),
+pub(crate) enum Reply {
+    Outcome(Outcome, Option<Vec<StepOutput>>),
     Value(Option<Vec<u8>>),
     Refused(Refusal),
-    Found { at: u64, results: Vec<Shown> },
+    Found { at: u64, results: Vec<StepOutput> },
     Gone { at: u64, oldest: u64 },
 }
 
@@ -362,26 +364,26 @@ fn name_of(outcome: Outcome) -> Result<&'static str, String> {
 }
 
 /// The results of a transaction, if the responding node has applied its revision.
-fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<Shown>> {
+fn results(txn: &Txn<'_>, outcome: Outcome, reader: &Reader) -> Option<Vec<StepOutput>> {
     let Outcome::Transacted { revision, has_changed, .. } = outcome else { return None };
     let done = TxnOutcome { revision: Revision(revision), has_changed };
     let results = (reader.latest() >= done.revision).then(|| reader.results(txn, done));
-    Some(results??.iter().map(Shown::of).collect())
+    Some(results??.iter().map(StepOutput::of).collect())
 }
 
 /// Runs a read-only transaction against a read view.
-fn look(txn: &Txn<'_>, ticket: &ReadView) -> Answer {
+fn run_query(txn: &Txn<'_>, view: &ReadView) -> Reply {
     let is_there = |step: &Step<'_>| match step {
-        Step::Select(select) => ticket.at(select.revision).is_ok(),
+        Step::Select(select) => view.at(select.revision).is_ok(),
         _ => true,
     };
-    let done = TxnOutcome { revision: ticket.at, has_changed: false };
+    let done = TxnOutcome { revision: view.at, has_changed: false };
     let all_are_there = txn.steps.iter().all(is_there);
-    match all_are_there.then(|| ticket.reader.results(txn, done)).flatten() {
+    match all_are_there.then(|| view.reader.results(txn, done)).flatten() {
         Some(found) => {
-            Answer::Found { at: ticket.at.0, results: found.iter().map(Shown::of).collect() }
+            Reply::Found { at: view.at.0, results: found.iter().map(StepOutput::of).collect() }
         }
-        None => Answer::Gone { at: ticket.at.0, oldest: ticket.reader.oldest().0 },
+        None => Reply::Gone { at: view.at.0, oldest: view.reader.oldest().0 },
     }
 }
 

@@ -8,7 +8,7 @@ use quicraft::proto::command::{Command, decode_entry};
 use quicraft::raft::{EntryKind, Index, RoleKind, Term};
 
 use crate::coverage::Coverage;
-use crate::truth::Broken;
+use crate::truth::Violation;
 
 #[derive(Default)]
 pub(crate) struct LogClock {
@@ -22,7 +22,7 @@ pub(crate) struct LogClock {
 
 /// The clock checker's state for one node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct SeenClock {
+pub(crate) struct NodeClockState {
     last_index: u64,
     /// Whether the node was the leader at the end of its last turn.
     led: bool,
@@ -33,12 +33,12 @@ pub(crate) struct SeenClock {
 impl LogClock {
     /// Checks the entries that a leader appended in a turn: writes must be accompanied by a clock
     /// entry if the previous one is too old.
-    pub(crate) fn look(
+    pub(crate) fn check(
         &mut self,
         at: usize,
         node: &Node,
-        seen: &mut SeenClock,
-    ) -> Result<(), Broken> {
+        seen: &mut NodeClockState,
+    ) -> Result<(), Violation> {
         let core = node.core();
         let (last, term) = (core.last_index().0, core.hard_state().term);
         let new = seen.last_index + 1..=last;
@@ -78,19 +78,19 @@ impl LogClock {
     }
 
     /// When a leader proposed the clock or lease expiry entry with this index and term.
-    pub(crate) fn proposed(&self, place: (u64, Term)) -> Result<u64, Broken> {
-        let proposed = self.proposed.get(&place).copied();
-        proposed.ok_or_else(|| format!("no leader proposed the internal entry at {}", place.0))
+    pub(crate) fn proposed(&self, position: (u64, Term)) -> Result<u64, Violation> {
+        let proposed = self.proposed.get(&position).copied();
+        proposed.ok_or_else(|| format!("no leader proposed the internal entry at {}", position.0))
     }
 
     /// Checks that a newly committed clock entry advances the clock, but not too fast.
     pub(crate) fn committed(
         &mut self,
-        place: (u64, Term),
+        position: (u64, Term),
         now_ms: u64,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
-        let proposed = self.proposed(place)?;
+    ) -> Result<(), Violation> {
+        let proposed = self.proposed(position)?;
         if let Some((last_ms, last_proposed)) = self.last.replace((now_ms, proposed)) {
             coverage.count("clock: log clock advanced at the true rate");
             let passed_us = proposed.saturating_sub(last_proposed);
@@ -99,7 +99,7 @@ impl LogClock {
                 return Err(format!(
                     "the log clock moved from {last_ms} to {now_ms} ms in {passed_us} us, at \
                      entry {}",
-                    place.0
+                    position.0
                 ));
             }
         }

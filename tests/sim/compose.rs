@@ -57,15 +57,15 @@ impl<'s> Composer<'s> {
         for _ in 0..self.rng.between(1, 3) {
             match self.rng.below(8) {
                 0..=3 if !free.is_empty() => {
-                    let place = self.rng.between(free.start as u64, free.end as u64 - 1) as usize;
-                    free.start = place + 1;
-                    steps.push(self.put(&keys[place]));
+                    let index = self.rng.between(free.start as u64, free.end as u64 - 1) as usize;
+                    free.start = index + 1;
+                    steps.push(self.put(&keys[index]));
                 }
                 4 if !free.is_empty() => {
-                    let place = self.rng.between(free.start as u64, free.end as u64 - 1) as usize;
+                    let index = self.rng.between(free.start as u64, free.end as u64 - 1) as usize;
                     let end = keys.get(free.end).map_or(AFTER_KEYS, |key| &key[..]);
-                    let keys = KeyRange::between(&keys[place], Some(end));
-                    free.end = place;
+                    let keys = KeyRange::between(&keys[index], Some(end));
+                    free.end = index;
                     steps.push(Step::Delete { keys, previous: self.rng.coin() });
                 }
                 5 | 6 if depth < DEPTH_MAX => free = self.branch(steps, free, depth),

@@ -4,36 +4,36 @@ use quicraft::raft::Index;
 
 use crate::event::Event;
 use crate::history;
-use crate::minds::Mind;
-use crate::truth::Broken;
+use crate::minds::Workload;
+use crate::truth::Violation;
 use crate::world::World;
 use crate::{lockers, newcomers};
 
 impl World {
     /// Heals all faults and checks liveness: every client must get a response, and all nodes must
     /// converge on the same state.
-    pub(crate) fn calm_down(&mut self) -> Result<(), Broken> {
-        self.is_calm = true;
-        self.network.calm();
-        for node in 0..self.cells.len() {
-            let cell = &mut self.cells[node];
-            cell.paused_until = 0;
-            cell.sync_us = self.options.disk.sync_us;
-            cell.disk.set_capacity(None);
+    pub(crate) fn heal_and_settle(&mut self) -> Result<(), Violation> {
+        self.is_healed = true;
+        self.network.stop_faults();
+        for node in 0..self.hosts.len() {
+            let host = &mut self.hosts[node];
+            host.paused_until = 0;
+            host.sync_us = self.options.disk.sync_us;
+            host.disk.set_capacity(None);
             self.options.clock_permille[node] = 1000;
             self.schedule(0, Event::Start { node });
         }
         self.finish_versions();
-        self.stay_away();
+        self.stop_spare_nodes();
         self.dismiss_removed();
         if !self.settle(LIVENESS_US, 0)? {
-            return Err(format!("no progress after everything was healed: {}", self.picture()));
+            return Err(format!("no progress after everything was healed: {}", self.summary()));
         }
         self.outlive_leases()?;
         self.check_watches()?;
-        for cell in &self.cells {
-            if let Some(running) = &cell.running {
-                self.truth.check_content(cell.id, &running.node)?;
+        for host in &self.hosts {
+            if let Some(process) = &host.process {
+                self.oracle.check_content(host.id, &process.node)?;
             }
         }
         Ok(())
@@ -41,10 +41,10 @@ impl World {
 
     /// Runs until the cluster has settled and all leases with a TTL of at most `ttl_s` have
     /// expired. Returns false if that takes longer than `limit_us`.
-    fn settle(&mut self, limit_us: u64, ttl_s: u64) -> Result<bool, Broken> {
+    fn settle(&mut self, limit_us: u64, ttl_s: u64) -> Result<bool, Violation> {
         let mut next_replacement = self.now;
         let deadline = self.now + limit_us;
-        while !self.is_settled() || self.truth.model.state.has_lease_within(ttl_s) {
+        while !self.is_settled() || self.oracle.model.state.has_lease_within(ttl_s) {
             if self.now > deadline {
                 return Ok(false);
             }
@@ -60,8 +60,8 @@ impl World {
 
     /// Checks that all leases expire once clients stop sending keep-alives. Short leases must
     /// expire before an idle cluster has any other reason to write.
-    fn outlive_leases(&mut self) -> Result<(), Broken> {
-        if !self.truth.model.state.has_lease_within(u64::MAX) {
+    fn outlive_leases(&mut self) -> Result<(), Violation> {
+        if !self.oracle.model.state.has_lease_within(u64::MAX) {
             return Ok(());
         }
         self.coverage.count("lease: outlived its client");
@@ -70,7 +70,7 @@ impl World {
             let mut tries = 0..LEADERS_MAX;
             loop {
                 if tries.next().is_none() {
-                    return Err(format!("leases do not expire: {}", self.picture()));
+                    return Err(format!("leases do not expire: {}", self.summary()));
                 }
                 self.slept_us += slept_us;
                 if self.settle(LATE_US, ttl_s)? {
@@ -83,62 +83,64 @@ impl World {
 
     /// Permanently stops the nodes that were removed from the cluster.
     fn dismiss_removed(&mut self) {
-        for node in 0..self.cells.len() {
-            if !self.cells[node].is_dead && self.is_removed(node) {
+        for node in 0..self.hosts.len() {
+            if !self.hosts[node].is_dead && self.is_removed(node) {
                 self.coverage.count("member: removed");
                 self.crash(node, false);
-                self.cells[node].is_dead = true;
+                self.hosts[node].is_dead = true;
             }
         }
     }
 
     /// Permanently stops a random set of nodes that the quorum does not need.
-    fn stay_away(&mut self) {
-        if self.options.changes_members || !self.truth.is_founded() {
+    fn stop_spare_nodes(&mut self) {
+        if self.options.changes_members || !self.oracle.is_bootstrapped() {
             return;
         }
-        let dead = self.cells.iter().filter(|cell| cell.is_damaged || cell.has_lost).count();
-        let spare = ((self.cells.len() - 1) / 2).saturating_sub(dead);
+        let dead = self.hosts.iter().filter(|host| host.is_corrupt || host.was_wiped).count();
+        let spare = ((self.hosts.len() - 1) / 2).saturating_sub(dead);
         for _ in 0..self.rng.below(spare as u64 + 1) {
-            let node = self.rng.below(self.cells.len() as u64) as usize;
+            let node = self.rng.below(self.hosts.len() as u64) as usize;
             self.crash(node, true);
-            self.cells[node].is_dead = true;
+            self.hosts[node].is_dead = true;
         }
     }
 
     /// Whether all clients have their responses, and all nodes have applied every entry.
     pub(crate) fn is_settled(&self) -> bool {
-        let committed = self.truth.committed();
-        let answered = |client: &crate::clients::Client| client.is_idle() && client.has_asked_last;
-        self.clients.iter().all(answered)
+        let committed = self.oracle.committed();
+        let responded = |client: &crate::clients::Client| client.is_idle() && client.has_sent_last;
+        self.clients.iter().all(responded)
             && self.leader().is_some()
             && self.has_due_level()
             && self.watches_are_up_to_date()
-            && self.cells.iter().filter(|cell| !cell.is_dead && !cell.is_odd).all(|cell| {
-                cell.running.as_ref().is_some_and(|running| {
-                    let core = running.node.core();
-                    let idle = running.writing.is_empty() && running.work.is_empty();
-                    running.node.applied().0 == Index(committed)
-                        && core.last_index() == Index(committed)
-                        && core.durable_index() == Index(committed)
-                        && idle
-                })
-            })
+            && self.hosts.iter().filter(|host| !host.is_dead && !host.is_misconfigured).all(
+                |host| {
+                    host.process.as_ref().is_some_and(|process| {
+                        let core = process.node.core();
+                        let idle = process.writing.is_empty() && process.work.is_empty();
+                        process.node.applied().0 == Index(committed)
+                            && core.last_index() == Index(committed)
+                            && core.durable_index() == Index(committed)
+                            && idle
+                    })
+                },
+            )
     }
 
-    fn picture(&self) -> String {
-        let cell = |cell: &crate::cell::Cell| match &cell.running {
+    fn summary(&self) -> String {
+        let host = |host: &crate::cell::Host| match &host.process {
             None => format!(
                 "n{}: down, dead {} superseded {}",
-                cell.id + 1,
-                cell.is_dead,
-                cell.is_unseated
+                host.id + 1,
+                host.is_dead,
+                host.is_superseded
             ),
-            Some(running) => {
-                let (core, applied) = (running.node.core(), running.node.applied().0);
+            Some(process) => {
+                let (core, applied) = (process.node.core(), process.node.applied().0);
                 format!(
                     "n{}: {:?} {:?} applied {applied} last {} durable {} members {:?} {:?}",
-                    cell.id + 1,
+                    host.id + 1,
                     core.role(),
                     core.hard_state(),
                     core.last_index(),
@@ -148,42 +150,42 @@ impl World {
                 )
             }
         };
-        let cells: Vec<_> = self.cells.iter().map(cell).collect();
+        let hosts: Vec<_> = self.hosts.iter().map(host).collect();
         let busy = self.clients.iter().filter(|client| !client.is_idle()).count();
-        format!("{}; committed {}, {busy} clients busy", cells.join("; "), self.truth.committed())
+        format!("{}; committed {}, {busy} clients busy", hosts.join("; "), self.oracle.committed())
     }
 
     /// Checks all responses that clients received against the committed log.
-    pub(crate) fn check_history(&self) -> Result<(), Broken> {
-        history::check(&self.records, &self.keys, &self.truth.model)?;
-        let lockers = self.clients.iter().filter_map(|client| match &client.mind {
-            Mind::Locker(locker) => Some(locker),
-            Mind::Plain(_) | Mind::Machine(_) => None,
+    pub(crate) fn check_history(&self) -> Result<(), Violation> {
+        history::check(&self.records, &self.keys, &self.oracle.model)?;
+        let lockers = self.clients.iter().filter_map(|client| match &client.workload {
+            Workload::Locker(locker) => Some(locker),
+            Workload::RandomWorkload(_) | Workload::JoinWorkload(_) => None,
         });
-        lockers::check(lockers, &self.truth.model)?;
-        newcomers::check(self.clients.iter().filter_map(|client| match &client.mind {
-            Mind::Machine(machine) => Some(machine),
-            Mind::Plain(_) | Mind::Locker(_) => None,
+        lockers::check(lockers, &self.oracle.model)?;
+        newcomers::check(self.clients.iter().filter_map(|client| match &client.workload {
+            Workload::JoinWorkload(machine) => Some(machine),
+            Workload::RandomWorkload(_) | Workload::Locker(_) => None,
         }))
     }
 
     /// Crashes and restarts every node, and checks that it recovers the same log, term and vote.
-    pub(crate) fn check_reopened(&mut self) -> Result<(), Broken> {
-        for at in 0..self.cells.len() {
-            let cell = &mut self.cells[at];
-            let Some(running) = &cell.running else { continue };
-            let picture = |node: &quicraft::node::Node| {
+    pub(crate) fn check_reopened(&mut self) -> Result<(), Violation> {
+        for at in 0..self.hosts.len() {
+            let host = &mut self.hosts[at];
+            let Some(process) = &host.process else { continue };
+            let summary = |node: &quicraft::node::Node| {
                 let (core, applied) = (node.core(), node.applied());
                 (core.hard_state(), core.last_index(), applied.0 <= core.last_index())
             };
-            let before = picture(&running.node);
-            cell.crash(true, false, &mut self.rng, &mut self.coverage);
-            if !cell.start(&self.options, &mut self.coverage)? {
+            let before = summary(&process.node);
+            host.crash(true, false, &mut self.rng, &mut self.coverage);
+            if !host.start(&self.options, &mut self.coverage)? {
                 continue;
             }
             // The restart found latent corruption, so the node is being repaired.
-            let Some(running) = &cell.running else { continue };
-            let after = picture(&running.node);
+            let Some(process) = &host.process else { continue };
+            let after = summary(&process.node);
             let same_log = before.1 == after.1 && after.2;
             let same_vote =
                 before.0.term == after.0.term && before.0.voted_for == after.0.voted_for;

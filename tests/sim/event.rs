@@ -7,12 +7,12 @@ use quicraft::node::{self, RequestBody, SendResult};
 use quicraft::proto::peer::PeerHello;
 use quicraft::raft::Body;
 
-use crate::clients::Answer;
-use crate::transfer::Shipment;
+use crate::clients::Reply;
+use crate::transfer::SnapshotSend;
 
 /// An event and its due time. Events with the same time run in the order in which they were
 /// scheduled.
-pub(crate) struct Due {
+pub(crate) struct ScheduledEvent {
     pub(crate) at: u64,
     pub(crate) number: u64,
     pub(crate) event: Event,
@@ -21,11 +21,11 @@ pub(crate) struct Due {
 pub(crate) enum Event {
     Tick {
         node: usize,
-        life: u64,
+        epoch: u64,
     },
     Turn {
         node: usize,
-        life: u64,
+        epoch: u64,
     },
     Deliver {
         to: usize,
@@ -36,29 +36,29 @@ pub(crate) enum Event {
     },
     Synced {
         node: usize,
-        life: u64,
+        epoch: u64,
     },
     Compacted {
         node: usize,
-        life: u64,
+        epoch: u64,
     },
     Checkpointed {
         node: usize,
-        life: u64,
+        epoch: u64,
     },
-    Piece(Box<Shipment>),
+    SnapshotChunk(Box<SnapshotSend>),
     SnapshotReported {
         node: usize,
         to: usize,
         sent: SendResult,
-        life: u64,
+        epoch: u64,
     },
-    Hear {
+    ClientReceive {
         client: usize,
         request: u64,
-        answer: Answer,
+        response: Reply,
     },
-    Ask {
+    ClientSend {
         client: usize,
         request: u64,
     },
@@ -70,10 +70,10 @@ pub(crate) enum Event {
         body: RequestBody,
     },
     /// The leader's response to a forwarded write arrives.
-    ForwardAnswered {
+    ForwardResponse {
         node: usize,
         number: u64,
-        answer: node::Response,
+        response: node::Response,
     },
     /// A watch client connects to a node if necessary, or occasionally moves to another.
     Watch {
@@ -86,7 +86,7 @@ pub(crate) enum Event {
     /// A node under repair sends its next request, or completes the repair.
     Repair {
         node: usize,
-        life: u64,
+        epoch: u64,
     },
     /// A disk-full fault ends.
     Free {
@@ -94,22 +94,22 @@ pub(crate) enum Event {
     },
 }
 
-impl PartialEq for Due {
-    fn eq(&self, other: &Due) -> bool {
+impl PartialEq for ScheduledEvent {
+    fn eq(&self, other: &ScheduledEvent) -> bool {
         (self.at, self.number) == (other.at, other.number)
     }
 }
 
-impl Eq for Due {}
+impl Eq for ScheduledEvent {}
 
-impl PartialOrd for Due {
-    fn partial_cmp(&self, other: &Due) -> Option<std::cmp::Ordering> {
+impl PartialOrd for ScheduledEvent {
+    fn partial_cmp(&self, other: &ScheduledEvent) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Due {
-    fn cmp(&self, other: &Due) -> std::cmp::Ordering {
+impl Ord for ScheduledEvent {
+    fn cmp(&self, other: &ScheduledEvent) -> std::cmp::Ordering {
         (self.at, self.number).cmp(&(other.at, other.number))
     }
 }

@@ -6,7 +6,7 @@ use quicraft::node::{Forward, Forwarded, RequestBody, Response};
 use quicraft::proto::command::Principal;
 use quicraft::raft::NodeId;
 
-use crate::cell::Running;
+use crate::cell::Process;
 use crate::event::Event;
 use crate::world::World;
 
@@ -26,12 +26,12 @@ impl World {
 
     /// Sends a node's forwarded requests to the leader.
     pub(crate) fn forward(&mut self, from: usize, forwards: Vec<Forward>) {
-        for Forward { to, responder: asker, client, what } in forwards {
+        for Forward { to, responder, client, what } in forwards {
             self.coverage.count("forward: write forwarded");
             self.next_request += 1;
             let (number, to_node) = (self.next_request, to.0 as usize - 1);
-            if let Some(running) = &mut self.cells[from].running {
-                running.forwarded.insert(number, (to, asker));
+            if let Some(process) = &mut self.hosts[from].process {
+                process.forwarded.insert(number, (to, responder));
             }
             // The leader derives the owner from the client's identity, not the forwarding node's.
             let owner = Principal(client.parse::<u64>().expect("a client's number") + 1);
@@ -53,35 +53,35 @@ impl World {
         number: u64,
         body: RequestBody,
     ) {
-        if let Some(running) = &mut self.cells[to].running {
-            running.ask(FORWARDED + from as u64, number, body);
+        if let Some(process) = &mut self.hosts[to].process {
+            process.submit(FORWARDED + from as u64, number, body);
             self.wake(to, 10);
         }
     }
 
     /// Sends the leader's response back to the forwarding node.
-    pub(crate) fn answer_forwarded(
+    pub(crate) fn respond_forwarded(
         &mut self,
         at: usize,
         stream: u64,
         number: u64,
-        answer: Response,
+        response: Response,
     ) {
         let node = (stream - FORWARDED) as usize;
         if let Some(at) = self.arrival(at, node) {
-            self.schedule_at(at, Event::ForwardAnswered { node, number, answer });
+            self.schedule_at(at, Event::ForwardResponse { node, number, response });
         }
     }
 
     /// Relays the leader's response to the client, unless the request was abandoned.
-    pub(crate) fn hand_back(&mut self, node: usize, number: u64, answer: Response) {
-        let Some(running) = &mut self.cells[node].running else { return };
-        if let Some((_, asker)) = running.forwarded.remove(&number) {
+    pub(crate) fn relay_response(&mut self, node: usize, number: u64, response: Response) {
+        let Some(process) = &mut self.hosts[node].process else { return };
+        if let Some((_, responder)) = process.forwarded.remove(&number) {
             self.coverage.count("forward: response relayed");
-            asker.respond(answer);
+            responder.respond(response);
             // Already checked in the leader's turn, against the membership at that time.
-            for (to, answer) in running.answers() {
-                self.answer(node, to, answer);
+            for (to, response) in process.take_responses() {
+                self.respond(node, to, response);
             }
         }
     }
@@ -94,9 +94,9 @@ impl World {
     }
 }
 
-impl Running {
+impl Process {
     /// Abandons the writes forwarded to a former leader, whose outcome is now unknown.
-    pub(crate) fn give_up_forwarded(&mut self) {
+    pub(crate) fn abandon_forwarded(&mut self) {
         let leader: Option<NodeId> = self.node.leader();
         self.forwarded.retain(|_, (to, _)| Some(*to) == leader);
     }

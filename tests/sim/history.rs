@@ -18,8 +18,8 @@ use quicraft::proto::txn::{Select, Step, Txn};
 use crate::linear::{self, Action, Operation, Verdict};
 use crate::model::Model;
 use crate::state::Version;
-use crate::steps::Shown;
-use crate::truth::Broken;
+use crate::steps::StepOutput;
+use crate::truth::Violation;
 
 /// An operation in its encoded form, which owns its keys and values.
 #[derive(Clone)]
@@ -61,7 +61,7 @@ impl fmt::Debug for Encoded {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum Invocation {
     /// A write. If `seq` is 0 it is sessionless, and `session` is its unique ID.
     Write {
         session: u64,
@@ -82,16 +82,16 @@ pub(crate) enum What {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Told {
+pub(crate) enum OpResult {
     /// The outcome of a write, with the transaction's results if the responding node had them.
     Done {
         outcome: Outcome,
-        results: Option<Vec<Shown>>,
+        results: Option<Vec<StepOutput>>,
     },
     Value(Option<Vec<u8>>),
     Found {
         at: u64,
-        results: Vec<Shown>,
+        results: Vec<StepOutput>,
     },
     /// The requested revision is outside the node's readable range, `oldest..=at`.
     Gone {
@@ -104,23 +104,23 @@ pub(crate) enum Told {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Record {
-    pub(crate) begin: u64,
+    pub(crate) start: u64,
     /// The logical time and content of the response, if one arrived.
-    pub(crate) end: Option<(u64, Told)>,
-    pub(crate) what: What,
+    pub(crate) end: Option<(u64, OpResult)>,
+    pub(crate) what: Invocation,
 }
 
 /// The states that the linearizability search for one key may visit, per operation.
 const BUDGET: usize = 5000;
 
 /// Runs both checks on a complete history.
-pub(crate) fn check(records: &[Record], keys: &[Vec<u8>], model: &Model) -> Result<(), Broken> {
+pub(crate) fn check(records: &[Record], keys: &[Vec<u8>], model: &Model) -> Result<(), Violation> {
     replay(records, model)?;
     // The log indexes of single-key writes, which the search models directly.
     let plain: HashSet<u64> = records
         .iter()
         .filter_map(|record| match &record.what {
-            What::Write { session, seq, op } if op.op().key().is_some() => {
+            Invocation::Write { session, seq, op } if op.op().key().is_some() => {
                 model.written(*session, *seq).map(|written| written.index)
             }
             _ => None,
@@ -144,7 +144,7 @@ pub(crate) fn check(records: &[Record], keys: &[Vec<u8>], model: &Model) -> Resu
 /// Converts a record into an operation on key `at`. `None` if irrelevant or never applied.
 fn operation(record: &Record, at: &[u8], model: &Model) -> Option<Operation> {
     match (&record.what, &record.end) {
-        (What::Write { session, seq, op }, end) => {
+        (Invocation::Write { session, seq, op }, end) => {
             let action = match op.op() {
                 Op::Put { key, value } if key == at => Action::Put(value.to_vec()),
                 Op::Append { key, value } if key == at => Action::Append(value.to_vec()),
@@ -160,12 +160,18 @@ fn operation(record: &Record, at: &[u8], model: &Model) -> Option<Operation> {
                 (Some((end, _)), None) => *end,
                 (None, committed) => committed?,
             };
-            let place = written.filter(|_| record.end.is_none()).map(|written| written.index);
-            Some(Operation { begin: record.begin, end, action, optional: false, place })
+            let log_index = written.filter(|_| record.end.is_none()).map(|written| written.index);
+            Some(Operation { start: record.start, end, action, optional: false, log_index })
         }
-        (What::Get { key }, Some((end, Told::Value(value)))) if key == at => {
+        (Invocation::Get { key }, Some((end, OpResult::Value(value)))) if key == at => {
             let action = Action::Get(value.clone());
-            Some(Operation { begin: record.begin, end: *end, action, optional: false, place: None })
+            Some(Operation {
+                start: record.start,
+                end: *end,
+                action,
+                optional: false,
+                log_index: None,
+            })
         }
         _ => None,
     }
@@ -175,34 +181,34 @@ fn operation(record: &Record, at: &[u8], model: &Model) -> Option<Operation> {
 /// its commit.
 fn others(key: &[u8], model: &Model, plain: &HashSet<u64>) -> Vec<Operation> {
     let operation = |(revision, row): &Version| {
-        let committed = model.state.made_by(*revision);
+        let committed = model.state.created_by(*revision);
         let action = match row {
             Some(row) => Action::Put(row.value.clone()),
             None => Action::Delete,
         };
-        let (begin, end, place) = (committed.moment, committed.moment, Some(committed.index));
-        let operation = Operation { begin, end, action, optional: false, place };
+        let (start, end, log_index) = (committed.moment, committed.moment, Some(committed.index));
+        let operation = Operation { start, end, action, optional: false, log_index };
         (!plain.contains(&committed.index)).then_some(operation)
     };
     model.state.versions(key).iter().filter_map(operation).collect()
 }
 
 /// Checks every response against the committed log.
-fn replay(records: &[Record], model: &Model) -> Result<(), Broken> {
+fn replay(records: &[Record], model: &Model) -> Result<(), Violation> {
     let mut ended = BinaryHeap::new();
     let mut order: Vec<_> = records.iter().collect();
-    order.sort_by_key(|record| record.begin);
+    order.sort_by_key(|record| record.start);
     // An operation must be ordered after all operations that completed before it started.
     let mut earliest = 0;
     for record in order {
         while let Some(&Reverse((end, point))) = ended.peek()
-            && end < record.begin
+            && end < record.start
         {
             earliest = earliest.max(point);
             ended.pop();
         }
-        let Some((end, told)) = &record.end else { continue };
-        let point = point(&record.what, told, earliest, model)
+        let Some((end, observed)) = &record.end else { continue };
+        let point = point(&record.what, observed, earliest, model)
             .map_err(|why| format!("{why}; at least revision {earliest}: {record:?}"))?;
         ended.extend(point.map(|point| Reverse((*end, point))));
     }
@@ -211,36 +217,38 @@ fn replay(records: &[Record], model: &Model) -> Result<(), Broken> {
 
 /// The revision at which an operation took effect. `None` if it does not constrain the order.
 fn point(
-    what: &What,
-    told: &Told,
+    what: &Invocation,
+    observed: &OpResult,
     earliest: u64,
     model: &Model,
 ) -> Result<Option<u64>, &'static str> {
-    match (what, told) {
-        (What::Write { session, seq, .. }, Told::Invalid) => match model.written(*session, *seq) {
-            None => Ok(None),
-            Some(_) => Err("a rejected write was applied"),
-        },
-        (What::Write { session, seq, .. }, Told::Done { outcome, results }) => {
+    match (what, observed) {
+        (Invocation::Write { session, seq, .. }, OpResult::Invalid) => {
+            match model.written(*session, *seq) {
+                None => Ok(None),
+                Some(_) => Err("a rejected write was applied"),
+            }
+        }
+        (Invocation::Write { session, seq, .. }, OpResult::Done { outcome, results }) => {
             let written = model.written(*session, *seq).filter(|it| it.outcome == *outcome);
             let written = written.ok_or("an acknowledged write differs from the log")?;
             if results.as_ref().is_some_and(|results| *results != written.results) {
                 return Err("a transaction returned wrong results");
             }
             // No client can have observed a write's revision before the write started.
-            let is_new = model.state.made_by(written.revision).index == written.index;
+            let is_new = model.state.created_by(written.revision).index == written.index;
             let least = if is_new { earliest + 1 } else { earliest };
             let is_late = written.revision >= least;
             is_late.then_some(Some(written.revision)).ok_or("a write predates its request")
         }
-        (What::Get { key }, Told::Value(value)) => {
+        (Invocation::Get { key }, OpResult::Value(value)) => {
             let later = model.state.versions(key).iter().map(|(revision, _)| *revision);
             let mut candidates = [earliest].into_iter().chain(later.filter(|at| *at >= earliest));
-            let held = |at: u64| model.state.row_at(key, at).map(|row| &row.value);
-            let point = candidates.find(|at| held(*at) == value.as_ref());
+            let value_at = |at: u64| model.state.row_at(key, at).map(|row| &row.value);
+            let point = candidates.find(|at| value_at(*at) == value.as_ref());
             point.map(Some).ok_or("a get matches no revision")
         }
-        (What::Query { txn, is_local }, Told::Found { at, results }) => {
+        (Invocation::Query { txn, is_local }, OpResult::Found { at, results }) => {
             let txn = txn.txn().expect("a query is a transaction");
             if *results != model.state.query(&txn.steps, *at) {
                 return Err("a read does not match the state at its revision");
@@ -248,7 +256,7 @@ fn point(
             let is_old = *at < earliest && !is_local;
             (!is_old).then_some(Some(*at)).ok_or("a linearizable read was stale")
         }
-        (What::Query { txn, .. }, Told::Gone { at, oldest }) => {
+        (Invocation::Query { txn, .. }, OpResult::Gone { at, oldest }) => {
             let txn = txn.txn().expect("a query is a transaction");
             let is_gone = |step: &Step<'_>| {
                 let Step::Select(Select { revision: Some(wanted), .. }) = step else {
@@ -260,7 +268,7 @@ fn point(
             let is_right = is_known && txn.steps.iter().any(is_gone);
             is_right.then_some(None).ok_or("a readable revision was not found")
         }
-        (What::KeepAlive { .. }, Told::Done { .. }) => Ok(None),
+        (Invocation::KeepAlive { .. }, OpResult::Done { .. }) => Ok(None),
         _ => Err("the response does not match the request"),
     }
 }

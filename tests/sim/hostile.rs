@@ -10,17 +10,17 @@ use crate::world::World;
 
 impl World {
     /// Randomly sends hostile requests against the session of `victim` while it sends a request.
-    pub(crate) fn be_hostile(&mut self, victim: usize) {
-        if self.is_calm || !self.rng.permille(self.options.hostile) {
+    pub(crate) fn maybe_send_hostile(&mut self, victim: usize) {
+        if self.is_healed || !self.rng.permille(self.options.hostile) {
             return;
         }
-        let anywhere = self.rng.below(self.cells.len() as u64) as usize;
+        let anywhere = self.rng.below(self.hosts.len() as u64) as usize;
         let target = self.leader().filter(|_| self.rng.permille(700)).unwrap_or(anywhere);
         let bodies = self.hostile_requests(victim);
-        let Some(running) = &mut self.cells[target].running else { return };
+        let Some(process) = &mut self.hosts[target].process else { return };
         for body in bodies {
             self.next_request += 1;
-            running.ask(HOSTILE, self.next_request, body);
+            process.submit(HOSTILE, self.next_request, body);
         }
         let wait = self.rng.spread(self.options.net.delay_us);
         self.wake(target, wait);
@@ -30,7 +30,7 @@ impl World {
         // Use a principal that no regular client has.
         let number = self.clients.len() + self.rng.below(2) as usize;
         let (known, next_seq) = self.clients[victim].session();
-        let guessed = 1 + self.rng.below(self.truth.committed() + 10);
+        let guessed = 1 + self.rng.below(self.oracle.committed() + 10);
         let session = SessionId(known.filter(|_| self.rng.permille(700)).unwrap_or(guessed));
         let count = self.rng.between(1, 8);
         match self.rng.below(10) {

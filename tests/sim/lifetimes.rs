@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quicraft::proto::lease::LeaseId;
 
-use crate::truth::Broken;
+use crate::truth::Violation;
 
 #[derive(Default)]
 pub(crate) struct Lifetimes {
@@ -19,19 +19,19 @@ pub(crate) struct Lifetimes {
 
 impl Lifetimes {
     /// Records that a client was guaranteed that its lease lasts until `until_us`.
-    pub(crate) fn promise(&mut self, id: LeaseId, until_us: u64) -> Result<(), Broken> {
+    pub(crate) fn promise(&mut self, id: LeaseId, until_us: u64) -> Result<(), Violation> {
         let promised_us = self.promised_us.entry(id).or_default();
         *promised_us = until_us.max(*promised_us);
         self.check(id)
     }
 
     /// Records that the expiry of a lease was committed.
-    pub(crate) fn end(&mut self, id: LeaseId, proposed_us: u64) -> Result<(), Broken> {
+    pub(crate) fn end(&mut self, id: LeaseId, proposed_us: u64) -> Result<(), Violation> {
         self.ended_us.insert(id, proposed_us);
         self.check(id)
     }
 
-    fn check(&self, id: LeaseId) -> Result<(), Broken> {
+    fn check(&self, id: LeaseId) -> Result<(), Violation> {
         match (self.promised_us.get(&id), self.ended_us.get(&id)) {
             (Some(promised), Some(ended)) if ended + SLACK_US < *promised => {
                 Err(format!("lease {id} expired at {ended} us, but was valid until {promised}"))

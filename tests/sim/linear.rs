@@ -16,7 +16,7 @@ pub(crate) enum Action {
 /// An operation with its start and end times, which may be any numbers that order events.
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
-    pub(crate) begin: u64,
+    pub(crate) start: u64,
     /// The completion time. `u64::MAX` if unknown, so it may take effect at any later time.
     pub(crate) end: u64,
     pub(crate) action: Action,
@@ -24,7 +24,7 @@ pub(crate) struct Operation {
     pub(crate) optional: bool,
     /// The log index, if known. Operations that have one are linearized in that order. It is set
     /// for operations without a response, because trying all their orders would take too long.
-    pub(crate) place: Option<u64>,
+    pub(crate) log_index: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,14 +67,14 @@ impl State {
         let mut next = self.skipped.clone();
         let mut first_end = next.iter().map(|&i| operations[i].end).min().unwrap_or(u64::MAX);
         for (i, operation) in operations.iter().enumerate().skip(self.frontier) {
-            if operation.begin > first_end {
+            if operation.start > first_end {
                 break;
             }
             next.push(i);
             first_end = first_end.min(operation.end);
         }
         let is_done = |i: usize| i < self.frontier && !self.skipped.contains(&i);
-        next.retain(|&i| operations[i].begin <= first_end && before[i].is_none_or(is_done));
+        next.retain(|&i| operations[i].start <= first_end && before[i].is_none_or(is_done));
         next
     }
 
@@ -92,7 +92,7 @@ impl State {
 /// operation.
 pub(crate) fn check(operations: &[Operation], states_each: usize) -> Verdict {
     let mut operations = operations.to_vec();
-    operations.sort_by_key(|operation| operation.begin);
+    operations.sort_by_key(|operation| operation.start);
     let budget = states_each * (operations.len() + 1);
     let mut seen = HashSet::new();
     let mut stack = vec![State { frontier: 0, skipped: Vec::new(), value: Value::None }];
@@ -119,11 +119,11 @@ pub(crate) fn check(operations: &[Operation], states_each: usize) -> Verdict {
 
 /// For each operation, its predecessor by log index, if it has one.
 fn before(operations: &[Operation]) -> Vec<Option<usize>> {
-    let mut placed: Vec<_> =
-        (0..operations.len()).filter(|&i| operations[i].place.is_some()).collect();
-    placed.sort_by_key(|&i| operations[i].place);
+    let mut indexed: Vec<_> =
+        (0..operations.len()).filter(|&i| operations[i].log_index.is_some()).collect();
+    indexed.sort_by_key(|&i| operations[i].log_index);
     let mut before = vec![None; operations.len()];
-    for pair in placed.windows(2) {
+    for pair in indexed.windows(2) {
         before[pair[1]] = Some(pair[0]);
     }
     before
@@ -164,7 +164,7 @@ impl Action {
     }
 
     /// A naive version of `after`, for the brute-force reference checker.
-    fn plainly_after(&self, before: Option<&[u8]>) -> Option<Option<Vec<u8>>> {
+    fn naive_after(&self, before: Option<&[u8]>) -> Option<Option<Vec<u8>>> {
         match self {
             Action::Put(value) => Some(Some(value.clone())),
             Action::Append(value) => Some(Some([before.unwrap_or_default(), value].concat())),
@@ -182,7 +182,7 @@ pub(crate) fn self_test(histories: u64) -> Result<(), String> {
     for _ in 0..histories {
         let operations: Vec<_> = (0..rng.between(1, 5))
             .map(|i| {
-                let begin = rng.below(12);
+                let start = rng.below(12);
                 let optional = rng.permille(200);
                 let token = vec![b'a' + i as u8];
                 let action = match rng.below(5) {
@@ -196,8 +196,8 @@ pub(crate) fn self_test(histories: u64) -> Result<(), String> {
                         Action::Get(Some(value).filter(|value| !value.is_empty()))
                     }
                 };
-                let end = if optional { u64::MAX } else { begin + 1 + rng.below(6) };
-                Operation { begin, end, action, optional, place: None }
+                let end = if optional { u64::MAX } else { start + 1 + rng.below(6) };
+                Operation { start, end, action, optional, log_index: None }
             })
             .collect();
         let expected = brute(&operations, &mut Vec::new(), None);
@@ -223,8 +223,8 @@ fn brute(operations: &[Operation], order: &mut Vec<usize>, value: Option<&[u8]>)
         return true;
     }
     open.iter().any(|&i| {
-        let may_be_next = open.iter().all(|&j| operations[j].end >= operations[i].begin);
-        let Some(next) = operations[i].action.plainly_after(value).filter(|_| may_be_next) else {
+        let may_be_next = open.iter().all(|&j| operations[j].end >= operations[i].start);
+        let Some(next) = operations[i].action.naive_after(value).filter(|_| may_be_next) else {
             return false;
         };
         order.push(i);

@@ -12,17 +12,17 @@ use quicraft::proto::txn::{
 };
 
 use crate::coverage::Coverage;
-use crate::history::{Told, What};
-use crate::minds::{Heard, Scene, Wish};
+use crate::history::{Invocation, OpResult};
+use crate::minds::{Completion, Context, NextOp};
 use crate::model::Model;
 use crate::rng::Rng;
-use crate::steps::Shown;
-use crate::truth::Broken;
+use crate::steps::StepOutput;
+use crate::truth::Violation;
 
 #[derive(Default)]
 pub(crate) struct Locker {
-    place: Place,
-    deed: Deed,
+    state: LockState,
+    request: LockRequest,
     lease: LeaseId,
     key: Vec<u8>,
     /// The fencing revision: the create revision of the client's queue key.
@@ -36,7 +36,7 @@ pub(crate) struct Locker {
 
 /// A client's progress toward holding the lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Place {
+enum LockState {
     #[default]
     None,
     /// The client has a lease but has not joined the queue yet.
@@ -47,12 +47,12 @@ enum Place {
 
 /// The kind of request that a lock client has in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Deed {
+enum LockRequest {
     #[default]
     Grant,
     Queue,
-    Look,
-    Keep,
+    Poll,
+    KeepAlive,
     Write,
     Release,
 }
@@ -66,55 +66,55 @@ struct Holding {
 }
 
 impl Locker {
-    pub(crate) fn choose(&mut self, scene: &Scene<'_>, rng: &mut Rng) -> Wish {
-        let is_over = scene.now_us >= self.safe_until_us;
+    pub(crate) fn choose(&mut self, context: &Context<'_>, rng: &mut Rng) -> NextOp {
+        let is_over = context.now_us >= self.safe_until_us;
         // A careless holder keeps writing until a write is rejected.
-        if is_over && !(self.place == Place::Holding && self.is_careless) {
-            self.place = Place::None;
+        if is_over && !(self.state == LockState::Holding && self.is_careless) {
+            self.state = LockState::None;
         }
-        self.deed = match self.place {
-            Place::None => Deed::Grant,
-            Place::Leased => Deed::Queue,
-            Place::Holding if self.is_careless => Deed::Write,
-            _ if rng.permille(300) => Deed::Keep,
-            Place::Waiting => Deed::Look,
-            Place::Holding if rng.permille(300) => Deed::Release,
-            Place::Holding => Deed::Write,
+        self.request = match self.state {
+            LockState::None => LockRequest::Grant,
+            LockState::Leased => LockRequest::Queue,
+            LockState::Holding if self.is_careless => LockRequest::Write,
+            _ if rng.permille(300) => LockRequest::KeepAlive,
+            LockState::Waiting => LockRequest::Poll,
+            LockState::Holding if rng.permille(300) => LockRequest::Release,
+            LockState::Holding => LockRequest::Write,
         };
-        match self.deed {
-            Deed::Grant => {
+        match self.request {
+            LockRequest::Grant => {
                 self.lease = LeaseId(rng.next() | 1);
                 self.key = format!("{LOCK}{}", self.lease).into_bytes();
                 self.is_careless = rng.permille(100);
-                Wish::write(&Op::GrantLease { id: self.lease, ttl_s: rng.between(2, 3) })
+                NextOp::write(&Op::GrantLease { id: self.lease, ttl_s: rng.between(2, 3) })
             }
-            Deed::Queue => {
+            LockRequest::Queue => {
                 // If no response arrives, start over with a new key.
-                self.place = Place::None;
+                self.state = LockState::None;
                 let (value, lease) = (NewValue::Set(b""), NewLease::Attach(self.lease));
                 let put = Step::Put { key: &self.key, value, lease, previous: false };
                 let first = Select { limit: 1, sort: Sort::CreateRevision, ..all() };
                 let steps = vec![put, Step::Select(first)];
-                Wish::write(&Op::Transact(Txn { steps }))
+                NextOp::write(&Op::Transact(Txn { steps }))
             }
-            Deed::Look => {
+            LockRequest::Poll => {
                 let filter = Filter { create_revision: (0, self.fence - 1), ..Filter::ANY };
                 let sort = Sort::CreateRevision;
                 let before = Select { limit: 1, sort, reverse: true, filter, ..all() };
-                Wish::query(vec![self.if_mine(), Step::Select(before)])
+                NextOp::query(vec![self.if_mine(), Step::Select(before)])
             }
-            Deed::Keep => Wish::Other(What::KeepAlive { id: self.lease }),
-            Deed::Write => {
+            LockRequest::KeepAlive => NextOp::Other(Invocation::KeepAlive { id: self.lease }),
+            LockRequest::Write => {
                 let fence = self.fence.to_be_bytes();
                 let (value, lease) = (NewValue::Set(&fence), NewLease::None);
                 let put = Step::Put { key: GUARDED, value, lease, previous: false };
-                Wish::write(&Op::Transact(Txn { steps: vec![self.if_mine(), put] }))
+                NextOp::write(&Op::Transact(Txn { steps: vec![self.if_mine(), put] }))
             }
-            Deed::Release => {
-                self.place = Place::None;
+            LockRequest::Release => {
+                self.state = LockState::None;
                 let holding = self.holdings.last_mut().expect("it holds the lock");
-                holding.until_us = holding.until_us.min(scene.now_us);
-                Wish::write(&Op::RevokeLease { id: self.lease })
+                holding.until_us = holding.until_us.min(context.now_us);
+                NextOp::write(&Op::RevokeLease { id: self.lease })
             }
         }
     }
@@ -129,45 +129,51 @@ impl Locker {
         Step::If { compares: vec![mine], then: 1, otherwise: 0 }
     }
 
-    pub(crate) fn hear(
+    pub(crate) fn on_reply(
         &mut self,
-        heard: &Heard<'_>,
+        completion: &Completion<'_>,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
-        let now_us = heard.now_us;
-        match (self.deed, heard.told) {
-            (Deed::Grant, Told::Done { outcome: Outcome::LeaseGranted { .. }, .. }) => {
-                self.safe_until_us = heard.until_us.expect("a granted lease has a deadline");
-                self.place = Place::Leased;
+    ) -> Result<(), Violation> {
+        let now_us = completion.now_us;
+        match (self.request, completion.observed) {
+            (LockRequest::Grant, OpResult::Done { outcome: Outcome::LeaseGranted { .. }, .. }) => {
+                self.safe_until_us = completion.until_us.expect("a granted lease has a deadline");
+                self.state = LockState::Leased;
             }
-            (Deed::Keep, Told::Done { outcome: Outcome::LeaseGranted { .. }, .. }) => {
-                self.safe_until_us = heard.until_us.expect("a lease has a deadline");
-                if self.place == Place::Holding {
+            (
+                LockRequest::KeepAlive,
+                OpResult::Done { outcome: Outcome::LeaseGranted { .. }, .. },
+            ) => {
+                self.safe_until_us = completion.until_us.expect("a lease has a deadline");
+                if self.state == LockState::Holding {
                     let holding = self.holdings.last_mut().expect("it holds the lock");
                     holding.until_us = self.safe_until_us;
                 }
             }
             (
-                Deed::Queue,
-                Told::Done { outcome: Outcome::Transacted { revision, .. }, results },
+                LockRequest::Queue,
+                OpResult::Done { outcome: Outcome::Transacted { revision, .. }, results },
             ) => {
                 self.fence = *revision;
-                self.place = Place::Waiting;
-                if let Some([_, Shown::Rows { rows, .. }]) = results.as_deref()
+                self.state = LockState::Waiting;
+                if let Some([_, StepOutput::Rows { rows, .. }]) = results.as_deref()
                     && rows[0].create_revision == self.fence
                 {
                     self.hold(now_us, coverage);
                 }
             }
-            (Deed::Look, Told::Found { results, .. }) => match &results[..] {
-                [Shown::If(true), Shown::Rows { rows, .. }] if rows.is_empty() => {
+            (LockRequest::Poll, OpResult::Found { results, .. }) => match &results[..] {
+                [StepOutput::If(true), StepOutput::Rows { rows, .. }] if rows.is_empty() => {
                     coverage.count("lock: acquired after waiting");
                     self.hold(now_us, coverage);
                 }
-                [Shown::If(true), _] => coverage.count("lock: waited for"),
+                [StepOutput::If(true), _] => coverage.count("lock: waited for"),
                 _ => return self.lose(now_us),
             },
-            (Deed::Write, Told::Done { outcome: Outcome::Transacted { succeeded, .. }, .. }) => {
+            (
+                LockRequest::Write,
+                OpResult::Done { outcome: Outcome::Transacted { succeeded, .. }, .. },
+            ) => {
                 if *succeeded {
                     coverage.count("lock: guarded write done");
                     return Ok(());
@@ -175,9 +181,11 @@ impl Locker {
                 coverage.count("lock: former holder's write rejected");
                 return self.lose(now_us);
             }
-            (Deed::Release, _) => coverage.count("lock: released"),
-            (_, Told::Done { outcome: Outcome::LeaseUnknown, .. }) => return self.lose(now_us),
-            (deed, told) => return Err(format!("lock request {deed:?} got response {told:?}")),
+            (LockRequest::Release, _) => coverage.count("lock: released"),
+            (_, OpResult::Done { outcome: Outcome::LeaseUnknown, .. }) => return self.lose(now_us),
+            (request, observed) => {
+                return Err(format!("lock request {request:?} got response {observed:?}"));
+            }
         }
         Ok(())
     }
@@ -185,18 +193,18 @@ impl Locker {
     /// Records that the client acquired the lock, unless its lease may have expired already.
     fn hold(&mut self, now_us: u64, coverage: &mut Coverage) {
         if now_us >= self.safe_until_us {
-            self.place = Place::None;
+            self.state = LockState::None;
             return;
         }
         coverage.count("lock: acquired");
-        self.place = Place::Holding;
+        self.state = LockState::Holding;
         let (fence, until_us) = (self.fence, self.safe_until_us);
         self.holdings.push(Holding { fence, from_us: now_us, until_us });
     }
 
     /// Handles the loss of the client's key or lease, which must not happen before the deadline.
-    fn lose(&mut self, now_us: u64) -> Result<(), Broken> {
-        self.place = Place::None;
+    fn lose(&mut self, now_us: u64) -> Result<(), Violation> {
+        self.state = LockState::None;
         if now_us + SLACK_US < self.safe_until_us {
             let (lease, until_us) = (self.lease, self.safe_until_us);
             return Err(format!("lease {lease} expired before its deadline {until_us}"));
@@ -210,7 +218,7 @@ impl Locker {
 pub(crate) fn check<'l>(
     lockers: impl Iterator<Item = &'l Locker>,
     model: &Model,
-) -> Result<(), Broken> {
+) -> Result<(), Violation> {
     let mut holdings: Vec<_> = lockers.flat_map(|locker| &locker.holdings).collect();
     holdings.sort_by_key(|holding| holding.from_us);
     for pair in holdings.windows(2) {

@@ -4,15 +4,15 @@ use quicraft::node::{self, RequestBody};
 use quicraft::proto::client::Manage;
 use quicraft::raft::NodeId;
 
-use crate::cell::Cell;
+use crate::cell::Host;
 use crate::event::Event;
 use crate::options::JOINERS_MAX;
 use crate::world::World;
 
 impl World {
     /// Requests that the leader add a node.
-    pub(crate) fn ask_for_another(&mut self) {
-        let number = self.cells.len() + 1;
+    pub(crate) fn request_add(&mut self) {
+        let number = self.hosts.len() + 1;
         if number > self.options.nodes + JOINERS_MAX || !self.options.changes_members {
             return;
         }
@@ -30,8 +30,8 @@ impl World {
     }
 
     /// Requests that the leader replace a member that has lost its data.
-    pub(crate) fn ask_to_replace(&mut self, id: NodeId) {
-        if self.cells.len() + 1 > self.options.nodes + JOINERS_MAX {
+    pub(crate) fn request_replace(&mut self, id: NodeId) {
+        if self.hosts.len() + 1 > self.options.nodes + JOINERS_MAX {
             return;
         }
         let data = self.next_data();
@@ -48,11 +48,11 @@ impl World {
 
     /// The data directory ID of the next host to be added.
     fn next_data(&self) -> u64 {
-        1000 + self.cells.len() as u64 + 1
+        1000 + self.hosts.len() as u64 + 1
     }
 
     /// Requests that the leader remove a node, possibly the leader itself.
-    pub(crate) fn ask_to_remove(&mut self, node: usize) {
+    pub(crate) fn request_remove(&mut self, node: usize) {
         if self.options.changes_members {
             self.manage("member: removal requested", Manage::Remove { id: node as u64 + 1 });
         }
@@ -61,21 +61,21 @@ impl World {
     fn manage(&mut self, name: &'static str, manage: Manage) {
         let Some(leader) = self.leader() else { return };
         self.coverage.count(name);
-        let running = self.cells[leader].running.as_mut().expect("the leader is running");
+        let process = self.hosts[leader].process.as_mut().expect("the leader is running");
         // No client waits for the response: the result shows up in the Raft log.
-        running.ask(u64::MAX, 0, RequestBody::Manage { manage, client: None });
+        process.submit(u64::MAX, 0, RequestBody::Manage { manage, client: None });
         self.wake(leader, 10);
     }
 
     /// Creates and starts hosts for newly added members.
-    pub(crate) fn take_in_joiners(&mut self) {
-        let last_id = self.truth.membership().map_or(0, |membership| membership.last_id);
-        while (self.cells.len() as u64) < last_id {
-            let id = self.cells.len();
-            let cell = Cell::new(id, &self.options);
-            cell.init_learner(&self.options);
+    pub(crate) fn start_joiners(&mut self) {
+        let last_id = self.oracle.membership().map_or(0, |membership| membership.last_id);
+        while (self.hosts.len() as u64) < last_id {
+            let id = self.hosts.len();
+            let host = Host::new(id, &self.options);
+            host.init_learner(&self.options);
             self.options.clock_permille.push(1000);
-            self.cells.push(cell);
+            self.hosts.push(host);
             self.coverage.count("member: joined");
             self.schedule(1000, Event::Start { node: id });
         }
@@ -83,12 +83,12 @@ impl World {
 
     /// Whether a node was removed from the cluster, as a voter or while still joining.
     pub(crate) fn is_removed(&self, node: usize) -> bool {
-        let membership = self.truth.membership();
+        let membership = self.oracle.membership();
         membership.is_some_and(|membership| membership.is_removed(NodeId(node as u64 + 1)))
     }
 }
 
-impl Cell {
+impl Host {
     /// Initializes the data directory of a joining node.
     fn init_learner(&self, options: &crate::options::Options) {
         node::init_learner(&self.open_options(options)).expect("the disk is new and healthy");

@@ -8,7 +8,7 @@ use quicraft::proto::limits::ONCE_RETENTION_MS;
 
 use crate::coverage::Coverage;
 use crate::state::{Committed, State};
-use crate::steps::Shown;
+use crate::steps::StepOutput;
 
 /// A write that was applied.
 pub(crate) struct Written {
@@ -19,7 +19,7 @@ pub(crate) struct Written {
     pub(crate) moment: u64,
     pub(crate) outcome: Outcome,
     /// The step results, if the write is a transaction.
-    pub(crate) results: Vec<Shown>,
+    pub(crate) results: Vec<StepOutput>,
 }
 
 #[derive(Default)]
@@ -86,10 +86,10 @@ impl Model {
             Command::CloseSession(session) => {
                 self.sessions.remove(&session.0);
             }
-            Command::Write { session, seq, acked_below: answered_below, op } => {
+            Command::Write { session, seq, acked_below, op } => {
                 let Some(applied) = self.sessions.get(&session.0) else { return };
                 let floor = self.floors.entry(session.0).or_insert(1);
-                *floor = (*floor).max(*answered_below);
+                *floor = (*floor).max(*acked_below);
                 if applied.contains_key(seq) {
                     coverage.count("session: retried write applied once");
                     return;

@@ -8,12 +8,12 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use crate::cell::START_MS;
-use crate::truth::Broken;
+use crate::truth::Violation;
 use crate::world::World;
 
 /// The kinds of injected faults. Each has one bit in `Options::faults`.
 #[derive(Clone, Copy, Debug)]
-enum Deed {
+enum Fault {
     CrashOne,
     CrashLeader,
     CrashAll,
@@ -33,38 +33,38 @@ enum Deed {
     Add,
     Remove,
     Wipe,
-    FoundOtherwise,
+    Misconfigure,
     Forge,
     SleepAll,
     ChangeVersion,
-    Copy,
+    CloneNode,
 }
 
-const DEEDS: [Deed; 24] = [
-    Deed::CrashOne,
-    Deed::CrashLeader,
-    Deed::CrashAll,
-    Deed::Pause,
-    Deed::Split,
-    Deed::CutLeaderOff,
-    Deed::CutOneWay,
-    Deed::Clog,
-    Deed::Heal,
-    Deed::JumpClock,
-    Deed::SlowDisk,
-    Deed::FullDisk,
-    Deed::FailSync,
-    Deed::Rot,
-    Deed::Misdirect,
-    Deed::Transfer,
-    Deed::Add,
-    Deed::Remove,
-    Deed::Wipe,
-    Deed::FoundOtherwise,
-    Deed::Forge,
-    Deed::SleepAll,
-    Deed::ChangeVersion,
-    Deed::Copy,
+const FAULTS: [Fault; 24] = [
+    Fault::CrashOne,
+    Fault::CrashLeader,
+    Fault::CrashAll,
+    Fault::Pause,
+    Fault::Split,
+    Fault::CutLeaderOff,
+    Fault::CutOneWay,
+    Fault::Clog,
+    Fault::Heal,
+    Fault::JumpClock,
+    Fault::SlowDisk,
+    Fault::FullDisk,
+    Fault::FailSync,
+    Fault::Rot,
+    Fault::Misdirect,
+    Fault::Transfer,
+    Fault::Add,
+    Fault::Remove,
+    Fault::Wipe,
+    Fault::Misconfigure,
+    Fault::Forge,
+    Fault::SleepAll,
+    Fault::ChangeVersion,
+    Fault::CloneNode,
 ];
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -73,77 +73,77 @@ const SLEPT_US_MAX: u64 = 50 * 60 * 1_000_000;
 
 impl World {
     /// Injects a random fault, if the seed enables it.
-    pub(crate) fn act(&mut self) -> Result<(), Broken> {
-        let deed = self.rng.below(DEEDS.len() as u64) as usize;
+    pub(crate) fn inject_fault(&mut self) -> Result<(), Violation> {
+        let fault = self.rng.below(FAULTS.len() as u64) as usize;
         // Healing is always allowed, or no run would make progress.
-        if self.options.deeds & 1 << deed == 0 && !matches!(DEEDS[deed], Deed::Heal) {
+        if self.options.faults & 1 << fault == 0 && !matches!(FAULTS[fault], Fault::Heal) {
             return Ok(());
         }
-        let anyone = self.rng.below(self.cells.len() as u64) as usize;
+        let anyone = self.rng.below(self.hosts.len() as u64) as usize;
         let aims = self.rng.permille(self.options.at_leader);
         let target = self.leader().filter(|_| aims).unwrap_or(anyone);
-        match DEEDS[deed] {
-            Deed::CrashOne => self.crash_one(target, "crash: one node"),
-            Deed::CrashLeader => {
+        match FAULTS[fault] {
+            Fault::CrashOne => self.crash_one(target, "crash: one node"),
+            Fault::CrashLeader => {
                 if let Some(leader) = self.leader() {
                     self.crash_one(leader, "crash: leader");
                 }
             }
-            Deed::CrashAll => {
+            Fault::CrashAll => {
                 self.coverage.count("crash: all nodes");
-                for node in 0..self.cells.len() {
+                for node in 0..self.hosts.len() {
                     self.crash(node, true);
                     self.restart_later(node);
                 }
             }
-            Deed::Pause => {
+            Fault::Pause => {
                 self.coverage.count("clock: paused");
-                self.cells[target].paused_until = self.now + self.rng.between(50_000, 1_500_000);
+                self.hosts[target].paused_until = self.now + self.rng.between(50_000, 1_500_000);
             }
-            Deed::Split | Deed::CutLeaderOff | Deed::CutOneWay | Deed::Clog | Deed::Heal => {
-                self.change_network(DEEDS[deed], target);
+            Fault::Split | Fault::CutLeaderOff | Fault::CutOneWay | Fault::Clog | Fault::Heal => {
+                self.change_network(FAULTS[fault], target);
             }
-            Deed::JumpClock | Deed::SleepAll => self.change_clocks(DEEDS[deed], target),
-            Deed::SlowDisk => {
+            Fault::JumpClock | Fault::SleepAll => self.change_clocks(FAULTS[fault], target),
+            Fault::SlowDisk => {
                 self.coverage.count("disk: slow");
                 let usual = self.options.disk.sync_us;
-                let cell = &mut self.cells[target];
-                cell.sync_us = if cell.sync_us > usual { usual } else { 300_000 };
+                let host = &mut self.hosts[target];
+                host.sync_us = if host.sync_us > usual { usual } else { 300_000 };
             }
-            Deed::FullDisk => {
+            Fault::FullDisk => {
                 self.coverage.count("disk: filled");
-                let room = self.rng.below(40_000);
-                let disk = &self.cells[target].disk;
-                disk.set_capacity(Some(disk.used_bytes() + room));
+                let free_bytes = self.rng.below(40_000);
+                let disk = &self.hosts[target].disk;
+                disk.set_capacity(Some(disk.used_bytes() + free_bytes));
                 let (node, until) = (target, self.rng.between(100_000, 1_000_000));
                 self.schedule(until, crate::event::Event::Free { node });
             }
-            Deed::FailSync => {
+            Fault::FailSync => {
                 let kind = if self.rng.coin() { ErrorKind::Other } else { ErrorKind::StorageFull };
-                self.cells[target].known.was_full |= kind == ErrorKind::StorageFull;
-                self.cells[target].disk.fail_sync_with(1 + self.rng.below(3), kind);
+                self.hosts[target].commit_bounds.was_full |= kind == ErrorKind::StorageFull;
+                self.hosts[target].disk.fail_sync_with(1 + self.rng.below(3), kind);
             }
-            Deed::Rot | Deed::Misdirect => self.damage(DEEDS[deed], anyone),
-            Deed::Transfer => {
+            Fault::Rot | Fault::Misdirect => self.corrupt(FAULTS[fault], anyone),
+            Fault::Transfer => {
                 if let Some(leader) = self.leader() {
                     self.coverage.count("transfer: requested");
-                    let running = self.cells[leader].running.as_mut().expect("leader is up");
-                    running.input.transfer = true;
+                    let process = self.hosts[leader].process.as_mut().expect("leader is up");
+                    process.input.transfer = true;
                 }
             }
-            Deed::Add => self.ask_for_another(),
-            Deed::Remove => self.ask_to_remove(anyone),
-            Deed::Wipe => self.wipe(target)?,
-            Deed::FoundOtherwise => self.found_otherwise(anyone)?,
-            Deed::Forge => self.forge_everywhere()?,
-            Deed::ChangeVersion => self.change_version(anyone),
-            Deed::Copy => self.copy_node(),
+            Fault::Add => self.request_add(),
+            Fault::Remove => self.request_remove(anyone),
+            Fault::Wipe => self.wipe(target)?,
+            Fault::Misconfigure => self.misconfigure(anyone)?,
+            Fault::Forge => self.forge_everywhere()?,
+            Fault::ChangeVersion => self.change_version(anyone),
+            Fault::CloneNode => self.copy_node(),
         }
         Ok(())
     }
 
-    fn change_clocks(&mut self, deed: Deed, target: usize) {
-        if matches!(deed, Deed::SleepAll) {
+    fn change_clocks(&mut self, fault: Fault, target: usize) {
+        if matches!(fault, Fault::SleepAll) {
             // Suspend long enough for sessionless writes to be forgotten (one minute of log time),
             // but not for sessions to expire (one hour).
             if self.slept_us < SLEPT_US_MAX {
@@ -155,7 +155,7 @@ impl World {
         // A wall-clock jump must not expire sessions, which clients would not handle.
         let days = self.rng.between(0, 14);
         self.coverage.count(if days < 7 { "clock: days back" } else { "clock: days ahead" });
-        self.cells[target].wall_ms = START_MS - 7 * DAY_MS + days * DAY_MS;
+        self.hosts[target].wall_ms = START_MS - 7 * DAY_MS + days * DAY_MS;
     }
 
     fn crash_one(&mut self, node: usize, name: &'static str) {
@@ -165,15 +165,15 @@ impl World {
         self.restart_later(node);
     }
 
-    fn change_network(&mut self, deed: Deed, target: usize) {
-        let nodes = self.cells.len();
-        match deed {
-            Deed::Split => {
+    fn change_network(&mut self, fault: Fault, target: usize) {
+        let nodes = self.hosts.len();
+        match fault {
+            Fault::Split => {
                 self.coverage.count("network: split in two");
                 let side: Vec<_> = (0..nodes).map(|_| self.rng.coin()).collect();
                 self.network.split(&side);
             }
-            Deed::CutLeaderOff => {
+            Fault::CutLeaderOff => {
                 self.coverage.count("network: leader partitioned");
                 let leader = self.leader().unwrap_or(target);
                 // Sometimes one other node is partitioned together with the leader.
@@ -182,7 +182,7 @@ impl World {
                 let side = (0..nodes).map(|n| n == leader || has_company && n == companion);
                 self.network.split(&side.collect::<Vec<_>>());
             }
-            Deed::CutOneWay => {
+            Fault::CutOneWay => {
                 self.coverage.count("network: one-way partition");
                 for _ in 0..self.rng.between(1, 3) {
                     let other = self.rng.below(nodes as u64) as usize;
@@ -191,7 +191,7 @@ impl World {
                     self.network.cut(from, to);
                 }
             }
-            Deed::Clog => {
+            Fault::Clog => {
                 self.coverage.count("network: clogged");
                 let other = self.rng.below(nodes as u64) as usize;
                 let until = self.now + self.rng.below(2_000_000);
@@ -205,23 +205,23 @@ impl World {
     }
 
     /// Whether the cluster can tolerate corruption on this node.
-    pub(crate) fn may_damage(&self, node: usize) -> bool {
+    pub(crate) fn may_corrupt(&self, node: usize) -> bool {
         if self.options.changes_members {
             return false;
         }
         // Until bootstrap completes, the cluster needs every initial member.
-        let lost = self.cells.iter().filter(|cell| cell.is_damaged || cell.has_lost).count();
-        let is_spare = self.cells[node].is_damaged || lost < (self.options.nodes - 1) / 2;
-        self.truth.is_founded() && is_spare
+        let lost = self.hosts.iter().filter(|host| host.is_corrupt || host.was_wiped).count();
+        let is_spare = self.hosts[node].is_corrupt || lost < (self.options.nodes - 1) / 2;
+        self.oracle.is_bootstrapped() && is_spare
     }
 
     /// Silently corrupts a file on a node's disk.
-    fn damage(&mut self, deed: Deed, node: usize) {
-        if !self.may_damage(node) {
+    fn corrupt(&mut self, fault: Fault, node: usize) {
+        if !self.may_corrupt(node) {
             return;
         }
-        let cell = &self.cells[node];
-        let files = cell.disk.files();
+        let host = &self.hosts[node];
+        let files = host.disk.files();
         // Spare the newest WAL segment, whose tail may not be known to be durable.
         let mut logs: Vec<_> =
             files.iter().filter(|path| path.extension().is_some_and(|e| e == "wal")).collect();
@@ -230,7 +230,7 @@ impl World {
             files.iter().filter(move |path| path.extension().is_some_and(|e| e == kind))
         };
         // The many shared files count as one choice. Skip those emptied by earlier corruption.
-        let has_bytes = |path: &&PathBuf| cell.disk.dump(path).is_some_and(|it| !it.is_empty());
+        let has_bytes = |path: &&PathBuf| host.disk.dump(path).is_some_and(|it| !it.is_empty());
         let shared: Vec<_> = of("values").filter(has_bytes).collect();
         let shared = (!shared.is_empty()).then(|| *self.rng.pick(&shared));
         let choices: Vec<_> = logs.into_iter().chain(of("snap")).chain(shared).collect();
@@ -242,15 +242,15 @@ impl World {
         // Wipe other shared files too, or a second copy or the older snapshot would always suffice.
         for other in of("values").filter(|it| shared == Some(&path) && **it != path) {
             if self.rng.permille(600) {
-                cell.disk.tamper(other, Vec::clear);
+                host.disk.tamper(other, Vec::clear);
             }
         }
         let rng = &mut self.rng;
-        let is_rot = matches!(deed, Deed::Rot);
-        cell.disk.tamper(&path, |bytes| {
-            let place = rng.below(bytes.len() as u64) as usize;
+        let is_rot = matches!(fault, Fault::Rot);
+        host.disk.tamper(&path, |bytes| {
+            let offset = rng.below(bytes.len() as u64) as usize;
             if is_rot {
-                bytes[place] ^= 1 << rng.below(8);
+                bytes[offset] ^= 1 << rng.below(8);
                 return;
             }
             let sectors = bytes.len() as u64 / 512;
@@ -260,7 +260,7 @@ impl World {
             }
         });
         self.coverage.count(if is_rot { "disk: bit rot" } else { "disk: misdirected write" });
-        self.cells[node].is_damaged = true;
-        self.cells[node].has_bad_snapshot |= is_snapshot;
+        self.hosts[node].is_corrupt = true;
+        self.hosts[node].has_bad_snapshot |= is_snapshot;
     }
 }

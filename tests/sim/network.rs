@@ -61,7 +61,7 @@ impl Network {
     }
 
     /// Heals the network and stops all message loss, duplication and replay.
-    pub(crate) fn calm(&mut self) {
+    pub(crate) fn stop_faults(&mut self) {
         self.heal();
         (self.net.loss, self.net.double, self.net.replay) = (0, 0, 0);
         self.net.delay_us = self.net.delay_us.min(2000);

@@ -11,26 +11,26 @@ use quicraft::proto::limits::INVITATION_MS;
 use quicraft::proto::users::{Invitation, Joiner, UsersOp};
 
 use crate::coverage::Coverage;
-use crate::history::{Told, What};
-use crate::minds::{Heard, Scene, Wish};
+use crate::history::{Invocation, OpResult};
+use crate::minds::{Completion, Context, NextOp};
 use crate::rng::Rng;
-use crate::truth::Broken;
+use crate::truth::Violation;
 
 /// A workload that issues and redeems join tokens.
 #[derive(Default)]
-pub(crate) struct Machine {
+pub(crate) struct JoinWorkload {
     /// The machine's key, which survives its restarts.
     key: [u8; 32],
     /// The successful enrollments: each join token, and the identity that redeemed it.
-    let_in: Vec<([u8; 32], Joiner)>,
+    admitted: Vec<([u8; 32], Joiner)>,
 }
 
-impl Machine {
-    pub(crate) fn choose(&mut self, scene: &Scene<'_>, rng: &mut Rng) -> Wish {
-        let now_ms = scene.now_us / 1000;
+impl JoinWorkload {
+    pub(crate) fn choose(&mut self, context: &Context<'_>, rng: &mut Rng) -> NextOp {
+        let now_ms = context.now_us / 1000;
         let mut digest = [0; 32];
         // All machines use the same token within one time window.
-        digest[..8].copy_from_slice(&(scene.now_us / TOKEN_US).to_le_bytes());
+        digest[..8].copy_from_slice(&(context.now_us / TOKEN_US).to_le_bytes());
         if self.key == [0; 32] || rng.permille(100) {
             // Switch to a new key, as if a different machine were enrolling.
             self.key = [rng.below(255) as u8 + 1; 32];
@@ -48,18 +48,20 @@ impl Machine {
                 UsersOp::Admit { digest, joiner: Box::new(Joiner { key: self.key, name }), now_ms }
             }
         };
-        Wish::write(&Op::Users(op))
+        NextOp::write(&Op::Users(op))
     }
 
-    pub(crate) fn hear(&mut self, heard: &Heard<'_>, coverage: &mut Coverage) {
-        let (What::Write { op, .. }, Told::Done { outcome, .. }) = (heard.what, heard.told) else {
+    pub(crate) fn on_reply(&mut self, completion: &Completion<'_>, coverage: &mut Coverage) {
+        let (Invocation::Write { op, .. }, OpResult::Done { outcome, .. }) =
+            (completion.what, completion.observed)
+        else {
             return;
         };
-        if let Op::Users(UsersOp::Admit { digest, joiner: newcomer, .. }) = op.op() {
+        if let Op::Users(UsersOp::Admit { digest, joiner, .. }) = op.op() {
             match outcome {
                 Outcome::Done => {
                     coverage.count("joiner: admitted");
-                    self.let_in.push((digest, *newcomer));
+                    self.admitted.push((digest, *joiner));
                 }
                 _ => coverage.count("joiner: rejected"),
             }
@@ -68,14 +70,14 @@ impl Machine {
 }
 
 /// Checks that each join token admitted only one machine, and that no name was assigned twice.
-pub(crate) fn check<'m>(machines: impl Iterator<Item = &'m Machine>) -> Result<(), Broken> {
+pub(crate) fn check<'m>(machines: impl Iterator<Item = &'m JoinWorkload>) -> Result<(), Violation> {
     let (mut by_token, mut by_name) = (BTreeMap::new(), BTreeMap::new());
-    for (token, newcomer) in machines.flat_map(|machine| &machine.let_in) {
-        if *by_token.entry(token).or_insert(newcomer) != newcomer {
-            return Err(format!("token {token:?} was redeemed twice, once by {newcomer:?}"));
+    for (token, joiner) in machines.flat_map(|machine| &machine.admitted) {
+        if *by_token.entry(token).or_insert(joiner) != joiner {
+            return Err(format!("token {token:?} was redeemed twice, once by {joiner:?}"));
         }
-        if *by_name.entry(&newcomer.name).or_insert(token) != token {
-            return Err(format!("two joiners have the same name: {newcomer:?}"));
+        if *by_name.entry(&joiner.name).or_insert(token) != token {
+            return Err(format!("two joiners have the same name: {joiner:?}"));
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ pub(crate) struct Options {
     /// The number of clients that run the lock workload.
     pub(crate) lockers: usize,
     /// The number of machines that enroll with join tokens.
-    pub(crate) newcomers: usize,
+    pub(crate) joiners: usize,
     /// Whether the clients with the random workload use leases.
     pub(crate) has_leases: bool,
     pub(crate) watches: usize,
@@ -39,7 +39,7 @@ pub(crate) struct Options {
     /// The probability that a fault targets the leader.
     pub(crate) at_leader: u32,
     /// A bit mask of the enabled faults, in the order of `nemesis::Fault`.
-    pub(crate) deeds: u32,
+    pub(crate) faults: u32,
     /// The probability of hostile requests against a client's session each time it sends a request.
     pub(crate) hostile: u32,
     /// Whether nodes join and leave. If so, only locally recoverable disk faults are injected.
@@ -91,14 +91,14 @@ pub(crate) struct Tuning {
 
 impl Tuning {
     /// A random variation of these settings, as a different operator might choose.
-    pub(crate) fn redrawn(self, rng: &mut Rng) -> Tuning {
+    pub(crate) fn randomized(self, rng: &mut Rng) -> Tuning {
         let election_ticks = self.election_ticks * *rng.pick(&[1, 1, 2, 6]);
         Tuning { election_ticks, has_leases: self.has_leases && rng.permille(750) }
     }
 }
 
 impl Options {
-    pub(crate) fn draw(seed: u64) -> Options {
+    pub(crate) fn generate(seed: u64) -> Options {
         let mut options = Options::any(seed);
         if options.has_small_disks {
             // Cap the snapshot interval, as the real configuration does for a disk of this size.
@@ -143,7 +143,7 @@ impl Options {
             padding: if is_tight { 6000 } else { 0 },
         };
         let tuning = match is_tuned {
-            true => tunings.map(|tuning| tuning.redrawn(&mut rng)).collect(),
+            true => tunings.map(|tuning| tuning.randomized(&mut rng)).collect(),
             false => tunings.collect(),
         };
         let drifts = rng.coin();
@@ -164,13 +164,13 @@ impl Options {
             clock_permille,
             nemesis_us: *rng.pick(&[50_000, 200_000, 800_000]),
             at_leader: if rng.coin() { 800 } else { 0 },
-            deeds: rng.next() as u32 | rng.next() as u32,
+            faults: rng.next() as u32 | rng.next() as u32,
             changes_members: rng.permille(300),
             // Hostile clients' sessions would fill a small store for an hour.
             hostile: if !is_tight && rng.coin() { rng.between(20, 400) as u32 } else { 0 },
             is_rolling: rng.permille(200),
             lockers: if rng.permille(300) { rng.between(2, 3) as usize } else { 0 },
-            newcomers: if seed % 4 == 1 { 3 } else { 0 },
+            joiners: if seed % 4 == 1 { 3 } else { 0 },
             has_leases: rng.permille(400),
             watches: if rng.permille(400) { rng.between(1, 3) as usize } else { 0 },
             has_small_disks: rng.permille(200),

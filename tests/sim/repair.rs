@@ -5,14 +5,14 @@ use quicraft::proto::peer::{FetchEntries, FetchKeys, FetchedKeys};
 use quicraft::raft::NodeId;
 
 use crate::event::Event;
-use crate::truth::Broken;
+use crate::truth::Violation;
 use crate::world::World;
 
 impl World {
     /// Runs one step of a repair: one request and its response, or the repair's completion.
-    pub(crate) fn repair(&mut self, at: usize, life: u64) -> Result<(), Broken> {
-        let is_alive = self.cells[at].life == life;
-        let Some(repair) = self.cells[at].repair.as_mut().filter(|_| is_alive) else {
+    pub(crate) fn repair(&mut self, at: usize, epoch: u64) -> Result<(), Violation> {
+        let is_alive = self.hosts[at].epoch == epoch;
+        let Some(repair) = self.hosts[at].repair.as_mut().filter(|_| is_alive) else {
             return Ok(());
         };
         match repair.outcome() {
@@ -23,10 +23,10 @@ impl World {
                     None => {}
                 }
                 let wait = self.rng.spread(2000);
-                self.schedule(wait, Event::Repair { node: at, life });
+                self.schedule(wait, Event::Repair { node: at, epoch });
             }
             Outcome::Repairable => {
-                let repair = self.cells[at].repair.take().expect("a repair is in progress");
+                let repair = self.hosts[at].repair.take().expect("a repair is in progress");
                 let is_of_snapshot = repair.is_snapshot_repair();
                 let opening = repair.finish();
                 if opening.is_ok() {
@@ -34,17 +34,17 @@ impl World {
                         true => "repair: snapshot repaired",
                         false => "repair: WAL repaired",
                     });
-                    self.cells[at].is_damaged = self.cells[at].has_bad_snapshot;
+                    self.hosts[at].is_corrupt = self.hosts[at].has_bad_snapshot;
                 }
-                let has_started = self.cells[at].go_on(opening, &mut self.coverage)?;
+                let has_started = self.hosts[at].finish_start(opening, &mut self.coverage)?;
                 self.started(at, has_started);
             }
             Outcome::Lost(_) => {
                 // The node stays down. In production an operator would replace the member.
                 self.coverage.count("repair: impossible");
-                self.cells[at].is_dead = true;
-                self.cells[at].repair = None;
-                self.cells[at].disk.kill();
+                self.hosts[at].is_dead = true;
+                self.hosts[at].repair = None;
+                self.hosts[at].disk.kill();
             }
         }
         Ok(())
@@ -52,28 +52,28 @@ impl World {
 
     fn reaches(&self, at: usize, other: usize) -> bool {
         let is_cut = self.network.is_cut(at, other) || self.network.is_cut(other, at);
-        !is_cut && self.cells[other].paused_until <= self.now && !self.cells[other].is_odd
+        !is_cut && self.hosts[other].paused_until <= self.now && !self.hosts[other].is_misconfigured
     }
 
     fn fetch_entries(&mut self, at: usize, to: NodeId, want: FetchEntries) {
-        let other = &self.cells[to.0 as usize - 1];
-        let answer = match (&other.running, &other.repair) {
-            (Some(running), _) => running.node.fetch(&want),
+        let other = &self.hosts[to.0 as usize - 1];
+        let response = match (&other.process, &other.repair) {
+            (Some(process), _) => process.node.fetch(&want),
             (None, Some(repair)) => repair.fetch(&want),
             (None, None) => return,
         };
-        self.coverage.count(match answer {
+        self.coverage.count(match response {
             Some(_) => "repair: entries fetched",
             None => "repair: peer lacks the entries too",
         });
-        self.cells[at].repair.as_mut().expect("in repair").on_entries(to, want, answer);
+        self.hosts[at].repair.as_mut().expect("in repair").on_entries(to, want, response);
     }
 
     /// Streams keys from a peer to a node under repair. The stream may break at any message.
     fn fetch_keys(&mut self, at: usize, to: NodeId, want: &FetchKeys) {
-        let Some(other) = &self.cells[to.0 as usize - 1].running else { return };
+        let Some(other) = &self.hosts[to.0 as usize - 1].process else { return };
         let reader = other.node.read_view().reader;
-        let repair = self.cells[at].repair.as_mut().expect("a repair is in progress");
+        let repair = self.hosts[at].repair.as_mut().expect("a repair is in progress");
         reader.export(want, |keys| {
             let is_taken = repair.on_keys(to, keys);
             assert!(

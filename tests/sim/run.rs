@@ -9,7 +9,7 @@ use std::time::Instant;
 use crate::coverage::Coverage;
 use crate::linear;
 use crate::options::Options;
-use crate::truth::Broken;
+use crate::truth::Violation;
 use crate::wan;
 use crate::world::World;
 
@@ -88,7 +88,7 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
             return ExitCode::SUCCESS;
         }
     }
-    let begin = Instant::now();
+    let start = Instant::now();
     let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
     let totals = Mutex::new((Coverage::default(), 0_u64, 0_u64));
     std::thread::scope(|scope| {
@@ -107,9 +107,9 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
                             totals.1 += outcome.events;
                             totals.2 += outcome.simulated_us;
                         }
-                        Err(broken) => {
+                        Err(violation) => {
                             failed.store(true, Ordering::Relaxed);
-                            report(seed, arguments, &broken);
+                            report(seed, arguments, &violation);
                         }
                     }
                 }
@@ -120,7 +120,7 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let (coverage, events, simulated_us) = totals.into_inner().unwrap();
-    let seconds = begin.elapsed().as_secs_f64();
+    let seconds = start.elapsed().as_secs_f64();
     coverage.print();
     let speed = events as f64 / seconds / arguments.threads as f64;
     println!(
@@ -141,15 +141,15 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn report(seed: u64, arguments: &Arguments, broken: &str) {
-    eprintln!("seed {seed} failed: {broken}");
-    eprintln!("{:#?}", Options::draw(seed));
+fn report(seed: u64, arguments: &Arguments, violation: &str) {
+    eprintln!("seed {seed} failed: {violation}");
+    eprintln!("{:#?}", Options::generate(seed));
     let events = arguments.events;
     eprintln!("replay: cargo test --release --test sim -- --seed {seed} --events {events}");
 }
 
 /// Runs a seed. If `twice`, runs it again and checks that the trace is identical.
-fn run_checked(seed: u64, arguments: &Arguments, twice: bool) -> Result<Outcome, Broken> {
+fn run_checked(seed: u64, arguments: &Arguments, twice: bool) -> Result<Outcome, Violation> {
     let outcome = run_caught(seed, arguments)?;
     if twice && run_caught(seed, arguments)?.trace != outcome.trace {
         return Err("nondeterminism: the same seed produced a different trace".to_owned());
@@ -157,7 +157,7 @@ fn run_checked(seed: u64, arguments: &Arguments, twice: bool) -> Result<Outcome,
     Ok(outcome)
 }
 
-fn run_caught(seed: u64, arguments: &Arguments) -> Result<Outcome, Broken> {
+fn run_caught(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
     let caught = catch_unwind(AssertUnwindSafe(|| run(seed, arguments)));
     caught.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -166,8 +166,8 @@ fn run_caught(seed: u64, arguments: &Arguments) -> Result<Outcome, Broken> {
     })
 }
 
-fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Broken> {
-    let options = Options::draw(seed);
+fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
+    let options = Options::generate(seed);
     if arguments.single {
         println!("{options:#?}");
         // Print the nodes' logs. The subscriber is global, so it can be set only once per process.
@@ -177,9 +177,9 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Broken> {
     while world.events < arguments.events {
         world.step()?;
     }
-    world.calm_down()?;
+    world.heal_and_settle()?;
     world.check_history()?;
-    world.check_alone()?;
+    world.check_isolated_recovery()?;
     world.check_reopened()?;
     if arguments.single {
         println!("trace {:016x}, {} requests", world.trace, world.records.len());

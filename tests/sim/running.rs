@@ -11,11 +11,11 @@ use quicraft::raft::NodeId;
 use quicraft::store::{UnusedArena, snapshot};
 use quicraft::wal::{self, Ordinal, Record, Writer};
 
-use crate::seats::Places;
-use crate::truth::Seen;
+use crate::seats::BindingChecks;
+use crate::truth::NodeProgress;
 use crate::watchers::Watches;
 
-pub(crate) struct Running {
+pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) writer: Writer,
     pub(crate) input: Input,
@@ -37,19 +37,19 @@ pub(crate) struct Running {
     pub(crate) transfer: Option<Transfer>,
     /// The ID of the snapshot transfer that is currently sending to this node.
     pub(crate) sender: Option<u64>,
-    pub(crate) seen: Seen,
+    pub(crate) seen: NodeProgress,
     /// The cached admission rules for peer connections, and the membership version they reflect.
     pub(crate) admission: Option<(MembersVersion, Admission)>,
     /// Ticks since the node last knew a leader or queried its peers for the membership.
-    pub(crate) lonely_ticks: u32,
-    pub(crate) places: Places,
+    pub(crate) leaderless_ticks: u32,
+    pub(crate) bindings: BindingChecks,
     pub(crate) watches: Watches,
     /// The ticks until longer lease promises from before the restart expire, and their state.
     pub(crate) outlasts: Option<(u64, Promise)>,
 }
 
-impl Running {
-    pub(crate) fn begin_turn(&mut self, wall_ms: u64, clock_ms: u64, uncommitted_max: u64) {
+impl Process {
+    pub(crate) fn start_turn(&mut self, wall_ms: u64, clock_ms: u64, uncommitted_max: u64) {
         self.turn_is_due = false;
         self.input.now_ms = wall_ms;
         self.input.clock_ms = clock_ms;
@@ -59,27 +59,27 @@ impl Running {
     /// The limit on uncommitted bytes after the next turn. A leader accepts all writes of a turn,
     /// or none if it is already over the limit.
     fn uncommitted_max(&self, limit: u64) -> u64 {
-        let asked = self.input.requests.iter().map(|request| match &request.body {
+        let requested = self.input.requests.iter().map(|request| match &request.body {
             RequestBody::Write { command, .. } | RequestBody::WriteAnywhere { command, .. } => {
                 command.len() as u64
             }
             _ => 0,
         });
-        self.node.core().uncommitted_bytes().max(limit + asked.sum::<u64>() + OTHERS_BYTES)
+        self.node.core().uncommitted_bytes().max(limit + requested.sum::<u64>() + OTHERS_BYTES)
     }
 
     /// Advances one tick. If `may_idle` and the WAL has no work, also runs the writer's idle
     /// maintenance. Returns whether it did.
-    pub(crate) fn tick(&mut self, looks_after_log: bool) -> Result<bool, node::Error> {
+    pub(crate) fn tick(&mut self, may_idle: bool) -> Result<bool, node::Error> {
         self.input.ticks += 1;
-        self.lonely_ticks += 1;
-        let looks = looks_after_log && self.writing.is_empty() && self.work.is_empty();
-        if looks {
+        self.leaderless_ticks += 1;
+        let idles = may_idle && self.writing.is_empty() && self.work.is_empty();
+        if idles {
             self.input.persisted.extend(self.writer.idle()?);
         }
         self.outlasts.iter_mut().for_each(|(left, _)| *left -= 1);
         match self.outlasts.take_if(|(left, _)| *left == 0).map(|(_, it)| it.shorten()) {
-            None | Some(Ok(()) | Err(node::Error::Log(wal::Error::NoSpace { .. }))) => Ok(looks),
+            None | Some(Ok(()) | Err(node::Error::Log(wal::Error::NoSpace { .. }))) => Ok(idles),
             Some(Err(failed)) => Err(failed),
         }
     }

@@ -14,7 +14,7 @@ use quicraft::proto::txn::{NewLease, NewValue, Step};
 use quicraft::proto::users::{Joiner, UsersOp, UsersRefusal};
 use quicraft::store;
 
-use crate::steps::Shown;
+use crate::steps::StepOutput;
 
 /// A key at some revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Row {
 pub(crate) type Version = (u64, Option<Row>);
 
 /// A revision: the entry that created it, and the keys that it changed.
-struct Made {
+struct RevisionInfo {
     by: Committed,
     /// The changed keys, in the order of the changes.
     keys: Vec<Vec<u8>>,
@@ -67,7 +67,7 @@ pub(crate) struct Committed {
 pub(crate) struct State {
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
     /// All revisions, starting with revision 2.
-    made: Vec<Made>,
+    revisions: Vec<RevisionInfo>,
     /// The TTL of each lease, in seconds.
     leases: BTreeMap<LeaseId, u64>,
     /// The leases that are revoked when their last key is deleted.
@@ -82,7 +82,7 @@ pub(crate) struct State {
 
 impl State {
     /// Applies an operation. Returns its outcome, and the results of a transaction.
-    pub(crate) fn apply(&mut self, by: Committed, op: &Op<'_>) -> (Outcome, Vec<Shown>) {
+    pub(crate) fn apply(&mut self, by: Committed, op: &Op<'_>) -> (Outcome, Vec<StepOutput>) {
         let outcome = match *op {
             Op::Put { key, value } => {
                 let (value, lease) = (NewValue::Set(value), NewLease::None);
@@ -140,17 +140,17 @@ impl State {
                 self.tokens.entry(*digest).or_insert((until_ms, None));
                 return Outcome::Done;
             }
-            UsersOp::Admit { digest, joiner: newcomer, now_ms } => {
+            UsersOp::Admit { digest, joiner, now_ms } => {
                 let mut others = self.tokens.iter().filter(|(other, _)| *other != digest);
-                let has_name = |user: &Joiner| user.name == newcomer.name;
+                let has_name = |user: &Joiner| user.name == joiner.name;
                 let is_taken = others.any(|(_, (_, user))| user.as_ref().is_some_and(has_name));
                 match self.tokens.get_mut(digest) {
                     Some((end_ms, user)) if now_ms < end_ms => match user {
-                        Some(user) if *user == **newcomer => return Outcome::Done,
+                        Some(user) if *user == **joiner => return Outcome::Done,
                         Some(_) => UsersRefusal::InvitationTaken,
                         None if is_taken => UsersRefusal::NameTaken,
                         None => {
-                            *user = Some((**newcomer).clone());
+                            *user = Some((**joiner).clone());
                             return Outcome::Done;
                         }
                     },
@@ -216,7 +216,7 @@ impl State {
         let keys = std::mem::take(&mut self.changes);
         let has_changed = !keys.is_empty();
         if has_changed {
-            self.made.push(Made { by, keys });
+            self.revisions.push(RevisionInfo { by, keys });
         }
         for id in std::mem::take(&mut self.own_leases) {
             match self.keys_of(id).is_empty() {
@@ -229,24 +229,24 @@ impl State {
 
     /// The newest revision.
     pub(crate) fn newest(&self) -> u64 {
-        self.made.len() as u64 + 1
+        self.revisions.len() as u64 + 1
     }
 
     /// The newest revision after the entry at `index`.
     pub(crate) fn revision_at(&self, index: u64) -> u64 {
-        1 + self.made.partition_point(|made| made.by.index <= index) as u64
+        1 + self.revisions.partition_point(|created| created.by.index <= index) as u64
     }
 
     /// The oldest readable revision after the entry at `index`.
     pub(crate) fn oldest_at(&self, index: u64) -> u64 {
         let risen = self.compacted.partition_point(|(at, _)| *at <= index);
-        risen.checked_sub(1).map_or(1, |place| self.compacted[place].1)
+        risen.checked_sub(1).map_or(1, |position| self.compacted[position].1)
     }
 
     /// The entry that created a revision. Index 0 for revision 1, which no entry created.
-    pub(crate) fn made_by(&self, revision: u64) -> Committed {
-        let place = revision.checked_sub(2);
-        place.map_or(Committed::default(), |place| self.made[place as usize].by)
+    pub(crate) fn created_by(&self, revision: u64) -> Committed {
+        let position = revision.checked_sub(2);
+        position.map_or(Committed::default(), |position| self.revisions[position as usize].by)
     }
 
     /// The TTL of a lease in seconds, if the lease exists.
@@ -268,7 +268,7 @@ impl State {
     /// A key at a revision.
     pub(crate) fn row_at(&self, key: &[u8], revision: u64) -> Option<&Row> {
         let versions = self.keys.get(key)?;
-        let version = versions.iter().rev().find(|(made, _)| *made <= revision)?;
+        let version = versions.iter().rev().find(|(created, _)| *created <= revision)?;
         version.1.as_ref()
     }
 
@@ -293,8 +293,9 @@ impl State {
     ) -> Vec<(u64, Option<Row>, Option<Row>)> {
         let mut changes = Vec::new();
         for revision in revisions {
-            let made = revision.checked_sub(2).and_then(|place| self.made.get(place as usize));
-            for key in made.into_iter().flat_map(|made| &made.keys) {
+            let created =
+                revision.checked_sub(2).and_then(|position| self.revisions.get(position as usize));
+            for key in created.into_iter().flat_map(|created| &created.keys) {
                 if range.contains(key) {
                     let before = self.row_at(key, revision - 1).filter(|_| revision > oldest);
                     changes.push((revision, self.row_at(key, revision).cloned(), before.cloned()));

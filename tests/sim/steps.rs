@@ -12,23 +12,23 @@ use crate::state::{Committed, Row, State};
 
 /// The result of one transaction step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum StepOutput {
     If(bool),
     Put(Option<Row>),
     Deleted(u64, Vec<Row>),
     Rows { rows: Vec<Row>, count: u64, more: bool },
 }
 
-impl Shown {
+impl StepOutput {
     /// Converts a step result returned by a node.
-    pub(crate) fn of(result: &StepResult<'_>) -> Shown {
+    pub(crate) fn of(result: &StepResult<'_>) -> StepOutput {
         let rows = |rows: &[store::Row<'_>]| rows.iter().map(Row::of).collect();
         match result {
-            StepResult::If(holds) => Shown::If(*holds),
-            StepResult::Put(previous) => Shown::Put(previous.as_ref().map(Row::of)),
-            StepResult::Deleted(count, previous) => Shown::Deleted(*count, rows(previous)),
+            StepResult::If(holds) => StepOutput::If(*holds),
+            StepResult::Put(previous) => StepOutput::Put(previous.as_ref().map(Row::of)),
+            StepResult::Deleted(count, previous) => StepOutput::Deleted(*count, rows(previous)),
             StepResult::Rows(found) => {
-                Shown::Rows { rows: rows(&found.rows), count: found.count, more: found.more }
+                StepOutput::Rows { rows: rows(&found.rows), count: found.count, more: found.more }
             }
         }
     }
@@ -36,11 +36,15 @@ impl Shown {
 
 impl State {
     /// Applies a transaction. Comparisons see the initial state; steps see earlier steps' effects.
-    pub(crate) fn transact(&mut self, by: Committed, steps: &[Step<'_>]) -> (Outcome, Vec<Shown>) {
-        let mut way = Vec::new();
-        self.find_way(steps, self.newest(), &mut way);
+    pub(crate) fn transact(
+        &mut self,
+        by: Committed,
+        steps: &[Step<'_>],
+    ) -> (Outcome, Vec<StepOutput>) {
+        let mut path = Vec::new();
+        self.resolve_path(steps, self.newest(), &mut path);
         let mistake = |of_puts| {
-            let mut steps = way.iter().map(|(step, _)| *step);
+            let mut steps = path.iter().map(|(step, _)| *step);
             steps.find_map(|step| {
                 self.refusal(step).filter(|_| matches!(step, Step::Put { .. }) == of_puts)
             })
@@ -48,41 +52,41 @@ impl State {
         if let Some(refused) = mistake(true).or_else(|| mistake(false)) {
             return (refused, Vec::new());
         }
-        let results = way.iter().map(|(step, holds)| self.take_step(step, *holds)).collect();
+        let results = path.iter().map(|(step, holds)| self.take_step(step, *holds)).collect();
         let has_changed = self.finish(by);
-        let succeeded = !matches!(way.first(), Some((Step::If { .. }, false)));
+        let succeeded = !matches!(path.first(), Some((Step::If { .. }, false)));
         (Outcome::Transacted { revision: self.newest(), succeeded, has_changed }, results)
     }
 
     /// The results of a read-only transaction at revision `at`.
-    pub(crate) fn query(&self, steps: &[Step<'_>], at: u64) -> Vec<Shown> {
-        let mut way = Vec::new();
-        self.find_way(steps, at, &mut way);
+    pub(crate) fn query(&self, steps: &[Step<'_>], at: u64) -> Vec<StepOutput> {
+        let mut path = Vec::new();
+        self.resolve_path(steps, at, &mut path);
         let result = |(step, holds): &(&Step<'_>, bool)| match step {
             Step::Select(select) => self.select(select, at),
-            _ => Shown::If(*holds),
+            _ => StepOutput::If(*holds),
         };
-        way.iter().map(result).collect()
+        path.iter().map(result).collect()
     }
 
     /// Evaluates the comparisons and collects the steps to execute, each `If` with its result.
-    fn find_way<'t, 'a>(
+    fn resolve_path<'t, 'a>(
         &self,
         steps: &'t [Step<'a>],
         at: u64,
-        way: &mut Vec<(&'t Step<'a>, bool)>,
+        path: &mut Vec<(&'t Step<'a>, bool)>,
     ) {
         let Some((step, rest)) = steps.split_first() else { return };
         let Step::If { compares, then, otherwise } = step else {
-            way.push((step, true));
-            return self.find_way(rest, at, way);
+            path.push((step, true));
+            return self.resolve_path(rest, at, path);
         };
         let holds = compares.iter().all(|compare| self.holds(compare, at));
-        way.push((step, holds));
+        path.push((step, holds));
         let (first, rest) = rest.split_at(*then as usize);
         let (second, rest) = rest.split_at(*otherwise as usize);
-        self.find_way(if holds { first } else { second }, at, way);
-        self.find_way(rest, at, way);
+        self.resolve_path(if holds { first } else { second }, at, path);
+        self.resolve_path(rest, at, path);
     }
 
     fn holds(&self, compare: &Compare<'_>, at: u64) -> bool {
@@ -140,20 +144,20 @@ impl State {
         }
     }
 
-    fn take_step(&mut self, step: &Step<'_>, holds: bool) -> Shown {
+    fn take_step(&mut self, step: &Step<'_>, holds: bool) -> StepOutput {
         match *step {
-            Step::If { .. } => Shown::If(holds),
+            Step::If { .. } => StepOutput::If(holds),
             Step::Put { key, value, lease, previous } => {
                 let old = self.now(key).cloned();
                 self.put(key, old.as_ref(), value, lease);
-                Shown::Put(old.filter(|_| previous))
+                StepOutput::Put(old.filter(|_| previous))
             }
             Step::Delete { ref keys, previous } => {
                 let mut old = self.rows_at(keys, u64::MAX);
                 old.iter().for_each(|row| self.change(&row.key, None));
                 let count = old.len() as u64;
                 old.retain(|_| previous);
-                Shown::Deleted(count, old)
+                StepOutput::Deleted(count, old)
             }
             Step::Select(ref select) => self.select(select, u64::MAX),
         }
@@ -184,11 +188,11 @@ impl State {
         self.change(key, Some(row));
     }
 
-    fn select(&self, select: &Select<'_>, at: u64) -> Shown {
+    fn select(&self, select: &Select<'_>, at: u64) -> StepOutput {
         let mut rows = self.rows_at(&select.keys, select.revision.unwrap_or(at));
         let count = rows.len() as u64;
         if select.mode == ScanMode::Count {
-            return Shown::Rows { rows: Vec::new(), count, more: false };
+            return StepOutput::Rows { rows: Vec::new(), count, more: false };
         }
         let (revisions, creations) = (select.filter.revision, select.filter.create_revision);
         rows.retain(|row| {
@@ -210,6 +214,6 @@ impl State {
         if select.mode == ScanMode::Keys {
             rows.iter_mut().for_each(|row| row.value.clear());
         }
-        Shown::Rows { rows, count, more }
+        StepOutput::Rows { rows, count, more }
     }
 }

@@ -5,42 +5,42 @@ use quicraft::proto::peer::{SnapshotHeader, StateHash};
 use quicraft::raft::{DataId, NodeId, Term};
 use quicraft::store::{self, Outgoing, Pace, Store};
 
-use crate::cell::{CLUSTER, Cell, STORE};
+use crate::cell::{CLUSTER, Host, STORE};
 use crate::coverage::Coverage;
 use crate::event::Event;
 use crate::world::World;
 
 impl World {
     /// Schedules the compaction or checkpoint that a turn requested.
-    pub(crate) fn begin_checkpoint(&mut self, (node, life): (usize, u64), output: &mut Output) {
-        let Some(running) = self.cells[node].alive(life) else { return };
+    pub(crate) fn start_checkpoint(&mut self, (node, epoch): (usize, u64), output: &mut Output) {
+        let Some(process) = self.hosts[node].alive(epoch) else { return };
         if let Some(job) = output.compaction.take() {
-            running.compaction = Some(job);
+            process.compaction = Some(job);
             let wait = self.rng.spread(20_000);
-            self.schedule(wait, Event::Compacted { node, life });
+            self.schedule(wait, Event::Compacted { node, epoch });
         } else if let Some(job) = output.checkpoint.take() {
-            running.checkpoint = Some(job);
+            process.checkpoint = Some(job);
             let wait = self.rng.spread(20_000);
-            self.schedule(wait, Event::Checkpointed { node, life });
+            self.schedule(wait, Event::Checkpointed { node, epoch });
         }
     }
 
     /// Completes the compaction of one shard of a node's store.
-    pub(crate) fn compacted(&mut self, node: usize, life: u64) {
-        let Some(running) = self.cells[node].alive(life) else { return };
-        let Some(mut job) = running.compaction.take() else { return };
-        running.spare.take().into_iter().for_each(|spare| job.compaction.reuse(spare));
-        running.input.compacted.push(job.compaction.run(&Pace::default()).ok());
+    pub(crate) fn compacted(&mut self, node: usize, epoch: u64) {
+        let Some(process) = self.hosts[node].alive(epoch) else { return };
+        let Some(mut job) = process.compaction.take() else { return };
+        process.spare.take().into_iter().for_each(|spare| job.compaction.reuse(spare));
+        process.input.compacted.push(job.compaction.run(&Pace::default()).ok());
         self.coverage.count("compaction");
         self.wake(node, 5);
     }
 
     /// Completes a checkpoint by writing its snapshot file.
-    pub(crate) fn checkpointed(&mut self, node: usize, life: u64) {
-        let cell = &mut self.cells[node];
-        let dir = cell.snapshots();
-        let Some(running) = cell.alive(life) else { return };
-        let Some(job) = running.checkpoint.take() else { return };
+    pub(crate) fn checkpointed(&mut self, node: usize, epoch: u64) {
+        let host = &mut self.hosts[node];
+        let dir = host.snapshots();
+        let Some(process) = host.alive(epoch) else { return };
+        let Some(job) = process.checkpoint.take() else { return };
         let written = node::run::write(job, CLUSTER, &dir, &Pace::default(), &mut || ()).ok();
         if let Some(at) = &written {
             self.coverage.count("snapshot: written");
@@ -56,147 +56,147 @@ impl World {
                 self.coverage.count("snapshot: several shards");
             }
         }
-        let running = self.cells[node].alive(life).expect("the node is still running");
-        running.input.checkpoints.push(written);
+        let process = self.hosts[node].alive(epoch).expect("the node is still running");
+        process.input.checkpoints.push(written);
         self.wake(node, 5);
     }
 
     /// Delivers a node's state hash to the running, reachable peers for their next turn.
-    pub(crate) fn tell_state_hash(&mut self, from: usize, hash: StateHash) {
-        if self.cells[from].is_odd {
+    pub(crate) fn broadcast_state_hash(&mut self, from: usize, hash: StateHash) {
+        if self.hosts[from].is_misconfigured {
             return;
         }
-        let others = self.cells.iter_mut().enumerate();
-        for (to, cell) in others.filter(|(to, cell)| *to != from && !cell.is_odd) {
-            if let Some(running) = cell.running.as_mut().filter(|_| !self.network.is_cut(from, to))
+        let others = self.hosts.iter_mut().enumerate();
+        for (to, host) in others.filter(|(to, host)| *to != from && !host.is_misconfigured) {
+            if let Some(process) = host.process.as_mut().filter(|_| !self.network.is_cut(from, to))
             {
-                running.input.state_hashes.push((NodeId(from as u64 + 1), hash));
+                process.input.state_hashes.push((NodeId(from as u64 + 1), hash));
             }
         }
     }
 
     /// Starts sending a leader's newest snapshot to a follower.
-    pub(crate) fn send_snapshot(&mut self, from: usize, to: usize, life: u64) {
-        let cell = &self.cells[from];
-        let Some(node) = cell.running.as_ref().map(|running| &running.node) else { return };
+    pub(crate) fn send_snapshot(&mut self, from: usize, to: usize, epoch: u64) {
+        let host = &self.hosts[from];
+        let Some(node) = host.process.as_ref().map(|process| &process.node) else { return };
         let id = NodeId(to as u64 + 1);
         // Only the data directory that the sender has on record may accept the snapshot.
         let meant = node.core().roster().membership_of(id).and_then(|it| it.data.get(&id).copied());
-        let is_refused = meant != Some(self.cells[to].data());
-        let dir = cell.snapshots();
+        let is_refused = meant != Some(self.hosts[to].data());
+        let dir = host.snapshots();
         let newest = dir.list().ok().and_then(|all| all.into_iter().next());
         let opened = newest.map_or(Ok(None), |(index, _)| Outgoing::open(&dir, index));
         let failure = opened.as_ref().err().map_or(SendResult::Lost, unreadable);
         let file = opened.ok().flatten();
-        let (term, data) = (node.term(), cell.data());
-        let pieces = self.rng.between(1, 4);
+        let (term, data) = (node.term(), host.data());
+        let chunks = self.rng.between(1, 4);
         let wait = self.rng.spread(50_000);
         self.next_request += 1;
         let number = self.next_request;
         match file.filter(|_| !is_refused) {
             Some(file) => {
-                let piece_bytes = (file.bytes() / pieces + 1) as usize;
+                let chunk_bytes = (file.bytes() / chunks + 1) as usize;
                 let skips = !number.is_multiple_of(4);
-                let shipment =
-                    Shipment { number, from, to, life, term, data, file, piece_bytes, skips };
-                self.schedule(wait, Event::Piece(Box::new(shipment)));
+                let send =
+                    SnapshotSend { number, from, to, epoch, term, data, file, chunk_bytes, skips };
+                self.schedule(wait, Event::SnapshotChunk(Box::new(send)));
             }
-            None => self.report(wait, (from, life), to, failure),
+            None => self.report(wait, (from, epoch), to, failure),
         }
     }
 
     /// Delivers the next chunk of a snapshot, or fails the transfer.
-    pub(crate) fn ship(&mut self, shipment: Box<Shipment>) {
-        let Shipment { from, to, life, .. } = *shipment;
-        let is_broken = self.cells[from].alive(life).is_none()
+    pub(crate) fn deliver_chunk(&mut self, send: Box<SnapshotSend>) {
+        let SnapshotSend { from, to, epoch, .. } = *send;
+        let is_broken = self.hosts[from].alive(epoch).is_none()
             || self.network.is_cut(from, to)
             || self.rng.permille(50);
         let is_changed = self.rng.permille(10);
-        let Some(running) = self.cells[to].running.as_mut() else {
-            return self.report(100, (from, life), to, SendResult::Lost);
+        let Some(process) = self.hosts[to].process.as_mut() else {
+            return self.report(100, (from, epoch), to, SendResult::Lost);
         };
-        let is_busy = running.sender.is_some_and(|sender| sender != shipment.number);
+        let is_busy = process.sender.is_some_and(|sender| sender != send.number);
         if is_broken || is_busy {
-            running.sender = running.sender.filter(|_| is_busy);
-            return self.report(100, (from, life), to, SendResult::Lost);
+            process.sender = process.sender.filter(|_| is_busy);
+            return self.report(100, (from, epoch), to, SendResult::Lost);
         }
-        match self.cells[to].take_piece(&shipment, is_changed, &mut self.coverage) {
+        match self.hosts[to].receive_chunk(&send, is_changed, &mut self.coverage) {
             Some(sent) => {
-                if let Some(running) = &mut self.cells[to].running {
-                    running.sender = None;
+                if let Some(process) = &mut self.hosts[to].process {
+                    process.sender = None;
                 }
                 self.wake(to, 5);
-                self.report(100, (from, life), to, sent);
+                self.report(100, (from, epoch), to, sent);
             }
             None => {
                 let wait = self.rng.spread(20_000);
-                self.schedule(wait, Event::Piece(shipment));
+                self.schedule(wait, Event::SnapshotChunk(send));
             }
         }
     }
 
     /// Schedules the report of a snapshot transfer's result to its sender.
-    fn report(&mut self, wait: u64, (node, life): (usize, u64), to: usize, sent: SendResult) {
+    fn report(&mut self, wait: u64, (node, epoch): (usize, u64), to: usize, sent: SendResult) {
         self.coverage.count(match sent {
             SendResult::Arrived(_) => "snapshot: installed",
             SendResult::Corrupt => "snapshot: arrived corrupt",
             SendResult::Lost => "snapshot: failed to arrive",
         });
-        self.schedule(wait, Event::SnapshotReported { node, to, sent, life });
+        self.schedule(wait, Event::SnapshotReported { node, to, sent, epoch });
     }
 }
 
-impl Cell {
+impl Host {
     /// Receives the next snapshot chunk. Returns the result once the transfer is over.
-    fn take_piece(
+    fn receive_chunk(
         &mut self,
-        shipment: &Shipment,
+        send: &SnapshotSend,
         is_changed: bool,
         coverage: &mut Coverage,
     ) -> Option<SendResult> {
         let dir = self.snapshots();
-        let running = self.running.as_mut()?;
-        let begun = running.transfer.take();
-        let begun = match running.sender.replace(shipment.number) {
-            Some(_) => Ok(begun.expect("a transfer is in progress")),
+        let process = self.process.as_mut()?;
+        let started = process.transfer.take();
+        let started = match process.sender.replace(send.number) {
+            Some(_) => Ok(started.expect("a transfer is in progress")),
             None => {
-                let (index, bytes) = (shipment.file.index(), shipment.file.bytes());
-                let (term, digest) = (shipment.term, shipment.file.digest());
-                let begun =
-                    Transfer::start(SnapshotHeader { term, index, bytes, digest }, begun, &dir);
-                if begun.as_ref().is_ok_and(|begun| begun.offset() > 0) {
+                let (index, bytes) = (send.file.index(), send.file.bytes());
+                let (term, digest) = (send.term, send.file.digest());
+                let started =
+                    Transfer::start(SnapshotHeader { term, index, bytes, digest }, started, &dir);
+                if started.as_ref().is_ok_and(|started| started.offset() > 0) {
                     coverage.count("snapshot: transfer resumed");
                 }
-                begun
+                started
             }
         };
-        let Ok(mut transfer) = begun else { return Some(SendResult::Lost) };
+        let Ok(mut transfer) = started else { return Some(SendResult::Lost) };
         if !transfer.is_complete() {
             if transfer.skippable().is_some_and(|bytes| !bytes.is_empty()) {
                 coverage.count("snapshot: existing files skipped");
             }
             // The sender may learn late which ranges it can skip.
-            let at = if shipment.skips { transfer.wanted() } else { transfer.offset() };
-            let piece = shipment.file.read(at, shipment.piece_bytes);
-            let mut piece = match piece {
-                Ok(piece) => piece,
+            let at = if send.skips { transfer.wanted() } else { transfer.offset() };
+            let chunk = send.file.read(at, send.chunk_bytes);
+            let mut chunk = match chunk {
+                Ok(chunk) => chunk,
                 Err(error) => return Some(unreadable(&error)),
             };
             // Simulate a corrupt read on the sender's disk.
-            piece[0] ^= u8::from(is_changed);
-            if transfer.add(at, &piece).is_err() {
+            chunk[0] ^= u8::from(is_changed);
+            if transfer.add(at, &chunk).is_err() {
                 return Some(SendResult::Lost);
             }
         }
         if !transfer.is_complete() {
-            running.transfer = Some(transfer);
+            process.transfer = Some(transfer);
             return None;
         }
-        let sender = (NodeId(shipment.from as u64 + 1), shipment.data);
+        let sender = (NodeId(send.from as u64 + 1), send.data);
         Some(match transfer.install(sender, &CLUSTER, STORE) {
             Ok(received) => {
                 let index = received.at.index;
-                running.input.snapshots_received.push(received);
+                process.input.snapshots_received.push(received);
                 SendResult::Arrived(index)
             }
             Err(why) if why.is_corruption() => SendResult::Corrupt,
@@ -215,15 +215,15 @@ fn unreadable(error: &store::Error) -> SendResult {
 }
 
 /// A snapshot transfer in progress between two nodes.
-pub(crate) struct Shipment {
+pub(crate) struct SnapshotSend {
     number: u64,
     from: usize,
     to: usize,
     /// The sender's process epoch.
-    life: u64,
+    epoch: u64,
     term: Term,
     data: DataId,
     file: Outgoing,
-    piece_bytes: usize,
+    chunk_bytes: usize,
     skips: bool,
 }

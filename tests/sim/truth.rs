@@ -11,7 +11,7 @@ use quicraft::proto::range::KeyRange;
 use quicraft::raft::{EntryKind, Index, Membership, NodeId, RoleKind, Term};
 
 use crate::clients::Now;
-use crate::clock::{LogClock, SeenClock};
+use crate::clock::{LogClock, NodeClockState};
 use crate::coverage::Coverage;
 use crate::lifetimes::Lifetimes;
 use crate::model::Model;
@@ -19,10 +19,10 @@ use crate::state::{Committed, Row};
 use crate::versions::LogLevel;
 
 /// A description of a violated invariant.
-pub(crate) type Broken = String;
+pub(crate) type Violation = String;
 
 #[derive(Default)]
-pub(crate) struct Truth {
+pub(crate) struct Oracle {
     /// The term of each committed entry, starting at index 1.
     terms: Vec<Term>,
     /// For each entry, the term of the first node seen to commit it. The entry was committed in
@@ -43,16 +43,16 @@ pub(crate) struct Truth {
 
 /// What the oracle last observed of a node. It is reset when the node restarts.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct NodeProgress {
     commit: u64,
     applied: u64,
     role: Option<(Term, RoleKind)>,
     /// The limit on the node's uncommitted bytes after the current turn.
     pub(crate) uncommitted_max: u64,
-    pub(crate) clock: SeenClock,
+    pub(crate) clock: NodeClockState,
 }
 
-impl Truth {
+impl Oracle {
     /// The current logical and simulated time.
     pub(crate) fn now(&self) -> Now {
         Now { moment: self.moment, us: self.clock.now_us }
@@ -69,7 +69,7 @@ impl Truth {
     }
 
     /// Whether bootstrap is complete: the log records the initial members' data directories.
-    pub(crate) fn is_founded(&self) -> bool {
+    pub(crate) fn is_bootstrapped(&self) -> bool {
         self.membership().is_some_and(|membership| !membership.is_bootstrapping())
     }
 
@@ -86,9 +86,9 @@ impl Truth {
         &mut self,
         at: usize,
         node: &Node,
-        seen: &mut Seen,
+        seen: &mut NodeProgress,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let core = node.core();
         let hard = core.hard_state();
         let commit = hard.commit_index.0;
@@ -152,7 +152,7 @@ impl Truth {
         at: usize,
         node: &Node,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let core = node.core();
         let term = core.hard_state().term;
         coverage.count("role: leader");
@@ -163,7 +163,7 @@ impl Truth {
         // A node may win an old election after a later term already has a leader. It need not have
         // the entries committed in that later term.
         let before = self.committed_in.iter().rposition(|committed_in| *committed_in < term);
-        let last = Index(before.map_or(0, |place| place as u64 + 1));
+        let last = Index(before.map_or(0, |index| index as u64 + 1));
         coverage.count("check: leader has all committed entries");
         if core.last_index() < last {
             let has = core.last_index();
@@ -183,7 +183,7 @@ impl Truth {
         node: &Node,
         index: u64,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let Some(term) = node.core().term_at(Index(index)) else { return Ok(()) };
         if let Some(&known) = self.terms.get(index as usize - 1) {
             coverage.count("check: entry compared with another node's");
@@ -224,14 +224,14 @@ impl Truth {
 
     fn check_leases(
         &mut self,
-        place: (u64, Term),
+        position: (u64, Term),
         command: &Command<'_>,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         match command {
             Command::ExpireLeases { ids } => {
                 coverage.count("lease: expired");
-                let proposed_us = self.clock.proposed(place)?;
+                let proposed_us = self.clock.proposed(position)?;
                 ids.iter().try_for_each(|&id| self.lifetimes.end(id, proposed_us))?;
             }
             Command::CheckpointLeases { .. } => coverage.count("lease: checkpointed"),
@@ -242,7 +242,7 @@ impl Truth {
     }
 
     /// Checks that all keys in a node's store match the model.
-    pub(crate) fn check_content(&self, at: usize, node: &Node) -> Result<(), Broken> {
+    pub(crate) fn check_content(&self, at: usize, node: &Node) -> Result<(), Violation> {
         let reader = node.reader();
         let revision = reader.latest();
         let rows: Vec<_> =

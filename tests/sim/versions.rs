@@ -7,9 +7,9 @@ use quicraft::proto::command::{Command, Level};
 use quicraft::proto::level::{self, Levels};
 use quicraft::raft::{Membership, NodeId};
 
-use crate::cell::Cell;
+use crate::cell::Host;
 use crate::coverage::Coverage;
-use crate::truth::Broken;
+use crate::truth::Violation;
 use crate::world::World;
 
 const OLD: Levels = Levels { highest: Level(1), needed };
@@ -38,12 +38,12 @@ pub(crate) struct LogLevel {
     /// The log index and new level of each feature level increase.
     raised: Vec<(u64, Level)>,
     /// The nodes that have ever run the newer version.
-    renewed: BTreeSet<NodeId>,
+    upgraded: BTreeSet<NodeId>,
 }
 
 impl Default for LogLevel {
     fn default() -> LogLevel {
-        LogLevel { newest: Levels::OWN, raised: Vec::new(), renewed: BTreeSet::new() }
+        LogLevel { newest: Levels::OWN, raised: Vec::new(), upgraded: BTreeSet::new() }
     }
 }
 
@@ -65,7 +65,7 @@ impl LogLevel {
         (index, command): (u64, &Command<'_>),
         memberships: &BTreeMap<u64, Membership>,
         coverage: &mut Coverage,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         let level = self.now();
         let Command::RaiseLevel { to } = *command else {
             let needed = (self.newest.needed)(command);
@@ -76,10 +76,10 @@ impl LogLevel {
         };
         let members = memberships.range(..=index).next_back().map(|(_, it)| it.members());
         let members = members.unwrap_or_default();
-        if to <= level || !members.is_subset(&self.renewed) {
-            let renewed = &self.renewed;
+        if to <= level || !members.is_subset(&self.upgraded) {
+            let upgraded = &self.upgraded;
             return Err(format!(
-                "entry {index} raises level {level} to {to}; of {members:?} {renewed:?} support it"
+                "entry {index} raises level {level} to {to}; of {members:?} {upgraded:?} support it"
             ));
         }
         coverage.count("level: raised");
@@ -90,21 +90,21 @@ impl LogLevel {
 
 impl World {
     /// Configures the oracle for a run with two versions.
-    pub(crate) fn begin_versions(&mut self) {
+    pub(crate) fn init_versions(&mut self) {
         if self.options.is_rolling {
-            self.truth.level.newest = NEW;
+            self.oracle.level.newest = NEW;
         }
     }
 
     /// Records the version that a node has started with.
     pub(crate) fn note_version(&mut self, node: usize) {
         if self.is_new(node) {
-            self.truth.level.renewed.insert(NodeId(node as u64 + 1));
+            self.oracle.level.upgraded.insert(NodeId(node as u64 + 1));
         }
     }
 
     fn is_new(&self, node: usize) -> bool {
-        self.cells[node].levels.highest == NEW.highest
+        self.hosts[node].levels.highest == NEW.highest
     }
 
     /// Upgrades the next old node, or rolls a node back. A node that is rolled back after the
@@ -113,7 +113,7 @@ impl World {
         if !self.options.is_rolling {
             return;
         }
-        let nodes = self.cells.len();
+        let nodes = self.hosts.len();
         let old = (0..nodes).map(|step| (anyone + step) % nodes).find(|&node| !self.is_new(node));
         match old {
             Some(node) if self.rng.permille(800) => {
@@ -121,7 +121,7 @@ impl World {
                 self.restart_as(node, NEW);
             }
             _ if self.is_new(anyone) => {
-                self.coverage.count(match self.truth.level.now() == OLD.highest {
+                self.coverage.count(match self.oracle.level.now() == OLD.highest {
                     true => "version: a node rolled back",
                     false => "version: a node rolled back too late",
                 });
@@ -136,7 +136,7 @@ impl World {
         if !self.options.is_rolling || self.rng.permille(300) {
             return;
         }
-        for node in 0..self.cells.len() {
+        for node in 0..self.hosts.len() {
             if !self.is_new(node) {
                 self.restart_as(node, NEW);
             }
@@ -144,7 +144,7 @@ impl World {
     }
 
     /// Upgrades an old node that stopped because it does not support the feature level.
-    pub(crate) fn renew(&mut self, node: usize) {
+    pub(crate) fn upgrade(&mut self, node: usize) {
         if !self.is_new(node) {
             self.coverage.count("version: an old node stopped at the level");
             self.restart_as(node, NEW);
@@ -153,20 +153,21 @@ impl World {
 
     fn restart_as(&mut self, node: usize, levels: Levels) {
         self.crash(node, false);
-        self.cells[node].levels = levels;
+        self.hosts[node].levels = levels;
         self.restart_later(node);
     }
 
     /// Whether the feature level is up to date: it must be raised once all members run the newer
     /// version.
     pub(crate) fn has_due_level(&self) -> bool {
-        let members = self.truth.membership().map(Membership::members).unwrap_or_default();
+        let members = self.oracle.membership().map(Membership::members).unwrap_or_default();
         // A node that lost its data no longer acts as a member, whatever version it runs.
-        let takes_part = |cell: &Cell| cell.running.is_some() && !cell.is_odd && !cell.has_lost;
+        let takes_part =
+            |host: &Host| host.process.is_some() && !host.is_misconfigured && !host.was_wiped;
         let supports = |id: &NodeId| {
             let node = id.0 as usize - 1;
-            self.cells.get(node).is_some_and(takes_part) && self.is_new(node)
+            self.hosts.get(node).is_some_and(takes_part) && self.is_new(node)
         };
-        self.truth.level.now() == NEW.highest || !members.iter().all(supports)
+        self.oracle.level.now() == NEW.highest || !members.iter().all(supports)
     }
 }

@@ -11,7 +11,7 @@ use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
 
 use crate::options::{Disk, Net, Options, Protocol, Tuning};
-use crate::truth::Broken;
+use crate::truth::Violation;
 use crate::world::{TICK_US, World};
 
 /// A geographic placement of three nodes, with suitable Raft timeouts.
@@ -38,10 +38,10 @@ const LAYOUTS: [Layout; 2] = [
     },
 ];
 const SEEDS: u64 = 12;
-const ASKED: u64 = 40;
+const PROBES: u64 = 40;
 /// The number of puts in a burst, and their total size.
-const POURED: u64 = 2048;
-const POURED_BYTES: u64 = 8 << 20;
+const BURST: u64 = 2048;
+const BURST_BYTES: u64 = 8 << 20;
 /// The limit on bytes in flight to one follower.
 const WINDOW_BYTES: u64 = 1 << 20;
 /// The allowance for turns, fsyncs and thread handoffs.
@@ -57,7 +57,7 @@ struct Row {
 }
 
 /// Runs all measurements. Returns the table, or an error if any latency is out of bounds.
-pub(crate) fn check() -> Result<String, Broken> {
+pub(crate) fn check() -> Result<String, Violation> {
     let mut table = format!("{:14} {:26} {:>9} {:>9} {:>9}\n", "", "ms", "p50", "p99", "at most");
     for layout in &LAYOUTS {
         let mut rows = ["put", "get", "lease get", "put after leader kill", "8 MiB, 1 MiB window"]
@@ -83,10 +83,10 @@ pub(crate) fn check() -> Result<String, Broken> {
     Ok(table)
 }
 
-fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Broken> {
+fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Violation> {
     for leases in [false, true] {
         let mut world = World::new(options(layout, seed, leases))?;
-        world.is_calm = true;
+        world.is_healed = true;
         let leader = next_leader(&mut world)?;
         let (_, opened) = probe(&mut world, leader, write(&Command::OpenSession))?;
         let Some(Outcome::SessionOpened(session)) = outcome(&opened) else {
@@ -98,24 +98,24 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Broken
                 .map(|to| layout.distances[leader][to])
                 .min()
                 .unwrap_or(0);
-        for seq in 1..=ASKED {
+        for seq in 1..=PROBES {
             let (us, _) = probe(&mut world, leader, put(session, seq))?;
             rows[0].seen.push((us, trip, trip + SLACK_US));
             let (us, _) = probe(&mut world, leader, RequestBody::Read)?;
             let (row, trip) = if leases { (2, 0) } else { (1, trip) };
             rows[row].seen.push((us, trip, trip + SLACK_US));
         }
-        let us = pour(&mut world, leader, session)?;
+        let us = burst(&mut world, leader, session)?;
         // The first window is sent immediately, and each later one after a round trip. Entries are
         // larger than their values, which may add a window.
-        let windows = POURED_BYTES / WINDOW_BYTES;
+        let windows = BURST_BYTES / WINDOW_BYTES;
         rows[4].seen.push((us, (windows - 1) * trip, (windows + 1) * (trip + SLACK_US)));
         world.crash(leader, false);
         let killed = world.now;
         loop {
             let leader = next_leader(&mut world)?;
-            let (_, answer) = probe(&mut world, leader, put(session, ASKED + POURED + 1))?;
-            match outcome(&answer) {
+            let (_, response) = probe(&mut world, leader, put(session, PROBES + BURST + 1))?;
+            match outcome(&response) {
                 Some(Outcome::Written { .. }) => break,
                 Some(other) => return Err(format!("the new leader returned {other:?}")),
                 None => {}
@@ -133,7 +133,7 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Broken
 
 /// Options without faults, and with no network delay other than the layout's latencies.
 fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
-    let drawn = Options::draw(seed + 1);
+    let generated = Options::generate(seed + 1);
     let distances = layout.distances.iter().map(|row| row.to_vec()).collect();
     let tuning = Tuning { election_ticks: layout.election_ticks, has_leases: leases };
     Options {
@@ -144,13 +144,13 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
         has_small_disks: false,
         copies_on_write: false,
         net: Net { delay_us: 0, loss: 0, double: 0, replay: 0, distances },
-        disk: Disk { sync_us: 100, ..drawn.disk },
+        disk: Disk { sync_us: 100, ..generated.disk },
         protocol: Protocol {
             heartbeat_ticks: layout.heartbeat_ticks,
             append_bytes_max: 64 << 10,
             append_entries_max: 64,
             window_bytes_max: WINDOW_BYTES,
-            uncommitted_bytes_max: 2 * POURED_BYTES,
+            uncommitted_bytes_max: 2 * BURST_BYTES,
             snapshot_log_bytes: u64::MAX,
             history_revisions: 200,
             store_bytes_max: 16 << 20,
@@ -159,64 +159,64 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
         tuning: vec![tuning; 3],
         retunes: false,
         clock_permille: vec![1000; 3],
-        deeds: 0,
+        faults: 0,
         changes_members: false,
         // Older versions do not support leader leases.
         is_rolling: false,
         hostile: 0,
-        ..drawn
+        ..generated
     }
 }
 
 /// Runs the simulation until a node becomes the leader.
-fn next_leader(world: &mut World) -> Result<usize, Broken> {
-    let begun = world.now;
+fn next_leader(world: &mut World) -> Result<usize, Violation> {
+    let started = world.now;
     loop {
         world.step()?;
         if let Some(leader) = world.leader() {
             return Ok(leader);
         }
-        if world.now > begun + PATIENCE_US {
+        if world.now > started + TIMEOUT_US {
             return Err("no leader was elected".to_owned());
         }
     }
 }
 
 /// Sends one request to a node, and returns the latency and the response.
-fn probe(world: &mut World, node: usize, body: RequestBody) -> Result<(u64, Response), Broken> {
-    let begun = world.now;
+fn probe(world: &mut World, node: usize, body: RequestBody) -> Result<(u64, Response), Violation> {
+    let started = world.now;
     world.next_request += 1;
     let request = world.next_request;
-    let running = world.cells[node].running.as_mut().ok_or("the leader is not running")?;
-    running.ask(PROBE, request, body);
+    let process = world.hosts[node].process.as_mut().ok_or("the leader is not running")?;
+    process.submit(PROBE, request, body);
     world.probed = None;
     world.wake(node, 0);
-    while world.now < begun + PATIENCE_US {
+    while world.now < started + TIMEOUT_US {
         world.step()?;
-        if let Some((at, answer)) = world.probed.take() {
-            return Ok((at - begun, answer));
+        if let Some((at, response)) = world.probed.take() {
+            return Ok((at - started, response));
         }
     }
     Err("a healthy cluster did not respond".to_owned())
 }
 
 /// Sends a burst of puts, and returns the time until the last one is committed.
-fn pour(world: &mut World, node: usize, session: SessionId) -> Result<u64, Broken> {
-    let begun = world.now;
-    let running = world.cells[node].running.as_mut().ok_or("the leader is not running")?;
-    let target = running.node.status().last_log_index + POURED;
-    let value = vec![7; (POURED_BYTES / POURED) as usize];
-    for seq in ASKED + 1..=ASKED + POURED {
+fn burst(world: &mut World, node: usize, session: SessionId) -> Result<u64, Violation> {
+    let started = world.now;
+    let process = world.hosts[node].process.as_mut().ok_or("the leader is not running")?;
+    let target = process.node.status().last_log_index + BURST;
+    let value = vec![7; (BURST_BYTES / BURST) as usize];
+    for seq in PROBES + 1..=PROBES + BURST {
         let op = Op::Put { key: b"key", value: &value };
-        let body = write(&Command::Write { session, seq, acked_below: ASKED + 1, op });
-        running.ask(PROBE, 0, body);
+        let body = write(&Command::Write { session, seq, acked_below: PROBES + 1, op });
+        process.submit(PROBE, 0, body);
     }
     world.wake(node, 0);
-    while world.now < begun + PATIENCE_US {
+    while world.now < started + TIMEOUT_US {
         world.step()?;
-        let running = world.cells[node].running.as_ref().ok_or("the leader is not running")?;
-        if running.node.core().hard_state().commit_index.0 >= target {
-            return Ok(world.now - begun);
+        let process = world.hosts[node].process.as_ref().ok_or("the leader is not running")?;
+        if process.node.core().hard_state().commit_index.0 >= target {
+            return Ok(world.now - started);
         }
     }
     Err("a healthy cluster did not commit".to_owned())
@@ -233,11 +233,11 @@ fn put(session: SessionId, seq: u64) -> RequestBody {
     write(&Command::Write { session, seq, acked_below: seq, op })
 }
 
-fn outcome(answer: &Response) -> Option<Outcome> {
-    match answer {
+fn outcome(response: &Response) -> Option<Outcome> {
+    match response {
         Response::Applied(outcome) => Some(*outcome),
         _ => None,
     }
 }
 
-const PATIENCE_US: u64 = 60_000_000;
+const TIMEOUT_US: u64 = 60_000_000;

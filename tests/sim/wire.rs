@@ -11,15 +11,15 @@ use quicraft::proto::peer::{LeasePromise, PeerHello};
 use quicraft::raft::{Body, Message, NodeId};
 use quicraft::wal::Batch;
 
-use crate::cell::{Running, founding};
+use crate::cell::{Process, bootstrap_config};
 use crate::event::{Event, message_name};
-use crate::truth::Broken;
+use crate::truth::Violation;
 use crate::world::World;
 
 impl World {
     pub(crate) fn send(&mut self, message: &Message, batches: &[Batch]) {
         let (from, to) = (message.from.0 as usize - 1, message.to.0 as usize - 1);
-        if to >= self.cells.len() {
+        if to >= self.hosts.len() {
             // The recipient was added to the cluster but has not started yet.
             return;
         }
@@ -36,7 +36,7 @@ impl World {
         }
         self.note(u64::from(crc32fast::hash(&bytes)));
         let (bytes, hello) = (Bytes::from(bytes), self.hello(message));
-        let directory = self.cells[to].directory;
+        let directory = self.hosts[to].directory;
         for at in arrivals {
             let (hello, bytes) = (Arc::clone(&hello), bytes.clone());
             self.schedule_at(at, Event::Deliver { to, directory, hello, bytes });
@@ -45,12 +45,12 @@ impl World {
 
     /// The handshake message of the connection on which `message` is sent.
     fn hello(&self, message: &Message) -> Arc<PeerHello> {
-        let cell = &self.cells[place(message.from)];
-        let is_odd = self.cells[place(message.to)].is_odd;
+        let host = &self.hosts[host_index(message.from)];
+        let is_misconfigured = self.hosts[host_index(message.to)].is_misconfigured;
         // An older version sends no lease promise.
-        let is_old = self.options.is_rolling && cell.levels.highest == Level::FIRST;
-        let promise_ms = cell.running.as_ref().filter(|_| !is_old);
-        let promise_ms = promise_ms.map_or(0, |running| running.node.core().promise_ms());
+        let is_old = self.options.is_rolling && host.levels.highest == Level::FIRST;
+        let promise_ms = host.process.as_ref().filter(|_| !is_old);
+        let promise_ms = promise_ms.map_or(0, |process| process.node.core().promise_ms());
         Arc::new(PeerHello {
             versions: VERSIONS,
             tail: TailWith(LeasePromise::of(promise_ms)),
@@ -59,13 +59,13 @@ impl World {
             to: message.to,
             to_data: None,
             // To save time, send the initial members only if either side is misconfigured.
-            bootstrap: cell
-                .other_founding
+            bootstrap: host
+                .other_bootstrap
                 .clone()
-                .or_else(|| is_odd.then(|| founding(&self.options))),
+                .or_else(|| is_misconfigured.then(|| bootstrap_config(&self.options))),
             peer_address: String::new(),
             client_address: String::new(),
-            level: cell.levels.highest,
+            level: host.levels.highest,
         })
     }
 
@@ -76,37 +76,37 @@ impl World {
         (to, directory): (usize, u64),
         hello: &PeerHello,
         bytes: &Bytes,
-    ) -> Result<(), Broken> {
-        if self.cells[to].directory != directory {
+    ) -> Result<(), Violation> {
+        if self.hosts[to].directory != directory {
             return Ok(());
         }
-        let Some(running) = &mut self.cells[to].running else { return Ok(()) };
+        let Some(process) = &mut self.hosts[to].process else { return Ok(()) };
         let decoded = node::decode_message(bytes).map_err(|error| error.to_string())?;
-        let name = running.node.name_of(hello.from);
-        match running.admission().authorize(hello, &name) {
+        let name = process.node.name_of(hello.from);
+        match process.admission().authorize(hello, &name) {
             Ok(_) => {
                 let (message, batch) = decoded;
-                let is_answer =
+                let is_response =
                     matches!(message.body, Body::HeartbeatReply { .. } | Body::Appended { .. });
-                if is_answer && message.term == running.node.term() {
-                    running.places.answered_us.insert(hello.from, self.now);
+                if is_response && message.term == process.node.term() {
+                    process.bindings.responded_us.insert(hello.from, self.now);
                 }
                 let message = message.with_promise(hello.promise_ms());
                 self.coverage.count(message_name(&message.body));
-                running.input.messages.push((message, batch));
-                running.input.levels.push((hello.from, hello.level));
+                process.input.messages.push((message, batch));
+                process.input.levels.push((hello.from, hello.level));
                 let wait = self.rng.below(100);
                 self.wake(to, wait);
             }
-            Err(stranger) => self.refuse(hello, &stranger),
+            Err(reason) => self.refuse(hello, &reason),
         }
         Ok(())
     }
 
     /// Reports the reason for a refused connection to the sender, which may then stop or upgrade.
-    fn refuse(&mut self, hello: &PeerHello, stranger: &PeerRejection) {
+    fn refuse(&mut self, hello: &PeerHello, reason: &PeerRejection) {
         let from = hello.from.0 as usize - 1;
-        self.coverage.count(match stranger {
+        self.coverage.count(match reason {
             PeerRejection::Unknown => "refused: unknown",
             PeerRejection::Removed => "refused: removed",
             PeerRejection::Fenced => "refused: fenced",
@@ -115,31 +115,31 @@ impl World {
             PeerRejection::BootstrapMismatch { .. } => "refused: different initial members",
             PeerRejection::TooOld { .. } => "refused: too old",
         });
-        let is_its_own = self.cells[from].data() == hello.data;
-        match *stranger {
-            PeerRejection::OtherData if is_its_own => self.unseat(from),
-            PeerRejection::TooOld { .. } if is_its_own => self.renew(from),
+        let is_its_own = self.hosts[from].data() == hello.data;
+        match *reason {
+            PeerRejection::OtherData if is_its_own => self.supersede(from),
+            PeerRejection::TooOld { .. } if is_its_own => self.upgrade(from),
             _ => {}
         }
     }
 
     /// Handles a peer's claim that a node was superseded. The node stops, unless its own log proves
     /// that it is still the member.
-    pub(crate) fn unseat(&mut self, node: usize) {
-        let Some(running) = &mut self.cells[node].running else { return };
-        if !running.admission().is_bound() {
+    pub(crate) fn supersede(&mut self, node: usize) {
+        let Some(process) = &mut self.hosts[node].process else { return };
+        if !process.admission().is_bound() {
             self.coverage.count("binding: superseded node stopped");
             self.crash(node, false);
-            self.cells[node].is_unseated = true;
+            self.hosts[node].is_superseded = true;
         }
     }
 }
 
-impl Running {
+impl Process {
     /// The node's current admission rules for peer connections.
     pub(crate) fn admission(&mut self) -> &Admission {
         let version = self.node.members_version();
-        if self.admission.as_ref().is_none_or(|(made_at, _)| *made_at != version) {
+        if self.admission.as_ref().is_none_or(|(cached_at, _)| *cached_at != version) {
             self.admission = Some((version, Admission::of(&self.node)));
         }
         let (_, admission) = self.admission.as_ref().expect("set above");
@@ -148,6 +148,6 @@ impl Running {
 }
 
 /// The index of a node in the list of hosts.
-pub(crate) fn place(id: NodeId) -> usize {
+pub(crate) fn host_index(id: NodeId) -> usize {
     id.0 as usize - 1
 }

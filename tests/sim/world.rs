@@ -7,32 +7,32 @@ use quicraft::node::{Output, Response};
 use quicraft::proto::command::Outcome;
 use quicraft::raft::{Index, NodeId, RoleKind};
 
-use crate::cell::Cell;
+use crate::cell::Host;
 use crate::clients::Client;
 use crate::coverage::Coverage;
-use crate::event::{Due, Event};
+use crate::event::{Event, ScheduledEvent};
 use crate::history::Record;
 use crate::minds;
 use crate::network::Network;
 use crate::options::{JOINERS_MAX, Options};
 use crate::rng::Rng;
-use crate::truth::{Broken, Truth};
+use crate::truth::{Oracle, Violation};
 use crate::watchers::Watch;
 
 pub(crate) struct World {
     pub(crate) options: Options,
     pub(crate) rng: Rng,
     pub(crate) now: u64,
-    queue: BinaryHeap<Reverse<Due>>,
+    queue: BinaryHeap<Reverse<ScheduledEvent>>,
     next_event: u64,
-    pub(crate) cells: Vec<Cell>,
+    pub(crate) hosts: Vec<Host>,
     pub(crate) network: Network,
     pub(crate) clients: Vec<Client>,
     pub(crate) keys: Vec<Vec<u8>>,
     pub(crate) records: Vec<Record>,
     pub(crate) watches: Vec<Watch>,
     pub(crate) next_request: u64,
-    pub(crate) truth: Truth,
+    pub(crate) oracle: Oracle,
     pub(crate) coverage: Coverage,
     /// The time and content of the last response to [`crate::wan::PROBE`].
     pub(crate) probed: Option<(u64, Response)>,
@@ -42,13 +42,13 @@ pub(crate) struct World {
     pub(crate) trace: u64,
     pub(crate) events: u64,
     /// Whether fault injection has stopped, so that the cluster must make progress.
-    pub(crate) is_calm: bool,
+    pub(crate) is_healed: bool,
 }
 
 impl World {
-    pub(crate) fn new(options: Options) -> Result<World, Broken> {
+    pub(crate) fn new(options: Options) -> Result<World, Violation> {
         let mut rng = Rng::new(options.seed ^ 0x5157);
-        let cells: Vec<_> = (0..options.nodes).map(|id| Cell::new(id, &options)).collect();
+        let hosts: Vec<_> = (0..options.nodes).map(|id| Host::new(id, &options)).collect();
         let clients = minds::clients(&options, &mut rng);
         let keys: Vec<_> = (0..options.keys).map(|key| format!("key{key}").into_bytes()).collect();
         let watches = (0..options.watches).map(|_| Watch::new(&keys, &mut rng)).collect();
@@ -58,29 +58,29 @@ impl World {
             now: 0,
             queue: BinaryHeap::new(),
             next_event: 0,
-            cells,
+            hosts,
             clients,
             watches,
             keys,
             records: Vec::new(),
             next_request: 1,
-            truth: Truth::default(),
+            oracle: Oracle::default(),
             coverage: Coverage::default(),
             probed: None,
             slept_us: 0,
             trace: 0,
             events: 0,
-            is_calm: false,
+            is_healed: false,
             options,
         };
         world.coverage.count(size_name(world.options.nodes));
-        world.begin_versions();
-        for node in 0..world.cells.len() {
-            world.cells[node].init(&world.options)?;
+        world.init_versions();
+        for node in 0..world.hosts.len() {
+            world.hosts[node].init(&world.options)?;
             world.start(node)?;
         }
         for client in 0..world.clients.len() {
-            world.schedule(1000, Event::Ask { client, request: 0 });
+            world.schedule(1000, Event::ClientSend { client, request: 0 });
         }
         for number in 0..world.watches.len() {
             world.schedule(1000, Event::Watch { number });
@@ -95,50 +95,52 @@ impl World {
 
     pub(crate) fn schedule_at(&mut self, at: u64, event: Event) {
         self.next_event += 1;
-        self.queue.push(Reverse(Due { at, number: self.next_event, event }));
+        self.queue.push(Reverse(ScheduledEvent { at, number: self.next_event, event }));
     }
 
     /// Advances to the next event and handles it.
-    pub(crate) fn step(&mut self) -> Result<(), Broken> {
+    pub(crate) fn step(&mut self) -> Result<(), Violation> {
         let Reverse(due) = self.queue.pop().expect("ticks never end");
-        (self.now, self.truth.clock.now_us) = (due.at, due.at + self.slept_us);
+        (self.now, self.oracle.clock.now_us) = (due.at, due.at + self.slept_us);
         self.events += 1;
         self.note(due.number ^ due.at << 20);
         match due.event {
-            Event::Tick { node, life } => self.tick(node, life),
-            Event::Turn { node, life } => self.turn(node, life)?,
+            Event::Tick { node, epoch } => self.tick(node, epoch),
+            Event::Turn { node, epoch } => self.turn(node, epoch)?,
             Event::Deliver { to, directory, hello, bytes } => {
                 self.deliver((to, directory), &hello, &bytes)?;
             }
-            Event::Synced { node, life } => self.synced(node, life)?,
-            Event::Compacted { node, life } => self.compacted(node, life),
-            Event::Checkpointed { node, life } => self.checkpointed(node, life),
-            Event::Piece(shipment) => self.ship(shipment),
-            Event::SnapshotReported { node, to, sent, life } => {
-                if let Some(running) = self.cells[node].alive(life) {
-                    running.input.snapshots_sent.push((NodeId(to as u64 + 1), sent));
+            Event::Synced { node, epoch } => self.synced(node, epoch)?,
+            Event::Compacted { node, epoch } => self.compacted(node, epoch),
+            Event::Checkpointed { node, epoch } => self.checkpointed(node, epoch),
+            Event::SnapshotChunk(send) => self.deliver_chunk(send),
+            Event::SnapshotReported { node, to, sent, epoch } => {
+                if let Some(process) = self.hosts[node].alive(epoch) {
+                    process.input.snapshots_sent.push((NodeId(to as u64 + 1), sent));
                     self.wake(node, 10);
                 }
             }
-            Event::Hear { client, request, answer } => self.hear(client, request, answer)?,
-            Event::Ask { client, request } => self.ask(client, request),
+            Event::ClientReceive { client, request, response } => {
+                self.on_reply(client, request, response)?
+            }
+            Event::ClientSend { client, request } => self.client_send(client, request),
             Event::Forwarded { from, to, number, body } => {
                 self.take_forwarded((from, to), number, body);
             }
-            Event::ForwardAnswered { node, number, answer } => {
-                self.hand_back(node, number, answer);
+            Event::ForwardResponse { node, number, response } => {
+                self.relay_response(node, number, response);
             }
-            Event::Watch { number } => self.seat_watch(number),
+            Event::Watch { number } => self.connect_watch(number),
             Event::Nemesis => {
-                if !self.is_calm {
-                    self.act()?;
+                if !self.is_healed {
+                    self.inject_fault()?;
                     let wait = self.rng.spread(self.options.nemesis_us);
                     self.schedule(wait, Event::Nemesis);
                 }
             }
             Event::Start { node } => self.start(node)?,
-            Event::Repair { node, life } => self.repair(node, life)?,
-            Event::Free { node } => self.cells[node].free_disk(&self.options),
+            Event::Repair { node, epoch } => self.repair(node, epoch)?,
+            Event::Free { node } => self.hosts[node].free_disk(&self.options),
         }
         Ok(())
     }
@@ -147,83 +149,83 @@ impl World {
         self.trace = (self.trace ^ what).wrapping_mul(0x0100_0000_01B3).rotate_left(23);
     }
 
-    pub(crate) fn start(&mut self, node: usize) -> Result<(), Broken> {
-        let cell = &mut self.cells[node];
-        if cell.running.is_some() || cell.repair.is_some() || cell.is_dead || cell.is_unseated {
+    pub(crate) fn start(&mut self, node: usize) -> Result<(), Violation> {
+        let host = &mut self.hosts[node];
+        if host.process.is_some() || host.repair.is_some() || host.is_dead || host.is_superseded {
             return Ok(());
         }
         if self.options.retunes && self.rng.coin() {
-            cell.tuning = self.options.tuning[node].redrawn(&mut self.rng);
+            host.tuning = self.options.tuning[node].randomized(&mut self.rng);
         }
-        let has_started = cell.start(&self.options, &mut self.coverage)?;
+        let has_started = host.start(&self.options, &mut self.coverage)?;
         self.started(node, has_started);
         Ok(())
     }
 
     pub(crate) fn started(&mut self, node: usize, has_started: bool) {
-        let cell = &self.cells[node];
-        let life = cell.life;
-        if cell.repair.is_some() {
-            self.schedule(1000, Event::Repair { node, life });
+        let host = &self.hosts[node];
+        let epoch = host.epoch;
+        if host.repair.is_some() {
+            self.schedule(1000, Event::Repair { node, epoch });
         } else if has_started {
             self.note_version(node);
-            self.schedule(0, Event::Tick { node, life });
-        } else if !self.cells[node].is_dead {
+            self.schedule(0, Event::Tick { node, epoch });
+        } else if !self.hosts[node].is_dead {
             self.restart_later(node);
         }
     }
 
-    fn tick(&mut self, node: usize, life: u64) {
+    fn tick(&mut self, node: usize, epoch: u64) {
         let wait = TICK_US * 1000 / self.options.clock_permille[node];
         let now = self.now;
-        let cell = &mut self.cells[node];
-        let paused_until = cell.paused_until;
-        cell.wall_ms += TICK_US / 1000;
-        let lacked_room = cell.may_lack_room();
-        let Some(running) = cell.alive(life) else { return };
-        match running.tick(self.rng.permille(50)) {
+        let host = &mut self.hosts[node];
+        let paused_until = host.paused_until;
+        host.wall_ms += TICK_US / 1000;
+        let was_full = host.may_be_full();
+        let Some(process) = host.alive(epoch) else { return };
+        match process.tick(self.rng.permille(50)) {
             Ok(false) => {}
-            Ok(true) => self.cells[node].known.synced(lacked_room),
+            Ok(true) => self.hosts[node].commit_bounds.synced(was_full),
             Err(_) => {
                 self.crash(node, false);
                 return self.restart_later(node);
             }
         }
-        self.look_around(node);
+        self.query_membership(node);
         self.wake(node, 0);
         // A paused process gets only one tick when it resumes, as with the real driver's ticker.
-        self.schedule_at((now + wait).max(paused_until), Event::Tick { node, life });
+        self.schedule_at((now + wait).max(paused_until), Event::Tick { node, epoch });
     }
 
     pub(crate) fn wake(&mut self, node: usize, delay: u64) {
-        let (life, paused_until) = (self.cells[node].life, self.cells[node].paused_until);
-        let Some(running) = &mut self.cells[node].running else { return };
-        if !running.turn_is_due {
-            running.turn_is_due = true;
+        let (epoch, paused_until) = (self.hosts[node].epoch, self.hosts[node].paused_until);
+        let Some(process) = &mut self.hosts[node].process else { return };
+        if !process.turn_is_due {
+            process.turn_is_due = true;
             let at = (self.now + delay).max(paused_until);
-            self.schedule_at(at, Event::Turn { node, life });
+            self.schedule_at(at, Event::Turn { node, epoch });
         }
     }
 
-    fn turn(&mut self, at: usize, life: u64) -> Result<(), Broken> {
-        if self.cells[at].paused_until > self.now {
-            let until = self.cells[at].paused_until;
-            self.schedule_at(until, Event::Turn { node: at, life });
+    fn turn(&mut self, at: usize, epoch: u64) -> Result<(), Violation> {
+        if self.hosts[at].paused_until > self.now {
+            let until = self.hosts[at].paused_until;
+            self.schedule_at(until, Event::Turn { node: at, epoch });
             return Ok(());
         }
-        let now_ms = self.truth.clock.now_us / 1000;
-        let (wall_ms, now_ms) = (self.cells[at].wall_ms, self.cells[at].monotonic_ms(now_ms));
-        let Some(running) = self.cells[at].alive(life) else { return Ok(()) };
-        running.begin_turn(wall_ms, now_ms, self.options.protocol.uncommitted_bytes_max);
-        let (mut output, has_ticked) = (Output::default(), running.input.ticks > 0);
-        running.node.step_in(&mut running.input, &mut output);
-        running.work.append(&mut output.log_work);
+        let now_ms = self.oracle.clock.now_us / 1000;
+        let (wall_ms, now_ms) = (self.hosts[at].wall_ms, self.hosts[at].monotonic_ms(now_ms));
+        let Some(process) = self.hosts[at].alive(epoch) else { return Ok(()) };
+        process.start_turn(wall_ms, now_ms, self.options.protocol.uncommitted_bytes_max);
+        let (mut output, has_ticked) = (Output::default(), process.input.ticks > 0);
+        process.node.step_in(&mut process.input, &mut output);
+        process.work.append(&mut output.log_work);
         let messages = std::mem::take(&mut output.messages);
         let send_snapshots = std::mem::take(&mut output.send_snapshots);
-        running.node.step_out(&mut output);
-        let answers = running.answers();
-        running.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
-        running.spare = output.unread.pop().or(running.spare.take());
+        process.node.step_out(&mut output);
+        let responses = process.take_responses();
+        process.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
+        process.spare = output.unread.pop().or(process.spare.take());
         if output.again {
             self.wake(at, 1);
         }
@@ -231,9 +233,9 @@ impl World {
             return Err(format!("n{}: {found:?}", at + 1));
         }
         if let Some(hash) = output.state_hash {
-            self.tell_state_hash(at, hash);
+            self.broadcast_state_hash(at, hash);
         }
-        self.begin_checkpoint((at, life), &mut output);
+        self.start_checkpoint((at, epoch), &mut output);
         self.write_turn(at, has_ticked);
         if let Some((peer, index)) = output.conflicts.first() {
             return Err(format!("n{}: {peer} contradicts the committed entry {index}", at + 1));
@@ -243,24 +245,24 @@ impl World {
         }
         self.forward(at, std::mem::take(&mut output.forwards));
         for to in send_snapshots {
-            if (to.0 as usize) <= self.cells.len() {
-                self.send_snapshot(at, to.0 as usize - 1, life);
+            if (to.0 as usize) <= self.hosts.len() {
+                self.send_snapshot(at, to.0 as usize - 1, epoch);
             }
         }
-        self.check(at, &answers)?;
-        self.tell_watches(at)?;
-        for (to, answer) in answers {
-            self.answer(at, to, answer);
+        self.check(at, &responses)?;
+        self.advance_watches(at)?;
+        for (to, response) in responses {
+            self.respond(at, to, response);
         }
         if let Some(index) = output.unknown {
             return Err(format!("n{}: entry {index} is not a valid command", at + 1));
         }
         if output.level.is_some() {
-            self.renew(at);
+            self.upgrade(at);
         }
         if output.failure.is_some() {
             // The node could not read committed entries, which only injected corruption excuses.
-            if !self.cells[at].is_damaged {
+            if !self.hosts[at].is_corrupt {
                 return Err(format!("n{}: {:?}", at + 1, output.failure));
             }
             self.crash(at, false);
@@ -270,17 +272,18 @@ impl World {
     }
 
     /// Runs all invariant checks on a node after a turn.
-    fn check(&mut self, at: usize, answers: &[((u64, u64), Response)]) -> Result<(), Broken> {
-        let is_damaged = self.cells[at].is_damaged;
-        if self.cells[at].is_odd {
-            return self.check_odd(at);
+    fn check(&mut self, at: usize, responses: &[((u64, u64), Response)]) -> Result<(), Violation> {
+        let is_corrupt = self.hosts[at].is_corrupt;
+        if self.hosts[at].is_misconfigured {
+            return self.check_misconfigured(at);
         }
-        let Some(running) = &mut self.cells[at].running else { return Ok(()) };
-        let (node, seen) = (&running.node, &mut running.seen);
-        self.truth.clock.look(at, node, &mut seen.clock)?;
+        let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
+        let (node, seen) = (&process.node, &mut process.seen);
+        self.oracle.clock.check(at, node, &mut seen.clock)?;
         let durable = node.core().durable_index().0;
-        let news = self.truth.committed() + 1..=node.core().hard_state().commit_index.0;
-        if is_damaged && news.into_iter().any(|index| node.entry(Index(index)).is_err()) {
+        let newly_committed = self.oracle.committed() + 1..=node.core().hard_state().commit_index.0;
+        if is_corrupt && newly_committed.into_iter().any(|index| node.entry(Index(index)).is_err())
+        {
             // The node hit injected corruption at runtime and cannot read its committed entries.
             self.crash(at, false);
             self.restart_later(at);
@@ -290,9 +293,9 @@ impl World {
         if uncommitted > seen.uncommitted_max {
             return Err(format!("n{}: too many uncommitted bytes: {uncommitted}", at + 1));
         }
-        self.truth.check(at, node, seen, &mut self.coverage)?;
-        self.cells[at].durable = self.cells[at].durable.max(durable);
-        let revisions = answers.iter().filter_map(|(_, answer)| match answer {
+        self.oracle.check(at, node, seen, &mut self.coverage)?;
+        self.hosts[at].durable = self.hosts[at].durable.max(durable);
+        let revisions = responses.iter().filter_map(|(_, response)| match response {
             Response::Applied(
                 Outcome::Written { revision, .. } | Outcome::Transacted { revision, .. },
             ) => Some(*revision),
@@ -301,29 +304,29 @@ impl World {
         for revision in revisions {
             // A write that changed nothing reports the previous revision. Its outcome could have
             // been decided at that revision's entry, so check that entry.
-            let index = self.truth.model.state.made_by(revision).index;
-            let holding = self.cells.iter().filter(|cell| cell.durable >= index);
-            let holders = holding.map(|cell| NodeId(cell.id as u64 + 1)).collect();
+            let index = self.oracle.model.state.created_by(revision).index;
+            let holding = self.hosts.iter().filter(|host| host.durable >= index);
+            let holders = holding.map(|host| NodeId(host.id as u64 + 1)).collect();
             self.coverage.count("check: write acknowledged by a majority of disks");
             // The leader's membership may not be committed yet.
-            let own = self.cells[at].running.as_ref().map(|it| it.node.core().membership());
-            let is_held = own.is_some_and(|members| members.has_quorum(&holders));
-            if !is_held && !self.truth.has_quorum(index, &holders) {
+            let own = self.hosts[at].process.as_ref().map(|it| it.node.core().membership());
+            let has_quorum = own.is_some_and(|members| members.has_quorum(&holders));
+            if !has_quorum && !self.oracle.has_quorum(index, &holders) {
                 return Err(format!(
                     "n{}: revision {revision} is acknowledged but durable only on {holders:?}",
                     at + 1
                 ));
             }
         }
-        self.check_places(at)?;
-        self.take_in_joiners();
-        self.stop_unseated(at);
+        self.check_bindings(at)?;
+        self.start_joiners();
+        self.stop_superseded(at);
         Ok(())
     }
 
     pub(crate) fn crash(&mut self, node: usize, power: bool) {
-        let may_tear = self.may_damage(node);
-        self.cells[node].crash(power, may_tear, &mut self.rng, &mut self.coverage);
+        let may_tear = self.may_corrupt(node);
+        self.hosts[node].crash(power, may_tear, &mut self.rng, &mut self.coverage);
     }
 
     pub(crate) fn restart_later(&mut self, node: usize) {
@@ -333,11 +336,11 @@ impl World {
 
     /// The leader with the highest term, if there is one.
     pub(crate) fn leader(&self) -> Option<usize> {
-        let leads = |cell: &&Cell| {
-            cell.running.as_ref().is_some_and(|running| running.node.role() == RoleKind::Leader)
+        let leads = |host: &&Host| {
+            host.process.as_ref().is_some_and(|process| process.node.role() == RoleKind::Leader)
         };
-        let term = |cell: &&Cell| cell.running.as_ref().map(|running| running.node.term());
-        self.cells.iter().filter(leads).max_by_key(term).map(|cell| cell.id)
+        let term = |host: &&Host| host.process.as_ref().map(|process| process.node.term());
+        self.hosts.iter().filter(leads).max_by_key(term).map(|host| host.id)
     }
 }
 

@@ -7,22 +7,22 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Cluster, QUICRAFT, free_ports, make_certs, until};
+use crate::harness::{Cluster, QUICRAFT, create_certs, free_ports, until};
 use quicraft::client::{Client, Error, ScanRequest, TIMEOUT_MAX};
 
 /// Runs a node that must reject its input with exit code 2, and returns its error line.
-fn refused_node(command: Command) -> String {
-    ended_node(command, 2)
+fn startup_error(command: Command) -> String {
+    exit_error(command, 2)
 }
 
 /// Runs a node that must exit with `code`, and returns its error line.
-fn ended_node(mut command: Command, code: i32) -> String {
+fn exit_error(mut command: Command, code: i32) -> String {
     let output = command.stderr(Stdio::piped()).output().unwrap();
-    refusal(&output, code)
+    error_line(&output, code)
 }
 
 /// Checks that a command failed with `code` and did not panic, and returns its error line.
-fn refusal(output: &Output, code: i32) -> String {
+fn error_line(output: &Output, code: i32) -> String {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(code), "{text}");
     assert!(!text.contains("panicked"), "{text}");
@@ -32,59 +32,59 @@ fn refusal(output: &Output, code: i32) -> String {
 }
 
 #[test]
-fn a_bad_configuration_is_refused_with_its_line() {
+fn a_bad_configuration_is_rejected_with_its_line_number() {
     let cluster = Cluster::prepare(1, "");
-    for (text, parts) in [
+    for (text, needles) in [
         ("nam = \"n1\"", ["n1.toml:1: unknown key `nam`", "allowed are name, data"]),
         ("\nheartbeat = 5", ["n1.toml:2: heartbeat = \"5\"", "give a duration"]),
         ("\u{1}\u{2}", ["n1.toml:1: ", ""]),
         ("name = \"n7\"\n[[members]]", ["n1.toml:2: ", "missing"]),
     ] {
         fs::write(cluster.path("n1.toml"), text).unwrap();
-        let line = refused_node(cluster.node_command(0));
-        assert!(parts.iter().all(|part| line.contains(part)), "{line}");
+        let line = startup_error(cluster.node_command(0));
+        assert!(needles.iter().all(|needle| line.contains(needle)), "{line}");
     }
     fs::write(cluster.path("n1.toml"), [0xFF, 0xFE]).unwrap();
-    assert!(refused_node(cluster.node_command(0)).contains("cannot read n1.toml"));
+    assert!(startup_error(cluster.node_command(0)).contains("cannot read n1.toml"));
     fs::remove_file(cluster.path("n1.toml")).unwrap();
-    assert!(refused_node(cluster.node_command(0)).contains("cannot read n1.toml"));
+    assert!(startup_error(cluster.node_command(0)).contains("cannot read n1.toml"));
 }
 
 #[test]
-fn wrong_and_missing_certificates_are_refused_by_name() {
+fn invalid_and_missing_certificates_are_reported_by_file_name() {
     let cluster = Cluster::prepare(2, "");
     let key = cluster.path("certs/n1.key");
     fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();
-    assert!(refused_node(cluster.node_command(0)).contains("n1.key"));
+    assert!(startup_error(cluster.node_command(0)).contains("n1.key"));
     fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
 
-    let of_n1 = fs::read(&key).unwrap();
+    let original = fs::read(&key).unwrap();
     fs::write(&key, fs::read(cluster.path("certs/n2.key")).unwrap()).unwrap();
-    assert!(refused_node(cluster.node_command(0)).contains("n1.key"));
-    fs::write(&key, of_n1).unwrap();
+    assert!(startup_error(cluster.node_command(0)).contains("n1.key"));
+    fs::write(&key, original).unwrap();
 
     let certificate = cluster.path("certs/n1.crt");
-    let of_n1 = fs::read(&certificate).unwrap();
+    let original = fs::read(&certificate).unwrap();
     fs::write(&certificate, "garbage").unwrap();
-    assert!(refused_node(cluster.node_command(0)).contains("n1.crt"));
+    assert!(startup_error(cluster.node_command(0)).contains("n1.crt"));
     fs::remove_file(&certificate).unwrap();
     // Exit code 1 lets a supervisor retry, because the certificate volume may be mounted late.
-    assert!(ended_node(cluster.node_command(0), 1).contains("n1.crt"));
-    fs::write(&certificate, of_n1).unwrap();
+    assert!(exit_error(cluster.node_command(0), 1).contains("n1.crt"));
+    fs::write(&certificate, original).unwrap();
 
-    make_certs(&cluster.path("foreign"), 1);
+    create_certs(&cluster.path("foreign"), 1);
     fs::copy(cluster.path("foreign/ca.crt"), cluster.path("certs/ca.crt")).unwrap();
-    assert!(refused_node(cluster.node_command(0)).contains("ca.crt"));
+    assert!(startup_error(cluster.node_command(0)).contains("ca.crt"));
 }
 
 #[tokio::test]
-async fn a_directory_or_port_in_use_is_refused() {
+async fn a_directory_or_port_in_use_is_rejected() {
     let cluster = Cluster::start(1).await;
     let second = |client: u16, peer: u16, code| {
         let mut command = cluster.node_command(0);
         command.args(["--client-listen", &format!("127.0.0.1:{client}")]);
         command.args(["--peer-listen", &format!("127.0.0.1:{peer}")]);
-        ended_node(command, code)
+        exit_error(command, code)
     };
     let (client, peer) = free_ports(1)[0];
     let line = second(client, peer, 4);
@@ -95,37 +95,37 @@ async fn a_directory_or_port_in_use_is_refused() {
 }
 
 #[tokio::test]
-async fn the_data_of_another_node_or_cluster_is_refused() {
+async fn the_data_of_another_node_or_cluster_is_rejected() {
     let mut cluster = Cluster::start(2).await;
     for i in 0..2 {
         assert_eq!(cluster.term(i).await.code(), Some(0));
     }
     let mut command = cluster.node_command(0);
     command.args(["--data", "data/n2"]);
-    assert!(refused_node(command).contains("data/n2"));
-    make_certs(&cluster.path("foreign"), 2);
+    assert!(startup_error(command).contains("data/n2"));
+    create_certs(&cluster.path("foreign"), 2);
     let mut command = cluster.node_command(0);
     command.args(["--certs", "foreign"]);
-    assert!(refused_node(command).contains("data/n1"));
+    assert!(startup_error(command).contains("data/n1"));
     // Neither attempt changed anything.
     (0..2).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
 }
 
 #[test]
-fn a_full_disk_at_the_start_is_one_clear_line() {
+fn a_full_disk_at_startup_gives_a_clear_error() {
     let cluster = Cluster::prepare(1, "");
     // A file size limit simulates a full disk: WAL preallocation fails.
     let mut command = Command::new("sh");
     command.args(["-c", "trap '' XFSZ; ulimit -f 8; exec \"$0\" node --config n1.toml", QUICRAFT]);
     command.current_dir(cluster.path("")).stdin(Stdio::null()).stdout(Stdio::null());
-    assert!(ended_node(command, 1).contains("data/n1"));
+    assert!(exit_error(command, 1).contains("data/n1"));
 }
 
 #[tokio::test]
-async fn foreign_clients_and_clients_at_the_peer_port_are_refused() {
+async fn foreign_clients_and_clients_on_the_peer_port_are_rejected() {
     let cluster = Cluster::start(1).await;
-    make_certs(&cluster.path("foreign"), 1);
+    create_certs(&cluster.path("foreign"), 1);
     let connect = |endpoint: String, certs: &str| {
         let client = Client::builder().endpoints([endpoint]).certs(cluster.path(certs), "client");
         client.timeout(Duration::from_secs(3)).connect()
@@ -133,11 +133,11 @@ async fn foreign_clients_and_clients_at_the_peer_port_are_refused() {
     assert!(connect(cluster.endpoint(0), "foreign").await.is_err());
     assert!(connect(cluster.peer_endpoint(0), "certs").await.is_err());
     assert!(connect(cluster.endpoint(0), "nowhere").await.is_err());
-    serves(&cluster).await;
+    assert_serving(&cluster).await;
 }
 
 #[tokio::test]
-async fn bad_keys_and_values_are_refused_with_the_limit() {
+async fn invalid_keys_and_values_are_rejected_with_the_limit() {
     let cluster = Cluster::start_with(1, "value_max = \"1KiB\"").await;
     let client = cluster.client().await;
     assert!(matches!(client.put("", "v").await, Err(Error::KeyInvalid { bytes: 0 })));
@@ -145,7 +145,7 @@ async fn bad_keys_and_values_are_refused_with_the_limit() {
     assert!(matches!(client.put("k", [b'v'; 1025]).await, Err(Error::TooLarge { limit: 1024 })));
     client.put([b'k'; 4096], [b'v'; 1024]).await.unwrap();
     client.put("k", "").await.unwrap();
-    for (args, code, part) in [
+    for (args, code, needle) in [
         (&["put", "", "v"][..], 2, "key"),
         (&["get", "nothing here"][..], 1, ""),
         (&["put", "k", &"v".repeat(1025)][..], 4, "1024"),
@@ -154,15 +154,15 @@ async fn bad_keys_and_values_are_refused_with_the_limit() {
         let output = cluster.cli(args);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
-        assert!(text.contains(part) && text.lines().count() <= 2, "{args:?}: {text}");
+        assert!(text.contains(needle) && text.lines().count() <= 2, "{args:?}: {text}");
     }
-    serves(&cluster).await;
+    assert_serving(&cluster).await;
 }
 
 #[tokio::test]
-async fn a_time_limit_of_any_length_is_taken() {
+async fn a_timeout_of_any_length_is_accepted() {
     let cluster = Cluster::start(1).await;
-    let client = cluster.client_of(vec![cluster.endpoint(0)], Duration::MAX).await;
+    let client = cluster.client_for(vec![cluster.endpoint(0)], Duration::MAX).await;
     assert_eq!(client.timeout(), TIMEOUT_MAX);
     let client = client.with_timeout(Duration::MAX);
     client.put("key", "value").await.unwrap();
@@ -172,7 +172,7 @@ async fn a_time_limit_of_any_length_is_taken() {
 }
 
 #[tokio::test]
-async fn garbage_at_both_ports_changes_nothing() {
+async fn garbage_datagrams_on_both_ports_change_nothing() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -191,19 +191,19 @@ async fn garbage_at_both_ports_changes_nothing() {
             let _ = socket.send_to(&datagram, endpoint);
         }
     }
-    serves(&cluster).await;
+    assert_serving(&cluster).await;
     cluster.converge().await;
 }
 
 #[test]
-fn a_command_without_a_cluster_says_so() {
+fn a_command_reports_an_unreachable_cluster() {
     let cluster = Cluster::prepare(1, "");
     let output = cluster.cli(&["get", "key"]);
-    let line = refusal(&output, 3);
+    let line = error_line(&output, 3);
     assert!(line.contains("is the cluster running?"), "{line}");
 }
 
-async fn serves(cluster: &Cluster) {
+async fn assert_serving(cluster: &Cluster) {
     let client = cluster.client().await;
     until("a write", async || client.put("serves", "yes").await.ok()).await;
     assert_eq!(&client.get("serves").await.unwrap().unwrap().bytes[..], b"yes");

@@ -4,24 +4,24 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env};
 
 /// Returns the standard output, standard error and exit code of a command.
-fn told(output: &Output) -> (&str, &str, Option<i32>) {
+fn outcome(output: &Output) -> (&str, &str, Option<i32>) {
     let text = |bytes| std::str::from_utf8(bytes).unwrap();
     (text(&output.stdout), text(&output.stderr), output.status.code())
 }
 
 fn run(cluster: &Cluster, line: &str) -> (String, String, i32) {
     let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
-    let (out, error, code) = told(&output);
+    let (out, error, code) = outcome(&output);
     (out.to_owned(), error.to_owned(), code.unwrap())
 }
 
 /// Runs `quicraft shell` with `text` as its standard input.
 fn script(cluster: &Cluster, args: &[&str], text: &[u8]) -> Output {
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.arg("shell").args(args).current_dir(cluster.path(""));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -30,7 +30,7 @@ fn script(cluster: &Cluster, args: &[&str], text: &[u8]) -> Output {
 }
 
 #[tokio::test]
-async fn several_keys_are_a_row_each_and_the_missing_ones_are_named() {
+async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     for (key, value) in [("a", "1"), ("b", "2\n"), ("c", "3")] {
@@ -80,7 +80,7 @@ async fn a_prefix_is_removed_only_with_yes() {
 }
 
 #[tokio::test]
-async fn a_script_goes_on_after_a_line_that_fails() {
+async fn a_script_continues_after_a_failed_line() {
     let cluster = Cluster::start(1).await;
     let text =
         b"\xEF\xBB\xBFSET a 'x y'  # a comment\r\n\n# another\nput b \xff\nget a\nget missing\n\
@@ -93,47 +93,49 @@ async fn a_script_goes_on_after_a_line_that_fails() {
     assert!(String::from_utf8_lossy(lines[4]).contains("\"key\":\"a\""));
     assert!(lines[5].starts_with(b"Print the value of a key"));
     assert_eq!(lines[lines.len() - 3..], [&b"a\tx y"[..], b"b\t\xff", b""]);
-    let wrong: Vec<_> = errors.lines().map(|line| line.split(':').next().unwrap()).collect();
-    assert_eq!(wrong, ["line 6", "line 7", "line 8", "line 9"], "{errors}");
+    let failed_lines: Vec<_> = errors.lines().map(|line| line.split(':').next().unwrap()).collect();
+    assert_eq!(failed_lines, ["line 6", "line 7", "line 8", "line 9"], "{errors}");
     assert!(errors.contains("line 6: not found") && errors.contains("'pug'"), "{errors}");
     assert_eq!(output.status.code(), Some(2), "expected the highest exit code of all lines");
     assert_eq!(
-        told(&script(&cluster, &[], b"get missing\nget a")),
+        outcome(&script(&cluster, &[], b"get missing\nget a")),
         ("x y\n", "line 1: not found\n", Some(1))
     );
-    assert_eq!(told(&script(&cluster, &["-o", "json"], b"exit\nput a")), ("", "", Some(0)));
+    assert_eq!(outcome(&script(&cluster, &["-o", "json"], b"exit\nput a")), ("", "", Some(0)));
     // With `--stop`, a `get` of a missing key prevents the `del` that follows it.
     let output = script(&cluster, &["--stop"], b"get a\nget missing\ndel a");
-    let (out, error, code) = told(&output);
+    let (out, error, code) = outcome(&output);
     assert_eq!((out, code), ("x y\n", Some(1)));
     assert!(error.contains("line 2: not found; the lines after it were not run"), "{error}");
     assert_eq!(run(&cluster, "get a").0, "x y");
 }
 
 #[tokio::test]
-async fn the_lines_of_a_transaction_belong_to_it() {
+async fn a_txn_block_in_a_script_runs_atomically() {
     let cluster = Cluster::start(1).await;
-    let told_of = |text: &str| {
+    let run_script = |text: &str| {
         let output = script(&cluster, &[], text.as_bytes());
-        let (out, error, code) = told(&output);
+        let (out, error, code) = outcome(&output);
         (out.to_owned(), error.to_owned(), code.unwrap())
     };
-    let done = told_of("txn\nif missing a\nthen\n  put a 1  # first\nelse\n  get a\ncommit\nget a");
+    let done =
+        run_script("txn\nif missing a\nthen\n  put a 1  # first\nelse\n  get a\ncommit\nget a");
     assert_eq!(done, ("then\t2\n1\n".into(), String::new(), 0));
-    let (out, error, code) = told_of("txn\nputt a 2\nput a 3\ncommit\ntxn\nput a 4\nabort\nget a");
+    let (out, error, code) =
+        run_script("txn\nputt a 2\nput a 3\ncommit\ntxn\nput a 4\nabort\nget a");
     assert_eq!((out.as_str(), code), ("1\n", 2));
     assert!(error.starts_with("line 1: nothing was done, because of line 2: "), "{error}");
     // A transaction without `commit` is not run, because the script may have been truncated.
-    let (out, error, code) = told_of("txn\nput a 5\n");
+    let (out, error, code) = run_script("txn\nput a 5\n");
     assert!(out.is_empty() && code == 2 && error.contains("no `commit`"), "{error}");
     assert_eq!(run(&cluster, "get a").0, "1");
 }
 
 #[tokio::test]
-async fn a_script_ends_early_when_the_cluster_is_gone() {
+async fn a_script_stops_when_the_cluster_is_unreachable() {
     let mut cluster = Cluster::start(1).await;
     let mut command = Command::new(QUICRAFT);
-    without_variables(&mut command);
+    clear_env(&mut command);
     command.args(["shell", "--timeout", "3s"]).current_dir(cluster.path(""));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
@@ -145,13 +147,13 @@ async fn a_script_ends_early_when_the_cluster_is_gone() {
     stdin.write_all(b"get a\nget b\n").unwrap();
     drop(stdin);
     let output = child.wait_with_output().unwrap();
-    let (_, error, code) = told(&output);
+    let (_, error, code) = outcome(&output);
     assert_eq!(code, Some(3), "{error}");
     assert!(error.contains("line 2") && !error.contains("line 3"), "{error}");
 }
 
 #[tokio::test]
-async fn the_name_says_which_client_one_is_and_its_role_what_it_may() {
+async fn the_name_flag_selects_the_certificate_whose_role_is_enforced() {
     let cluster = Cluster::start(1).await;
     let run = |line: &str| run(&cluster, line);
     assert_eq!(run("cert client reader --role readonly").0, "certs/reader.crt\n");
@@ -166,12 +168,12 @@ async fn the_name_says_which_client_one_is_and_its_role_what_it_may() {
     assert!(code == 2 && error.contains("certs/nobody.crt"), "{error}");
     let (_, error, code) = run("--certs elsewhere get a");
     assert!(code == 2 && error.contains("QUICRAFT_CERTS") && !error.contains("init"), "{error}");
-    let (shown, roles, _) = run("cert show");
-    assert!(shown.contains("readonly") && roles.contains("readonly: reads all keys"), "{roles}");
+    let (table, roles, _) = run("cert show");
+    assert!(table.contains("readonly") && roles.contains("readonly: reads all keys"), "{roles}");
 }
 
 #[tokio::test]
-async fn endpoints_are_taken_as_people_write_them() {
+async fn endpoints_are_accepted_in_common_formats() {
     let cluster = Cluster::start(1).await;
     let endpoint = cluster.endpoint(0);
     for given in
@@ -185,23 +187,23 @@ async fn endpoints_are_taken_as_people_write_them() {
 }
 
 #[test]
-fn an_output_that_takes_nothing_is_named_and_a_reader_that_has_gone_is_no_error() {
+fn a_full_output_is_an_error_but_a_closed_pipe_is_not() {
     let cluster = Cluster::prepare(1, "");
     for line in
         ["completion bash", "--help", "help", "put --help", "cert show", "--version", "version"]
     {
         let mut command = Command::new(QUICRAFT);
-        without_variables(&mut command);
+        clear_env(&mut command);
         command.args(line.split(' ')).current_dir(cluster.path(""));
         let full = File::options().write(true).open("/dev/full").unwrap();
         let output = command.stdout(full).stderr(Stdio::piped()).output().unwrap();
-        let (_, error, code) = told(&output);
+        let (_, error, code) = outcome(&output);
         assert!(code == Some(2) && error.contains("cannot write the output"), "{line}: {error}");
 
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let output = command.stdout(writer).output().unwrap();
-        let (_, error, code) = told(&output);
+        let (_, error, code) = outcome(&output);
         assert!(code == Some(0) && !error.contains("error"), "{line}: {error}");
     }
 }

@@ -15,7 +15,7 @@ async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
     let mut cluster = Cluster::start(3).await;
     let load = Workload::start(&cluster, CLIENTS, KEYS / CLIENTS, Duration::from_secs(60)).await;
     for kill in 1..=KILLS {
-        load.reach(KEYS * kill / (KILLS + 1)).await;
+        load.wait_for_total(KEYS * kill / (KILLS + 1)).await;
         let leader = cluster.leader().await;
         cluster.kill9(leader);
         let next = cluster.leader().await;
@@ -36,7 +36,7 @@ async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
 async fn a_graceful_stop_of_the_leader_loses_nothing_and_exits_with_0() {
     let mut cluster = Cluster::start(3).await;
     let load = Workload::start(&cluster, 2, 500, Duration::from_secs(60)).await;
-    load.reach(200).await;
+    load.wait_for_total(200).await;
     let leader = cluster.leader().await;
     let status = cluster.term(leader).await;
     assert_eq!(status.code(), Some(0), "{status}");

@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::harness::documents::{
-    START, Supervisor, blocks, follow, follow_sample, run_until, without_numbers,
+    START, Supervisor, blocks, run_sample, run_transcript, run_until, without_numbers,
 };
 
 const README: &str = include_str!("../../README.md");
 /// Pages whose transcripts need several machines or an etcd client.
-const ELSEWHERE: &[&str] = &["docs/operate.md", "docs/etcd.md"];
+const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/etcd.md"];
 
 /// The path and text of each page, in execution order: the quick start, then all other pages.
 fn pages() -> Vec<(PathBuf, String)> {
@@ -17,7 +17,7 @@ fn pages() -> Vec<(PathBuf, String)> {
     let files = dirs.into_iter().flat_map(|dir| fs::read_dir(dir).unwrap());
     let mut pages: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
     pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    pages.retain(|path| ELSEWHERE.iter().all(|other| path != Path::new(other)));
+    pages.retain(|path| TESTED_ELSEWHERE.iter().all(|other| path != Path::new(other)));
     pages.sort_by_key(|path| (!path.ends_with("start.md"), path.clone()));
     pages.into_iter().map(|path| (path.clone(), fs::read_to_string(path).unwrap())).collect()
 }
@@ -31,12 +31,14 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
     run_until(dir.path(), "quicraft put ready yes", |_| true);
-    transcripts.iter().for_each(|transcript| follow(dir.path(), transcript));
+    transcripts.iter().for_each(|transcript| run_transcript(dir.path(), transcript));
     for (path, page) in &pages() {
         eprintln!("{}", path.display());
-        blocks(page, "console").iter().for_each(|transcript| follow(dir.path(), transcript));
+        blocks(page, "console")
+            .iter()
+            .for_each(|transcript| run_transcript(dir.path(), transcript));
         let samples = blocks(page, "console sample");
-        samples.iter().for_each(|transcript| follow_sample(dir.path(), transcript));
+        samples.iter().for_each(|transcript| run_sample(dir.path(), transcript));
     }
     let events = fs::read_to_string(dir.path().join("cluster.out")).unwrap();
     for event in ["n1 ready", "n1 lost (killed by signal 9)", "n1 back"] {
@@ -45,7 +47,7 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     assert_eq!(supervisor.stop(), Some(0));
 
     // A restart resumes the same cluster with the same data.
-    let mut supervisor = Supervisor::start_again(dir.path());
+    let mut supervisor = Supervisor::restart(dir.path());
     assert_eq!(run_until(dir.path(), "quicraft get note", |_| true), "text\n");
     assert_eq!(supervisor.stop(), Some(0));
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use crate::harness::Cluster;
 use crate::harness::workload::{Workload, check};
 
-const KEYS_WITHOUT_END: u64 = 1_000_000;
+const MANY_KEYS: u64 = 1_000_000;
 
 async fn kill_all_under_load(n: usize, extra: &str) {
     let mut cluster = Cluster::start_with(n, extra).await;
     let mut records = Vec::new();
-    let load = Workload::start(&cluster, 4, KEYS_WITHOUT_END, Duration::from_secs(3)).await;
-    load.reach(1000).await;
+    let load = Workload::start(&cluster, 4, MANY_KEYS, Duration::from_secs(3)).await;
+    load.wait_for_total(1000).await;
     (0..n).for_each(|i| cluster.kill9(i));
     load.stop();
     records.extend(load.finish().await);
@@ -31,11 +31,11 @@ async fn no_acknowledged_write_is_lost_when_the_only_node_is_killed() {
 }
 
 #[tokio::test]
-async fn the_memory_mapped_log_loses_nothing_either() {
+async fn no_acknowledged_write_is_lost_with_a_memory_mapped_wal() {
     kill_all_under_load(1, "log_io = \"map\"").await;
 }
 
 #[tokio::test]
-async fn a_restart_from_snapshots_and_log_gives_the_same_state() {
+async fn a_restart_from_snapshots_and_the_wal_gives_the_same_state() {
     kill_all_under_load(3, "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"").await;
 }

@@ -5,33 +5,33 @@ use std::fs;
 use quicraft::client::{Client, Error};
 
 use crate::harness::until;
-use crate::site::Site;
-use crate::table::{State, WELL};
+use crate::site::Deployment;
+use crate::table::{HEALTHY, State};
 
 const ONE: &[&str] = &["healthy: n1 takes writes. While it is down, nothing does"];
 
 #[tokio::test]
 async fn one_node_fills_up() {
     let extra = "store_max = \"1MiB\"\nsnapshot_after = \"64KiB\"\n";
-    let mut site = Site::start(1, extra).await;
-    let one = State { name: "one node", findings: ONE, ..WELL };
-    site.is(one).await;
-    let client = site.cluster.client().await;
+    let mut deployment = Deployment::start(1, extra).await;
+    let one = State { name: "one node", findings: ONE, ..HEALTHY };
+    deployment.expect_state(one).await;
+    let client = deployment.cluster.client().await;
 
     // Make snapshots fail by replacing their directory with a file.
-    let snapshots = site.machine(0).join("data/snapshots");
+    let snapshots = deployment.node_dir(0).join("data/snapshots");
     let aside = snapshots.with_extension("aside");
-    write_log(&client).await;
+    trigger_snapshot(&client).await;
     until("a snapshot", async || fs::read_dir(&snapshots).ok()?.next().map(|_| ())).await;
     fs::rename(&snapshots, &aside).unwrap();
     fs::write(&snapshots, "").unwrap();
-    write_log(&client).await;
+    trigger_snapshot(&client).await;
     let fails = ["snapshot_fails: n1's snapshots fail…: its log grows until its disk is full"];
-    site.is(State { name: "snapshots fail", findings: &fails, ..WELL }).await;
+    deployment.expect_state(State { name: "snapshots fail", findings: &fails, ..HEALTHY }).await;
     fs::remove_file(&snapshots).unwrap();
     fs::rename(&aside, &snapshots).unwrap();
-    write_log(&client).await;
-    site.is(State { name: "snapshots succeed again", ..one }).await;
+    trigger_snapshot(&client).await;
+    deployment.expect_state(State { name: "snapshots succeed again", ..one }).await;
 
     for bytes in [64 << 10, 1 << 10, 0] {
         let value = vec![b'v'; bytes];
@@ -45,13 +45,19 @@ async fn one_node_fills_up() {
     }
     let full =
         ["store_full: n1's store is full: only deletes and reads go on. Delete keys, or raise …"];
-    site.is(State { name: "the store is full", put: "refused", findings: &full, except: &[] })
+    deployment
+        .expect_state(State {
+            name: "the store is full",
+            put: "refused",
+            findings: &full,
+            overrides: &[],
+        })
         .await;
-    site.end();
+    deployment.finish();
 }
 
 /// Writes enough to the Raft log to trigger a snapshot.
-async fn write_log(client: &Client) {
+async fn trigger_snapshot(client: &Client) {
     for _ in 0..200 {
         client.put("same", vec![b'v'; 1000]).await.unwrap();
     }

@@ -7,8 +7,8 @@ use std::process::Output;
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use crate::harness::web::{ask, get};
-use crate::site::Site;
+use crate::harness::web::{get, send_head};
+use crate::site::Deployment;
 
 /// A health finding, as it appears in JSON output.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -24,16 +24,16 @@ pub(crate) struct Finding {
 
 /// The health report of one source. Some sources omit some of the information.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct Report {
     /// The predicted outcome of a write, if the source reports one.
     pub(crate) writes: Option<String>,
     pub(crate) findings: Vec<Finding>,
 }
 
-impl Said {
-    fn of(json: &Json) -> Said {
+impl Report {
+    fn from_json(json: &Json) -> Report {
         let findings = serde_json::from_value(json["findings"].clone()).unwrap_or_default();
-        Said { writes: json["writes"].as_str().map(str::to_owned), findings }
+        Report { writes: json["writes"].as_str().map(str::to_owned), findings }
     }
 
     /// Formats each finding as `name: text`, in order.
@@ -43,38 +43,38 @@ impl Said {
 }
 
 /// Runs `quicraft status -o json` against the given endpoints.
-pub(crate) fn status(site: &Site, endpoints: &str) -> (Said, Json) {
+pub(crate) fn status(deployment: &Deployment, endpoints: &str) -> (Report, Json) {
     let line = format!("quicraft status -o json --endpoints {endpoints}");
-    let json = parse(&site.type_in(&site.cluster.path(""), &line));
-    (Said::of(&json), json)
+    let json = parse(&deployment.exec(&deployment.cluster.path(""), &line));
+    (Report::from_json(&json), json)
 }
 
 /// Fetches the report behind a node's status page, with a new UI token in case the node restarted.
-pub(crate) fn page(site: &Site, i: usize) -> Said {
-    let line = format!("quicraft ui -o json --endpoints {}", site.cluster.endpoint(i));
-    let pass = parse(&site.type_in(&site.cluster.path(""), &line));
-    let (address, token) = (site.web[i], pass["token"].as_str().unwrap_or_default());
-    let question = format!(
+pub(crate) fn status_page(deployment: &Deployment, i: usize) -> Report {
+    let line = format!("quicraft ui -o json --endpoints {}", deployment.cluster.endpoint(i));
+    let login = parse(&deployment.exec(&deployment.cluster.path(""), &line));
+    let (address, token) = (deployment.http[i], login["token"].as_str().unwrap_or_default());
+    let request = format!(
         "GET /api/v1/status HTTP/1.0\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n"
     );
-    let answer = ask(address, &question).map(|answer| answer.body).unwrap_or_default();
-    Said::of(&serde_json::from_str(&answer).unwrap_or_default())
+    let response = send_head(address, &request).map(|response| response.body).unwrap_or_default();
+    Report::from_json(&serde_json::from_str(&response).unwrap_or_default())
 }
 
 /// Runs `quicraft health` against node `i`.
-pub(crate) fn health(site: &Site, i: usize) -> Said {
-    let line = format!("quicraft health -o json --endpoints {}", site.cluster.endpoint(i));
-    Said::of(&parse(&site.type_in(&site.cluster.path(""), &line)))
+pub(crate) fn health(deployment: &Deployment, i: usize) -> Report {
+    let line = format!("quicraft health -o json --endpoints {}", deployment.cluster.endpoint(i));
+    Report::from_json(&parse(&deployment.exec(&deployment.cluster.path(""), &line)))
 }
 
 /// Whether `/readyz` succeeds. The learner check is excluded, because a learner is never ready.
 pub(crate) fn is_ready(address: SocketAddr) -> bool {
-    get(address, "/readyz?exclude=non_learner").is_some_and(|answer| answer.code == 200)
+    get(address, "/readyz?exclude=non_learner").is_some_and(|response| response.code == 200)
 }
 
 /// Returns the names of the findings that are active in a node's metrics.
 pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
-    let text = get(address, "/metrics").map(|answer| answer.body).unwrap_or_default();
+    let text = get(address, "/metrics").map(|response| response.body).unwrap_or_default();
     let name = |line: &str| {
         let rest = line.strip_prefix("quicraft_finding{name=\"")?;
         Some(rest.strip_suffix("\"} 1")?.to_owned())
@@ -84,7 +84,7 @@ pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
 
 /// Returns the names of the findings that a process has logged as raised but not as resolved.
 /// Findings about different members may share a name.
-pub(crate) fn log(text: &str) -> BTreeSet<String> {
+pub(crate) fn logs(text: &str) -> BTreeSet<String> {
     let mut open = BTreeMap::new();
     for line in text.lines() {
         let Some((_, rest)) = line.split_once("finding=") else { continue };

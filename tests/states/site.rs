@@ -15,77 +15,82 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::relay::Relay;
 use crate::harness::web::free_address;
-use crate::harness::{Cluster, QUICRAFT, until, without_variables};
+use crate::harness::{Cluster, QUICRAFT, clear_env, until};
 
 /// A cluster with one directory per node. Node 0 is `n1`.
-pub(crate) struct Site {
+pub(crate) struct Deployment {
     pub(crate) cluster: Cluster,
     /// The HTTP address of each node.
-    pub(crate) web: Vec<SocketAddr>,
+    pub(crate) http: Vec<SocketAddr>,
     /// Nodes that are running but cannot be queried.
-    left_out: Vec<usize>,
+    excluded: Vec<usize>,
     /// For each node, the offset in its log file at which the output of its current process starts.
-    pub(crate) log_begins: Vec<usize>,
+    pub(crate) log_offsets: Vec<usize>,
     mounts: Vec<PathBuf>,
     /// Environment variables that are set for every command.
-    pub(crate) variables: Vec<(String, String)>,
+    pub(crate) env: Vec<(String, String)>,
     /// The mismatches found so far, which fail the test when it finishes.
-    pub(crate) wrong: Vec<String>,
+    pub(crate) mismatches: Vec<String>,
 }
 
-impl Site {
+impl Deployment {
     /// Creates the files of the initial members and of the nodes that may join later.
-    pub(crate) fn prepare(founders: usize, joiners: usize, extra: &str) -> Site {
-        Site::prepare_behind(None, (founders, joiners), extra)
+    pub(crate) fn prepare(members: usize, joiners: usize, extra: &str) -> Deployment {
+        Deployment::prepare_with_relay(None, (members, joiners), extra)
     }
 
     /// Starts a cluster, and waits until n1 is the leader.
-    pub(crate) async fn start(founders: usize, extra: &str) -> Site {
-        Site::prepare(founders, 0, extra).started().await
+    pub(crate) async fn start(members: usize, extra: &str) -> Deployment {
+        Deployment::prepare(members, 0, extra).start_all().await
     }
 
     /// Starts a cluster with a relay between the nodes, and waits until n1 is the leader.
-    pub(crate) async fn start_behind_relay(founders: usize, extra: &str) -> Site {
-        Site::prepare_behind(Some(Duration::ZERO), (founders, 0), extra).started().await
+    pub(crate) async fn start_behind_relay(members: usize, extra: &str) -> Deployment {
+        Deployment::prepare_with_relay(Some(Duration::ZERO), (members, 0), extra).start_all().await
     }
 
-    fn prepare_behind(delay: Option<Duration>, nodes: (usize, usize), extra: &str) -> Site {
-        let (founders, all) = (nodes.0, nodes.0 + nodes.1);
+    fn prepare_with_relay(
+        delay: Option<Duration>,
+        nodes: (usize, usize),
+        extra: &str,
+    ) -> Deployment {
+        let (initial, all) = (nodes.0, nodes.0 + nodes.1);
         let mut cluster = Cluster::prepare_empty(all, "");
         let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
         let ports: Vec<u16> = (0..all).map(|i| port(cluster.peer_endpoint(i))).collect();
         cluster.relay = delay.map(|delay| Relay::start(&ports, delay));
-        let site = Site {
-            web: (0..all).map(|_| free_address()).collect(),
-            left_out: Vec::new(),
-            log_begins: vec![0; all],
+        let deployment = Deployment {
+            http: (0..all).map(|_| free_address()).collect(),
+            excluded: Vec::new(),
+            log_offsets: vec![0; all],
             mounts: Vec::new(),
-            variables: Vec::new(),
-            wrong: Vec::new(),
+            env: Vec::new(),
+            mismatches: Vec::new(),
             cluster,
         };
-        fs::create_dir(site.programs()).unwrap();
-        std::os::unix::fs::symlink(QUICRAFT, site.programs().join("quicraft")).unwrap();
+        fs::create_dir(deployment.bin_dir()).unwrap();
+        std::os::unix::fs::symlink(QUICRAFT, deployment.bin_dir().join("quicraft")).unwrap();
         for i in 0..all {
-            let members = if i < founders { 0..founders } else { i..i + 1 };
-            site.furnish(i, members, extra);
-            if i < founders {
+            let members = if i < initial { 0..initial } else { i..i + 1 };
+            deployment.create_node_dir(i, members, extra);
+            if i < initial {
                 assert!(
-                    site.command(&site.machine(i), "quicraft node --init")
+                    deployment
+                        .command(&deployment.node_dir(i), "quicraft node --init")
                         .status()
                         .unwrap()
                         .success()
                 );
             }
         }
-        site
+        deployment
     }
 
     /// Creates the directory and the `node.toml` of node `i`.
-    fn furnish(&self, i: usize, members: std::ops::Range<usize>, extra: &str) {
-        let (cluster, machine) = (&self.cluster, self.machine(i));
-        fs::create_dir(&machine).unwrap();
-        std::os::unix::fs::symlink("../certs", machine.join("certs")).unwrap();
+    fn create_node_dir(&self, i: usize, members: std::ops::Range<usize>, extra: &str) {
+        let (cluster, dir) = (&self.cluster, self.node_dir(i));
+        fs::create_dir(&dir).unwrap();
+        std::os::unix::fs::symlink("../certs", dir.join("certs")).unwrap();
         // A 1 s election timeout avoids spurious elections on a busy machine.
         let mut text = format!(
             "name = \"n{}\"\ndata = \"data\"\npeer_listen = \"{}\"\nclient_listen = \"{}\"\n\
@@ -93,14 +98,14 @@ impl Site {
             i + 1,
             cluster.peer_endpoint(i),
             cluster.endpoint(i),
-            self.web[i],
+            self.http[i],
         );
         if !extra.contains("segment =") {
             text += "segment = \"1MiB\"\n";
         }
         text += extra;
         for member in members {
-            let front = cluster.relay.as_ref().map(|relay| relay.fronts[member]);
+            let front = cluster.relay.as_ref().map(|relay| relay.front_ports[member]);
             let peer = front.map_or(cluster.peer_endpoint(member), |it| format!("127.0.0.1:{it}"));
             let (id, client) = (member + 1, cluster.endpoint(member));
             text += &format!(
@@ -108,68 +113,68 @@ impl Site {
                  \"{client}\"\n"
             );
         }
-        fs::write(machine.join("node.toml"), text).unwrap();
+        fs::write(dir.join("node.toml"), text).unwrap();
     }
 
-    async fn started(mut self) -> Site {
-        (0..self.cluster.len()).for_each(|i| self.run(i));
-        self.settle().await;
+    async fn start_all(mut self) -> Deployment {
+        (0..self.cluster.len()).for_each(|i| self.start_node(i));
+        self.make_n1_leader().await;
         self
     }
 
     /// The directory of node `i`, which stands in for its machine.
-    pub(crate) fn machine(&self, i: usize) -> PathBuf {
+    pub(crate) fn node_dir(&self, i: usize) -> PathBuf {
         self.cluster.path(&format!("n{}", i + 1))
     }
 
     /// The directory that comes first on the `PATH` of every command.
-    pub(crate) fn programs(&self) -> PathBuf {
+    pub(crate) fn bin_dir(&self) -> PathBuf {
         self.cluster.path("bin")
     }
 
     /// Builds a shell command that runs `line` in `dir`.
     pub(crate) fn command(&self, dir: &Path, line: &str) -> Command {
         let mut command = Command::new("sh");
-        without_variables(&mut command);
+        clear_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
         // Use `exec` for a single command, so that signals reach the command and not the shell.
         let exec = if line.contains("&&") { "" } else { "exec " };
         command.args(["-c", &format!("{exec}{line}")]);
-        command.env("PATH", format!("{}:{path}", self.programs().display()));
-        command.envs(self.variables.iter().cloned());
+        command.env("PATH", format!("{}:{path}", self.bin_dir().display()));
+        command.envs(self.env.iter().cloned());
         command.current_dir(dir).stdin(Stdio::null());
         command
     }
 
     /// Starts node `i` with plain `quicraft node`, as an operator would.
-    pub(crate) fn run(&mut self, i: usize) {
-        self.run_by(i, "quicraft node");
+    pub(crate) fn start_node(&mut self, i: usize) {
+        self.start_node_with(i, "quicraft node");
     }
 
     /// Starts node `i` with the given command line.
-    pub(crate) fn run_by(&mut self, i: usize, line: &str) {
-        self.log_begins[i] = self.cluster.log(i).len();
+    pub(crate) fn start_node_with(&mut self, i: usize, line: &str) {
+        self.log_offsets[i] = self.cluster.log(i).len();
         let log = self.cluster.path(&format!("n{}.log", i + 1));
         let log = File::options().create(true).append(true).open(log).unwrap();
-        let mut command = self.command(&self.machine(i), line);
+        let mut command = self.command(&self.node_dir(i), line);
         let child = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
         self.cluster.adopt(i, child);
     }
 
     /// Transfers leadership to n1, retrying until n1 has caught up and the transfer succeeds.
-    pub(crate) async fn settle(&mut self) {
+    pub(crate) async fn make_n1_leader(&mut self) {
         let dir = self.cluster.path("");
-        let leads = || self.type_in(&dir, "quicraft transfer n1").status.success();
-        until("leadership transfer to n1", async || leads().then_some(())).await;
+        let transfer = || self.exec(&dir, "quicraft transfer n1").status.success();
+        until("leadership transfer to n1", async || transfer().then_some(())).await;
     }
 
     /// Runs a command line to completion.
-    pub(crate) fn type_in(&self, dir: &Path, line: &str) -> Output {
+    pub(crate) fn exec(&self, dir: &Path, line: &str) -> Output {
         self.command(dir, line).output().unwrap()
     }
 
     /// Runs a command line on a pseudo-terminal wide enough to avoid wrapping. Returns its output.
-    pub(crate) fn show_at_terminal(&self, line: &str) -> String {
+    pub(crate) fn exec_on_terminal(&self, line: &str) -> String {
         let line = format!("script -qec 'stty cols 400; exec {line}' /dev/null");
         let mut command = self.command(&self.cluster.path(""), &line);
         command.env("SHELL", "/bin/sh").stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -182,7 +187,7 @@ impl Site {
     }
 
     /// Runs a command line until it prints something, then interrupts it with SIGINT.
-    pub(crate) fn type_and_interrupt(&self, dir: &Path, line: &str) -> Output {
+    pub(crate) fn exec_and_interrupt(&self, dir: &Path, line: &str) -> Output {
         use std::io::Read;
         let mut command = self.command(dir, line);
         let mut child: Child =
@@ -193,36 +198,36 @@ impl Site {
         child.wait_with_output().unwrap()
     }
 
-    pub(crate) async fn halt(&mut self, i: usize) {
-        self.cluster.halt(i).await;
-        self.leave_out(i);
+    pub(crate) async fn pause(&mut self, i: usize) {
+        self.cluster.pause(i).await;
+        self.exclude(i);
     }
 
     pub(crate) fn resume(&mut self, i: usize) {
         self.cluster.resume(i);
-        self.ask_again(i);
+        self.include(i);
     }
 
     /// Stops querying node `i` for its findings.
-    pub(crate) fn leave_out(&mut self, i: usize) {
-        self.left_out.push(i);
+    pub(crate) fn exclude(&mut self, i: usize) {
+        self.excluded.push(i);
     }
 
-    pub(crate) fn ask_again(&mut self, i: usize) {
-        self.left_out.retain(|other| *other != i);
+    pub(crate) fn include(&mut self, i: usize) {
+        self.excluded.retain(|other| *other != i);
     }
 
     /// Returns the nodes that are running and not excluded.
-    pub(crate) fn answering(&mut self) -> Vec<usize> {
+    pub(crate) fn reachable(&mut self) -> Vec<usize> {
         let running: Vec<usize> =
             (0..self.cluster.len()).filter(|i| self.cluster.is_running(*i)).collect();
-        running.into_iter().filter(|i| !self.left_out.contains(i)).collect()
+        running.into_iter().filter(|i| !self.excluded.contains(i)).collect()
     }
 
     /// Connects a client to all nodes, with the given request timeout.
-    pub(crate) async fn client_with(&self, timeout: Duration) -> Client {
+    pub(crate) async fn client_with_timeout(&self, timeout: Duration) -> Client {
         let endpoints = (0..self.cluster.len()).map(|i| self.cluster.endpoint(i)).collect();
-        self.cluster.client_of(endpoints, timeout).await
+        self.cluster.client_for(endpoints, timeout).await
     }
 
     pub(crate) fn relay(&self) -> &Relay {
@@ -230,8 +235,8 @@ impl Site {
     }
 
     /// Moves a node's data directory onto a small, dedicated tmpfs. Requires root.
-    pub(crate) fn give_disk(&mut self, i: usize, mebibytes: u64) {
-        let data = self.machine(i).join("data");
+    pub(crate) fn mount_tmpfs(&mut self, i: usize, mebibytes: u64) {
+        let data = self.node_dir(i).join("data");
         let aside = data.with_extension("aside");
         fs::rename(&data, &aside).unwrap();
         fs::create_dir(&data).unwrap();
@@ -246,7 +251,7 @@ impl Site {
 
     /// Fills the disk of node `i`, leaving `spare` bytes free.
     pub(crate) fn fill(&self, i: usize, spare: u64) {
-        let mut file = self.ballast(i);
+        let mut file = self.filler_file(i);
         fill(&mut file);
         let bytes = file.metadata().unwrap().len();
         file.set_len(bytes.saturating_sub(spare)).unwrap();
@@ -254,23 +259,23 @@ impl Site {
 
     /// Keeps the disks of all nodes full until the returned guard is dropped.
     pub(crate) fn keep_full(&self) -> DiskFiller {
-        let mut files: Vec<_> = (0..self.cluster.len()).map(|i| self.ballast(i)).collect();
-        let (lives, end) = mpsc::channel();
+        let mut files: Vec<_> = (0..self.cluster.len()).map(|i| self.filler_file(i)).collect();
+        let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
-            while end.recv_timeout(FILL_EVERY) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(FILL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 files.iter_mut().for_each(fill);
             }
         });
-        DiskFiller { lives: Some(lives), thread: Some(thread) }
+        DiskFiller { stop: Some(stop), thread: Some(thread) }
     }
 
-    fn ballast(&self, i: usize) -> File {
-        let path = self.machine(i).join("data/ballast");
+    fn filler_file(&self, i: usize) -> File {
+        let path = self.node_dir(i).join("data/ballast");
         File::options().create(true).append(true).open(path).unwrap()
     }
 
     pub(crate) fn free(&self, i: usize) {
-        let _ = fs::remove_file(self.machine(i).join("data/ballast"));
+        let _ = fs::remove_file(self.node_dir(i).join("data/ballast"));
     }
 }
 
@@ -280,21 +285,21 @@ fn fill(file: &mut File) {
 
 /// A thread that repeatedly takes all free space on the disks of all nodes.
 pub(crate) struct DiskFiller {
-    lives: Option<mpsc::Sender<()>>,
+    stop: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Drop for DiskFiller {
     fn drop(&mut self) {
-        self.lives = None;
+        self.stop = None;
         self.thread.take().unwrap().join().unwrap();
     }
 }
 
 /// Interval between refills. It is shorter than the WAL's retry interval on a full disk.
-const FILL_EVERY: Duration = Duration::from_millis(5);
+const FILL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Drop for Site {
+impl Drop for Deployment {
     fn drop(&mut self) {
         for i in 0..self.cluster.len() {
             if self.cluster.is_running(i) {

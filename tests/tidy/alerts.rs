@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::none;
+use super::assert_no_violations;
 use crate::files::files;
 
 const RULES: &str = "packaging/prometheus/quicraft.rules.yml";
@@ -42,7 +42,7 @@ fn alerts_runbooks_and_the_dashboard_query_only_existing_metrics() {
             }
         }
     }
-    none("docs/metrics.md lists every metric that is queried", wrong);
+    assert_no_violations("docs/metrics.md lists every metric that is queried", wrong);
 }
 
 /// The sections of a runbook, in order.
@@ -83,5 +83,5 @@ fn each_alert_has_a_runbook_with_the_standard_sections() {
     }
     let named: BTreeSet<&str> = alerts.into_iter().collect();
     assert_eq!(files(Path::new("docs/alerts"), "md").len(), named.len(), "runbooks and alerts");
-    none("each alert has a runbook", wrong);
+    assert_no_violations("each alert has a runbook", wrong);
 }

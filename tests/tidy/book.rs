@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::assert_no_violations;
 use crate::files::files;
-use crate::none;
 
 /// The path, relative to `docs`, and the text of each page.
 fn pages() -> Vec<(String, String)> {
@@ -69,7 +69,7 @@ fn links_resolve_within_the_manual() {
             }
         }
     }
-    none("each link resolves to a page, heading or picture of the manual", wrong);
+    assert_no_violations("each link resolves to a page, heading or picture of the manual", wrong);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn the_configuration_page_lists_each_setting_with_its_default() {
     let lines = lines.filter(|line| !line.starts_with('#'));
     let settings = lines.filter_map(|line| line.split_once(" = "));
     let rows = settings.map(|(name, default)| format!("| `{name}` | `{default}` |"));
-    none(
+    assert_no_violations(
         "docs/settings.md has this row",
         rows.filter(|row| !page.contains(row.as_str())).collect(),
     );
@@ -114,7 +114,7 @@ fn documented_messages_exist_in_the_source() {
     assert!(headings.len() > 20, "{headings:?}");
     let is_known = |heading: &&str| heading.split('…').all(|part| source.contains(part));
     let unknown = headings.iter().filter(|heading| !is_known(heading));
-    none(
+    assert_no_violations(
         "the source contains this message",
         unknown.map(|heading| (*heading).to_owned()).collect(),
     );

@@ -12,8 +12,8 @@ pub(crate) struct Imports<'a> {
 }
 
 impl<'a> Imports<'a> {
-    pub(crate) fn of(house: &'a [Source]) -> Imports<'a> {
-        Imports { files: house.iter().map(|source| (module(&source.name), source)).collect() }
+    pub(crate) fn of(sources: &'a [Source]) -> Imports<'a> {
+        Imports { files: sources.iter().map(|source| (module(&source.name), source)).collect() }
     }
 
     /// Returns the names of the other files that `source` imports from.
@@ -34,8 +34,8 @@ impl<'a> Imports<'a> {
             return None;
         }
         let name = path.get(known);
-        let passed_on = file.passed_on.iter().find(|(_, as_name)| Some(as_name) == name);
-        match passed_on {
+        let reexport = file.reexports.iter().find(|(_, as_name)| Some(as_name) == name);
+        match reexport {
             // Re-export chains are short, and a cycle of re-exports would not compile.
             Some((path, _)) if hops < 8 => self.file_of(path, file, hops + 1).or(Some(&file.name)),
             Some(_) | None => Some(&file.name),
@@ -45,49 +45,49 @@ impl<'a> Imports<'a> {
 
 /// Finds import cycles between files, and between modules (a file with the directory of its name).
 /// A directory's `mod` file is ignored, because its submodules use its definitions.
-pub(crate) fn circles(house: &[Source]) -> BTreeSet<Vec<&str>> {
-    let imports = Imports::of(house);
-    let names: BTreeSet<&str> = house.iter().map(|source| source.name.as_str()).collect();
-    let is_front = |name: &str| name.ends_with("mod.rs");
-    let with_folder = |name: &'_ str| {
-        let folders = name.match_indices('/').map(|(end, _)| format!("{}.rs", &name[..end]));
-        folders.filter_map(|file| names.get(file.as_str()).copied()).next()
+pub(crate) fn cycles(sources: &[Source]) -> BTreeSet<Vec<&str>> {
+    let imports = Imports::of(sources);
+    let names: BTreeSet<&str> = sources.iter().map(|source| source.name.as_str()).collect();
+    let is_mod_file = |name: &str| name.ends_with("mod.rs");
+    let parent_file = |name: &'_ str| {
+        let parents = name.match_indices('/').map(|(end, _)| format!("{}.rs", &name[..end]));
+        parents.filter_map(|file| names.get(file.as_str()).copied()).next()
     };
-    let has_folder = |name: &str| {
-        let folder = format!("{}/", name.trim_end_matches(".rs"));
-        names.iter().any(|other| other.starts_with(&folder))
+    let has_dir = |name: &str| {
+        let dir = format!("{}/", name.trim_end_matches(".rs"));
+        names.iter().any(|other| other.starts_with(&dir))
     };
-    let (mut files, mut parts) = (BTreeMap::new(), BTreeMap::<&str, BTreeSet<&str>>::new());
-    for source in house.iter().filter(|source| !is_front(&source.name)) {
+    let (mut files, mut modules) = (BTreeMap::new(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    for source in sources.iter().filter(|source| !is_mod_file(&source.name)) {
         let targets = imports.from(source);
-        let from = with_folder(&source.name).unwrap_or(&source.name);
-        let to = targets.iter().map(|name| with_folder(name).unwrap_or(name));
-        parts.entry(from).or_default().extend(to.filter(|to| *to != from && !is_front(to)));
+        let from = parent_file(&source.name).unwrap_or(&source.name);
+        let to = targets.iter().map(|name| parent_file(name).unwrap_or(name));
+        modules.entry(from).or_default().extend(to.filter(|to| *to != from && !is_mod_file(to)));
         // A file and its submodules are one unit, and may import from each other.
-        if !has_folder(&source.name) {
+        if !has_dir(&source.name) {
             files.insert(source.name.as_str(), targets);
         }
     }
-    circles_of(&files).into_iter().chain(circles_of(&parts)).collect()
+    cycles_in(&files).into_iter().chain(cycles_in(&modules)).collect()
 }
 
-fn circles_of<'a>(next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<Vec<&'a str>> {
+fn cycles_in<'a>(next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<Vec<&'a str>> {
     let reached: BTreeMap<&str, BTreeSet<&str>> =
-        next.keys().map(|name| (*name, reach(name, next))).collect();
-    let circle = |(name, all): (&&'a str, &BTreeSet<&'a str>)| -> Vec<&'a str> {
+        next.keys().map(|name| (*name, reachable(name, next))).collect();
+    let cycle = |(name, all): (&&'a str, &BTreeSet<&'a str>)| -> Vec<&'a str> {
         all.iter().copied().filter(|other| reached[other].contains(name)).collect()
     };
-    reached.iter().map(circle).filter(|circle| circle.len() > 1).collect()
+    reached.iter().map(cycle).filter(|cycle| cycle.len() > 1).collect()
 }
 
-fn reach<'a>(from: &str, next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<&'a str> {
-    let (mut reached, mut ahead) = (BTreeSet::new(), vec![from]);
-    while let Some(name) = ahead.pop() {
+fn reachable<'a>(from: &str, next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<&'a str> {
+    let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+    while let Some(name) = pending.pop() {
         for (other, _) in
             next.get(name).into_iter().flatten().filter_map(|to| next.get_key_value(to))
         {
             if reached.insert(*other) {
-                ahead.push(other);
+                pending.push(other);
             }
         }
     }

@@ -1,11 +1,11 @@
 //! The source tree's rules as data: allowed imports, restricted APIs, and the line length limit.
 
 /// Files that every module may import from.
-pub(crate) const TOOLS: &[&str] = &["lock.rs", "task.rs"];
+pub(crate) const SHARED: &[&str] = &["lock.rs", "task.rs"];
 
 /// The top-level modules of `src`, from the lowest layer to the highest, each with the modules that
 /// it may import from.
-pub(crate) const ROOMS: &[(&str, &[&str])] = &[
+pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("text.rs", &[]),
     ("metrics", &[]),
     ("raft", &[]),
@@ -92,7 +92,7 @@ pub(crate) const ROOMS: &[(&str, &[&str])] = &[
 ];
 
 /// The submodules of each large module, bottom up. Each may import only from those before it.
-pub(crate) const INNER_ROOMS: &[(&str, &[&str])] = &[
+pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
     ("store", &["meta.rs", "error.rs", "keys", "state", "image"]),
     (
         "server",
@@ -180,20 +180,20 @@ pub(crate) const INNER_ROOMS: &[(&str, &[&str])] = &[
 ];
 
 /// A Rust path, such as `Instant::now`, that only certain files in `src` may use.
-pub(crate) struct Reserved {
+pub(crate) struct Restriction {
     /// The trailing segments of the restricted path.
     pub(crate) path: &'static str,
     /// Why the path is restricted.
     pub(crate) reason: &'static str,
     /// The files and directories that may use the path.
-    pub(crate) places: &'static [&'static str],
+    pub(crate) allowed_in: &'static [&'static str],
 }
 
-pub(crate) const RESERVED: &[Reserved] = &[
-    Reserved {
+pub(crate) const RESTRICTIONS: &[Restriction] = &[
+    Restriction {
         path: "Instant::now",
         reason: "time is an argument, so that the simulator can drive this code",
-        places: &[
+        allowed_in: &[
             "api",
             "cli",
             "client",
@@ -208,10 +208,10 @@ pub(crate) const RESERVED: &[Reserved] = &[
             "tls/refusals.rs",
         ],
     },
-    Reserved {
+    Restriction {
         path: "SystemTime::now",
         reason: "wall clocks differ between nodes",
-        places: &[
+        allowed_in: &[
             "api/etcd/tokens.rs",
             "cli",
             // Computes how long ago a time given by the caller was.
@@ -225,27 +225,31 @@ pub(crate) const RESERVED: &[Reserved] = &[
             "tls",
         ],
     },
-    Reserved {
+    Restriction {
         path: "thread::sleep",
         reason: "sleeping blocks a thread that has other work",
-        places: &["cli", "disk/handle.rs", "store/image/files.rs"],
+        allowed_in: &["cli", "disk/handle.rs", "store/image/files.rs"],
     },
-    Reserved {
+    Restriction {
         path: "HashMap",
         reason: "hash table iteration order is not deterministic",
-        places: &["cli", "client", "quic", "server"],
+        allowed_in: &["cli", "client", "quic", "server"],
     },
-    Reserved {
+    Restriction {
         path: "HashSet",
         reason: "hash table iteration order is not deterministic",
-        places: &["cli", "client", "quic", "server"],
+        allowed_in: &["cli", "client", "quic", "server"],
     },
-    Reserved { path: "std::sync::mpsc::channel", reason: "queues must be bounded", places: &[] },
-    Reserved { path: "unbounded_channel", reason: "queues must be bounded", places: &[] },
-    Reserved {
+    Restriction {
+        path: "std::sync::mpsc::channel",
+        reason: "queues must be bounded",
+        allowed_in: &[],
+    },
+    Restriction { path: "unbounded_channel", reason: "queues must be bounded", allowed_in: &[] },
+    Restriction {
         path: "tokio",
         reason: "this module is synchronous and driven by its caller",
-        places: &[
+        allowed_in: &[
             "api",
             "cli",
             "client",
@@ -259,10 +263,10 @@ pub(crate) const RESERVED: &[Reserved] = &[
             "task.rs",
         ],
     },
-    Reserved {
+    Restriction {
         path: "std::fs",
         reason: "file access goes through `disk`, which tests replace",
-        places: &["cli", "config", "diagnostics/report.rs", "disk", "pki"],
+        allowed_in: &["cli", "config", "diagnostics/report.rs", "disk", "pki"],
     },
 ];
 

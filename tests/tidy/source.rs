@@ -17,18 +17,18 @@ pub(crate) struct Source {
     /// The segments of every path in `use` items and in code, with `super` and `self` resolved.
     pub(crate) paths: BTreeSet<Vec<String>>,
     /// The original path and the exported name of each `pub use` re-export.
-    pub(crate) passed_on: Vec<(Vec<String>, String)>,
+    pub(crate) reexports: Vec<(Vec<String>, String)>,
     pub(crate) has_unsafe: bool,
 }
 
 /// Returns all files in `src`, except for test files.
-pub(crate) fn house() -> &'static [Source] {
-    static HOUSE: LazyLock<Vec<Source>> = LazyLock::new(|| {
+pub(crate) fn source_tree() -> &'static [Source] {
+    static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| {
         let root = Path::new("src");
         let all = files(root, "rs").into_iter().map(|path| Source::read(root, &path));
         all.filter(|source| !source.is_test()).collect()
     });
-    &HOUSE
+    &SOURCES
 }
 
 impl Source {
@@ -38,8 +38,8 @@ impl Source {
         let parsed = syn::parse_file(&text).unwrap_or_else(|error| panic!("{name}: {error}"));
         let mut reader = Reader { module: module(&name), ..Reader::default() };
         reader.visit_file(&parsed);
-        let Reader { paths, passed_on, has_unsafe, .. } = reader;
-        Source { name, text, paths, passed_on, has_unsafe }
+        let Reader { paths, reexports, has_unsafe, .. } = reader;
+        Source { name, text, paths, reexports, has_unsafe }
     }
 
     /// Whether the file contains only tests.
@@ -48,7 +48,7 @@ impl Source {
     }
 
     /// The top-level module of the file: its directory in `src`, or the file name if it has none.
-    pub(crate) fn room(&self) -> &str {
+    pub(crate) fn top_module(&self) -> &str {
         self.name.split('/').next().unwrap_or_default()
     }
 }
@@ -59,7 +59,7 @@ struct Reader {
     /// The number of inline modules that enclose the current position in the file.
     depth: usize,
     paths: BTreeSet<Vec<String>>,
-    passed_on: Vec<(Vec<String>, String)>,
+    reexports: Vec<(Vec<String>, String)>,
     has_unsafe: bool,
 }
 
@@ -84,10 +84,10 @@ impl Reader {
                 }
             }
         }
-        let mut whole = vec!["crate".to_owned()];
-        whole.extend(base);
-        whole.extend(names.cloned());
-        whole
+        let mut resolved = vec!["crate".to_owned()];
+        resolved.extend(base);
+        resolved.extend(names.cloned());
+        resolved
     }
 
     fn read_use(&mut self, tree: &syn::UseTree, before: &mut Vec<String>, is_public: bool) {
@@ -116,7 +116,7 @@ impl Reader {
         // A child module can be named without `self`.
         let path = self.resolve(&path);
         if public {
-            self.passed_on.push((path.clone(), as_name.to_string()));
+            self.reexports.push((path.clone(), as_name.to_string()));
         }
         self.paths.insert(path);
     }
