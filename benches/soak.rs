@@ -20,12 +20,12 @@
 
 #[path = "../tests/harness/mod.rs"]
 mod harness;
-#[path = "soak/others.rs"]
-mod others;
 #[path = "soak/registers.rs"]
 mod registers;
-#[path = "soak/seen.rs"]
-mod seen;
+#[path = "soak/stats.rs"]
+mod stats;
+#[path = "soak/workloads.rs"]
+mod workloads;
 
 use std::fs;
 use std::path::Path;
@@ -35,7 +35,7 @@ use std::time::{Duration, Instant};
 
 use harness::{Cluster, clear_env};
 use registers::Load;
-use seen::Stats;
+use stats::Stats;
 use tokio::task::JoinSet;
 
 const CONNECTIONS: usize = 8;
@@ -129,15 +129,15 @@ async fn start(cluster: &Cluster, load: Load) -> (Stats, JoinSet<()>) {
         let connection = connections[client as usize % CONNECTIONS].clone();
         tasks.spawn(registers::work(connection, client, load, stats.clone()));
     }
-    others::open_accounts(&connections[0]).await;
+    workloads::open_accounts(&connections[0]).await;
     let newest_lock = Arc::default();
     for (number, client) in (0..).zip(connections) {
-        tasks.spawn(others::transfers(client.clone(), number, load.every, stats.clone()));
+        tasks.spawn(workloads::transfers(client.clone(), number, load.every, stats.clone()));
         match number {
-            0 => tasks.spawn(others::audits(client, stats.clone())),
-            1 | 2 => tasks.spawn(others::watches(client, stats.clone())),
-            3 => tasks.spawn(others::leases(client, stats.clone())),
-            _ => tasks.spawn(others::locks(client, Arc::clone(&newest_lock), stats.clone())),
+            0 => tasks.spawn(workloads::audits(client, stats.clone())),
+            1 | 2 => tasks.spawn(workloads::watches(client, stats.clone())),
+            3 => tasks.spawn(workloads::leases(client, stats.clone())),
+            _ => tasks.spawn(workloads::locks(client, Arc::clone(&newest_lock), stats.clone())),
         };
     }
     (stats, tasks)

@@ -20,12 +20,12 @@ mod harness;
 
 mod store {
     pub(crate) mod checkpoint;
+    pub(crate) mod compare;
     pub(crate) mod load;
-    pub(crate) mod others;
     pub(crate) mod restart;
 }
 
-use store::{checkpoint, others, restart};
+use store::{checkpoint, compare, restart};
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -33,9 +33,9 @@ fn main() {
         return;
     }
     if let [first, name, keys] = &arguments[..]
-        && first == others::CHILD
+        && first == compare::CHILD
     {
-        return others::child(name, keys.parse().unwrap());
+        return compare::child(name, keys.parse().unwrap());
     }
     let setting = |name: &str, default: usize| {
         std::env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -45,7 +45,7 @@ fn main() {
     let is_chosen = |name: &str| chosen.is_empty() || chosen.contains(&name);
     let keys = setting("STORE_BENCH_KEYS", 1_000_000);
     if is_chosen("others") {
-        others::run(keys);
+        compare::run(keys);
     }
     if is_chosen("restart") {
         restart::run(keys);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quicraft::client::Client;
 
-use crate::seen::Stats;
+use crate::stats::Stats;
 
 /// Parameters of the register workload.
 #[derive(Clone, Copy, Debug)]

@@ -10,11 +10,11 @@
 //! Authentication is not done here: identities come from certificates.
 
 pub mod accesses;
-mod rights;
+mod permissions;
 
 use std::sync::Arc;
 
-pub use self::rights::Permissions;
+pub use self::permissions::Permissions;
 use crate::proto::range::KeyRange;
 
 /// The kinds of access to keys or to the cluster.

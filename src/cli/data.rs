@@ -12,8 +12,8 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::admin::{health, log_level, member, probe, status, token, ui};
-use super::keys::{delete, lease, lines, local, put, scan, txn, undelete, watch};
-use super::tools::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
+use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
+use super::keys::{delete, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
 use crate::task::LocalBoxed;
@@ -152,9 +152,9 @@ pub(super) enum DataCommand {
     /// The node returns to its configured log level afterwards. Requires the admin role.
     LogLevel(log_level::LogLevelArgs),
     /// Export keys and values as JSON lines
-    Export(lines::ExportArgs),
+    Export(jsonl::ExportArgs),
     /// Import keys and values from JSON lines
-    Import(lines::ImportArgs),
+    Import(jsonl::ImportArgs),
 }
 
 /// Arguments of `quicraft append`.
@@ -245,8 +245,8 @@ impl DataCommand {
                 DataCommand::Token(command) => token::run(&command, client, output).await,
                 DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
                 DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
-                DataCommand::Export(args) => lines::export(args, client, output).await,
-                DataCommand::Import(args) => lines::import(args, client, output).await,
+                DataCommand::Export(args) => jsonl::export(args, client, output).await,
+                DataCommand::Import(args) => jsonl::import(args, client, output).await,
                 DataCommand::Status(status) => status::run(&status, client, output).await,
                 DataCommand::Health { local } => probe::run(local, client, output).await,
                 DataCommand::Ui { open } => ui::run(open, client, output).await,

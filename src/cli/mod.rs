@@ -12,11 +12,11 @@
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod admin;
+mod console;
 mod data;
+mod host;
 mod keys;
-mod machine;
 mod shell;
-mod tools;
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -25,9 +25,9 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+pub use self::console::failure::EXIT_CODES;
+use self::console::{ClientFlags, Failure, Result, eprint_line, print_bytes, print_line};
 use self::data::DataCommand;
-pub use self::tools::failure::EXIT_CODES;
-use self::tools::{ClientFlags, Failure, Result, eprint_line, print_bytes, print_line};
 use crate::disk::install_sigxfsz_handler;
 
 /// A durable, replicated, ordered key-value store in one binary
@@ -46,8 +46,8 @@ struct Cli {
 enum Command {
     // `cluster` and `node` take their help from their argument structs; a doc comment would hide
     // it.
-    Cluster(machine::cluster::ClusterArgs),
-    Node(Box<machine::node::NodeArgs>),
+    Cluster(host::cluster::ClusterArgs),
+    Node(Box<host::node::NodeArgs>),
     /// Manage TLS certificates
     #[command(subcommand, alias = "certs")]
     Cert(admin::cert::CertCommand),
@@ -60,7 +60,7 @@ enum Command {
     OnCluster(ClientCommand),
     /// Inspect or salvage the write-ahead log (WAL) of a stopped node
     #[command(subcommand)]
-    Log(machine::log::LogCommand),
+    Log(host::log::LogCommand),
     /// Back up and restore a cluster
     #[command(subcommand, alias = "backup")]
     Snapshot(admin::snapshot::SnapshotCommand),
@@ -121,7 +121,7 @@ enum ClientCommand {
 
 /// Parses the command line, runs the command, and returns the exit code.
 pub fn main() -> ExitCode {
-    if let Some(code) = tools::command::guard::main() {
+    if let Some(code) = console::command::watchdog::main() {
         return code;
     }
     let mut definition = definition();
@@ -135,25 +135,25 @@ pub fn main() -> ExitCode {
     let words = flags_after_command(std::env::args_os().collect(), &definition);
     let matches = match definition.clone().try_get_matches_from(&words) {
         Ok(matches) => matches,
-        Err(error) => return tools::usage_error::explain(error, &words, &definition),
+        Err(error) => return console::usage_error::explain(error, &words, &definition),
     };
     let done = match Cli::from_arg_matches(&matches) {
         Ok(Cli { command }) => match command {
-            Command::Cluster(args) => machine::cluster::run(&args),
-            Command::Node(args) => return machine::node::run(*args),
+            Command::Cluster(args) => host::cluster::run(&args),
+            Command::Node(args) => return host::node::run(*args),
             Command::Cert(command) => admin::cert::run(command),
             Command::Login(args) => admin::login::run(&args),
             Command::OnCluster(command) => match run_client_command(command, &matches) {
                 Ok(code) => return ExitCode::from(code),
                 Err(failure) => Err(failure),
             },
-            Command::Log(command) => machine::log::run(&command),
+            Command::Log(command) => host::log::run(&command),
             Command::Snapshot(command) => admin::snapshot::run(command),
             Command::Completion { shell } => completion(shell),
-            Command::Man { dir } => tools::manual::write(self::definition(), &dir),
+            Command::Man { dir } => console::man::write(self::definition(), &dir),
             Command::Version => print_line(Cli::command().render_version().trim_end()),
         },
-        Err(error) => return tools::usage_error::explain(error, &words, &definition),
+        Err(error) => return console::usage_error::explain(error, &words, &definition),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
@@ -163,10 +163,10 @@ pub fn main() -> ExitCode {
 
 /// Checks resource limits and environment variables before any command runs. Returns warnings.
 fn prepare(definition: &clap::Command) -> Result<Vec<String>, String> {
-    tools::environment::check_files(FILES_MIN)?;
+    console::environment::check_files(FILES_MIN)?;
     install_sigxfsz_handler()
         .map_err(|error| format!("cannot install a signal handler: {error}"))?;
-    tools::environment::check_variables(definition, std::env::vars_os())
+    console::environment::check_variables(definition, std::env::vars_os())
 }
 
 /// File descriptors that every command needs: for a socket, the async runtime and an input file.
@@ -178,11 +178,11 @@ pub fn definition() -> clap::Command {
     let flags = ClientFlags::augment_args(clap::Command::new(""));
     let definition = Cli::command().mut_subcommands(|command| {
         match client_commands.find_subcommand(command.get_name()) {
-            Some(_) => tools::flags::add_to(command, &flags),
+            Some(_) => console::flags::add_to(command, &flags),
             None => command,
         }
     });
-    tools::examples::add_to(definition)
+    console::examples::add_to(definition)
 }
 
 /// Moves connection and output flags that precede the command to after it, where clap expects them:
@@ -198,7 +198,7 @@ fn flags_after_command(mut words: Vec<OsString>, definition: &clap::Command) -> 
         words.truncate(1);
         return words;
     }
-    let names = tools::shell_words::lowercase_commands(&mut words[command..], definition);
+    let names = console::shell_words::lowercase_commands(&mut words[command..], definition);
     words[1..command + names].rotate_left(command - 1);
     words
 }

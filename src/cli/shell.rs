@@ -23,11 +23,11 @@ use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 
 use self::completion::Commands;
-use super::data::DataCommand;
-use super::keys::txn::Script;
-use super::tools::{
+use super::console::{
     ClientFlags, Failure, Format, Output, Result, eprint_line, one_line, print_line, shell_words,
 };
+use super::data::DataCommand;
+use super::keys::txn::Script;
 use crate::client::{Client, Error, Txn};
 use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;

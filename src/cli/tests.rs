@@ -60,7 +60,7 @@ fn flags_are_accepted_before_and_after_the_command() {
 
 #[test]
 fn each_command_has_an_example_and_each_example_parses() {
-    for words in tools::examples::words() {
+    for words in console::examples::words() {
         let definition = definition();
         let words = flags_after_command(words, &definition);
         if let Err(error) = definition.try_get_matches_from(&words) {

@@ -58,8 +58,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
-use self::connections::answer::Response;
 use self::connections::dial_error::Target;
+use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
 use self::connections::transport::Transport;
@@ -74,7 +74,7 @@ use crate::proto::limits::key_is_valid;
 use crate::task::Boxed;
 
 pub use self::cluster::status::{BrowserPass, EndpointHealth, Look, NodeStatus};
-pub use self::connections::answer::ScanEnd;
+pub use self::connections::response::ScanEnd;
 pub use self::coordination::election::{Leadership, Observer};
 pub use self::coordination::lease::Lease;
 pub use self::coordination::lock::Lock;
@@ -86,8 +86,8 @@ pub use self::data::rows::{Change, Row, Value};
 pub use self::data::steps::{Action, Delete, Put, Read, Txn};
 pub use self::options::{Builder, Options, TIMEOUT_MAX};
 pub use self::requests::leases::Leases;
-pub use self::requests::one_key::{Removed, Write, Written};
 pub use self::requests::scan::{ScanRequest, ScanStream};
+pub use self::requests::single_key::{Removed, Write, Written};
 pub use self::requests::snapshot::SnapshotStream;
 pub use self::requests::txn::Transaction;
 pub use self::requests::watch::{Revisions, Watch, WatchStream};
@@ -97,7 +97,7 @@ pub use crate::proto::client::{
     PeerStatus, RoleName, ScanMode, Status,
 };
 pub use crate::proto::command::Level;
-pub use crate::proto::greeting::Versions;
+pub use crate::proto::handshake::Versions;
 pub use crate::proto::inspect::Finding;
 pub use crate::proto::inspect::{LogLevel, NoLevel};
 pub use crate::proto::lease::{LeaseId, LeaseInfo};

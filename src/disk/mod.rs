@@ -23,8 +23,7 @@
 //! - [`File::allocate`] backs every byte with a real block, so file systems that overwrite in place
 //!   need no more space. Others may need space for every write ([`Disk::overwrite_in_place`]).
 
-mod blocks;
-mod bus;
+mod aligned_buffer;
 mod counted;
 mod handle;
 mod map;
@@ -34,6 +33,7 @@ mod os;
 mod process;
 mod read_only;
 mod reserve;
+mod signals;
 mod system;
 
 use std::fmt::{self, Debug};
@@ -41,8 +41,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use blocks::AlignedBuffer;
-pub use bus::{BUS_ERROR, EXIT_BUS, install_sigbus_handler, install_sigxfsz_handler};
+pub use aligned_buffer::AlignedBuffer;
 pub use counted::{CountedDisk, IoCounters};
 pub use memory::{MemDisk, SectorFate};
 pub use new_file::{NewFile, PacedWriter, parent, resolve_links, write_new};
@@ -52,6 +51,7 @@ pub use process::{
 };
 pub use read_only::ReadDisk;
 pub use reserve::{Reserve, ReserveLoan};
+pub use signals::{BUS_ERROR, EXIT_BUS, install_sigbus_handler, install_sigxfsz_handler};
 
 /// The result of a disk operation.
 pub type Result<T> = std::result::Result<T, Error>;

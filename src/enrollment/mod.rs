@@ -7,11 +7,11 @@
 //! The TCP listener is in `api`, the tracking of used tokens in `server::clients`, and the
 //! membership change in `server::members`.
 
-mod authority;
-mod desk;
 mod dial;
+mod issuer;
 mod message;
+mod rotation;
 
-pub use desk::{Issuer, check_clock, name_for};
 pub use dial::enroll;
+pub use issuer::{Issuer, check_clock, name_for};
 pub use message::{ALPN, Request, Response, Welcome, channel_binding, receive, send};

@@ -2,8 +2,8 @@
 
 use super::facts::{Facts, MemberView};
 use super::finding::{Name, finding, with_command};
-use super::majority::Quorum;
-use super::next::start;
+use super::quorum::Quorum;
+use super::restart_hint::start;
 use crate::proto::report::{Finding, Peer, Severity};
 use crate::text;
 

@@ -27,18 +27,18 @@
 mod cluster;
 mod facts;
 mod finding;
-mod majority;
-mod next;
+mod quorum;
 mod resources;
+mod restart_hint;
 #[cfg(test)]
 mod tests;
 
 pub use crate::proto::report::{Finding, Severity};
 pub use facts::{Facts, MemberView, Unreachable};
 pub use finding::Name;
-pub use majority::Writes;
+pub use quorum::Writes;
 
-use majority::Quorum;
+use quorum::Quorum;
 
 /// The result of evaluating cluster health.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::cluster::{grouped, names, severity};
 use super::facts::{Facts, MemberView};
 use super::finding::{Name, finding, with_command};
-use super::majority::{Quorum, Writes, is_stalled};
+use super::quorum::{Quorum, Writes, is_stalled};
 use crate::proto::client::{CertificateStatus, Door, Doors, RoleName};
 use crate::proto::report::{Finding, Report, Severity};
 use crate::text;

@@ -30,14 +30,14 @@
 
 mod changes;
 mod error;
+mod legacy;
 mod load;
-mod older;
 mod records;
 mod save;
 #[cfg(test)]
 mod tests;
 
 pub use error::Error;
+pub use legacy::{load_backup, load_directory};
 pub use load::{ImportSummary, is_snapshot, load, write};
-pub use older::{load_backup, load_directory};
 pub use save::Snapshot;

@@ -200,7 +200,7 @@ impl Admission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::greeting::{TailWith, VERSIONS};
+    use crate::proto::handshake::{TailWith, VERSIONS};
 
     fn hello(from: u64, to: u64) -> PeerHello {
         PeerHello {

@@ -14,7 +14,6 @@
 //! - The driver limits the requests that it admits, which bounds every queue here.
 
 mod admission;
-mod answer;
 mod apply;
 mod checkpoints;
 mod commit_index;
@@ -26,12 +25,13 @@ mod io;
 mod lessor;
 mod level;
 mod log_time;
+mod maintenance;
 mod members;
 mod open;
-mod periodic;
 mod promise;
 mod reads;
 mod requests;
+mod response;
 pub mod run;
 mod settings;
 mod status;
@@ -42,7 +42,6 @@ mod write_checks;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use admission::{Admission, PeerRejection};
-pub use answer::{Mailbox, ReadView, Responder, Response, Slot};
 pub use divergence::Divergence;
 pub use error::Error;
 pub use io::{
@@ -55,6 +54,7 @@ pub use open::repair::{Outcome, Repair, RepairRequest};
 pub use open::salvage::{Salvaged, salvage};
 pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open, snapshots_dir};
 pub use promise::Promise;
+pub use response::{Mailbox, ReadView, Responder, Response, Slot};
 pub use settings::{Retention, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{InstallError, Transfer};

@@ -14,7 +14,7 @@ use super::authority::{
 };
 use super::files::{check_private, read, read_certificates};
 use super::renewal::back_up;
-use super::replacement::cluster_of;
+use super::rotation::cluster_of;
 use super::{Certificate, Credentials, Error, signer};
 
 /// The PEM files that a machine receives for its join token. Does not implement `Debug`, because it

@@ -18,7 +18,9 @@ pub struct InvalidToken;
 /// The kind of machine that a join token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinKind {
+    /// A new member of the cluster.
     Node,
+    /// A client of the cluster.
     Client,
 }
 

@@ -30,6 +30,7 @@
 
 #[cfg(feature = "server")]
 mod authority;
+mod auto_renewal;
 mod certificate;
 mod credentials;
 #[cfg(feature = "server")]
@@ -40,9 +41,8 @@ mod identity;
 mod join_token;
 #[cfg(feature = "server")]
 mod renewal;
-mod renewed;
 #[cfg(feature = "server")]
-mod replacement;
+mod rotation;
 #[cfg(feature = "server")]
 mod signer;
 mod stamp;
@@ -61,7 +61,7 @@ pub(crate) use self::{
     authority::{Terms, check_leaf_name},
     certificate::CLOCK_SKEW_MAX,
     files::read,
-    replacement::{
+    rotation::{
         distrust, has_next, newest_signer, next_authority, promote_next, trust, trusted, use_signer,
     },
 };
@@ -74,12 +74,12 @@ pub use self::{
 };
 #[cfg(feature = "server")]
 pub use authority::{AUTHORITY_DAYS, Authority, Issue, LEAF_DAYS_DEFAULT};
+pub(crate) use auto_renewal::replace;
 pub use certificate::{Certificate, Subject};
 pub use credentials::Credentials;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use identity::cluster_id;
 pub use identity::{Identity, Role, Who, check_name, node_dns_name};
-pub(crate) use renewed::replace;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use stamp::Stamp;
 #[cfg(feature = "server")]

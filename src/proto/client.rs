@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::command::Outcome;
-use super::greeting::TailWith;
+use super::handshake::TailWith;
 use super::inspect::{Finding, Pass, ReportFile};
 use super::lease::{LeaseId, LeaseReply};
 use super::range::KeyRange;

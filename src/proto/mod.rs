@@ -10,7 +10,7 @@
 //!   [`inspect`]: requests to one specific node.
 //! - [`peer`]: messages between nodes; [`report`]: data for their status pages.
 //! - [`level`]: feature levels, which gate new commands until all members support them.
-//! - [`address`]: `HOST:PORT` validation.
+//! - [`address`]: `HOST:DEFAULT_PORT` validation.
 //! - [`closing`]: connection close codes.
 //! - [`limits`]: every limit of the protocol.
 //! - [`handshake`]: protocol version negotiation.
@@ -29,7 +29,7 @@ pub mod client;
 pub mod closing;
 pub mod command;
 pub mod frame;
-pub mod greeting;
+pub mod handshake;
 pub mod inspect;
 pub mod lease;
 pub mod level;

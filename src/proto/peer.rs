@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Malformed;
 use super::command::Level;
-use super::greeting::{TailWith, Versions};
+use super::handshake::{TailWith, Versions};
 use crate::raft::{Bootstrap, DataId, Index, Message, NodeId, Term};
 
 /// The hello message on a peer connection. The sender's name comes from its certificate. The format

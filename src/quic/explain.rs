@@ -7,7 +7,7 @@ use quinn::{ConnectionError, StoppedError, VarInt, WriteError};
 
 use super::Error;
 use crate::proto::closing::Closing;
-use crate::proto::greeting::Versions;
+use crate::proto::handshake::Versions;
 use crate::text;
 
 /// Why a connection was closed or was never established.

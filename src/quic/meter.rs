@@ -56,6 +56,7 @@ impl Meter {
         }
     }
 
+    /// The limit in bytes.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
     }
@@ -65,6 +66,7 @@ impl Meter {
         self.bytes.load(Ordering::SeqCst)
     }
 
+    /// Adds `bytes` to the count.
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         match &self.parent {

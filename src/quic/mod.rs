@@ -19,12 +19,12 @@
 mod congestion;
 mod endpoint;
 mod explain;
-mod half_frames;
 mod ids;
 mod meter;
-mod names;
+mod partial_frames;
 mod rate_limit;
 mod reader;
+mod resolve;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
@@ -47,11 +47,11 @@ pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
     endpoint::{CONNECTIONS_MAX_DEFAULT, unreachable},
-    half_frames::PartialFrames,
     ids::IdMap,
     meter::{Meter, MeterGuard},
-    names::{dial_anywhere, race, resolve},
+    partial_frames::PartialFrames,
     reader::{FrameReader, Progress},
+    resolve::{dial_anywhere, race, resolve},
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
     validity::{chain_invalidated, invalidated, revalidate, while_valid},
     writer::{FrameWriter, PushError, WriterDriver},
@@ -59,7 +59,7 @@ pub use self::{
 
 use crate::pki::Problem;
 use crate::proto::closing::Closing;
-pub use crate::proto::greeting::Versions;
+pub use crate::proto::handshake::Versions;
 use crate::proto::{
     CLIENT_ALPN, Malformed, PEER_ALPN, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD,
 };
@@ -124,7 +124,7 @@ pub enum Error {
     /// A host name could not be resolved to a usable address.
     #[error("cannot resolve {address}: {source}")]
     Unresolved {
-        /// `HOST:PORT`.
+        /// `HOST:DEFAULT_PORT`.
         address: String,
         /// The resolver's error.
         source: io::Error,

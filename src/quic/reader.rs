@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream};
 
-use super::half_frames::PartialFrames;
+use super::partial_frames::PartialFrames;
 use super::{Error, explain};
 use crate::proto::frame::{Frame, FrameDecoder};
 

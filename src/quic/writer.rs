@@ -157,6 +157,7 @@ impl FrameWriter {
         queue.map_or(0, |queue| limit_bytes.saturating_sub(queue.queued_bytes))
     }
 
+    /// Whether the stream is closed, so that no more frames can be sent.
     pub fn is_closed(&self) -> bool {
         self.handles.shared.is_closed()
     }

@@ -32,6 +32,7 @@ mod lease;
 mod log;
 mod membership;
 mod message;
+mod permissions;
 mod progress;
 mod quorum;
 mod read;
@@ -39,7 +40,6 @@ mod receive;
 mod refusal;
 mod replication;
 mod role;
-mod seats;
 mod snapshot;
 mod state;
 mod types;
@@ -48,9 +48,9 @@ pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
 pub use membership::{Bootstrap, Change, Contact, Learner, Membership, MembershipAt};
 pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
+pub use permissions::{PeerMessage, PeerState, Roster};
 pub use refusal::ChangeRefused;
 pub use role::RoleKind;
-pub use seats::{PeerMessage, PeerState, Roster};
 pub use types::{
     DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Term,
 };

@@ -53,7 +53,7 @@ pub use lifecycle::check::check;
 pub use lifecycle::run::run;
 pub use limits::budget::{Account, ConnectionGuard, Window};
 pub use limits::handshakes::Handshakes;
-pub use limits::places::{RequestGuard, TcpLimiter, TcpPermit};
+pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use members::joining::{
     JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,

@@ -10,7 +10,7 @@
 mod keyring;
 #[cfg(feature = "server")]
 mod pinned;
-mod refusals;
+mod rejection_log;
 #[cfg(feature = "server")]
 mod tcp;
 
@@ -36,7 +36,7 @@ pub use keyring::{
 };
 #[cfg(feature = "server")]
 pub use pinned::pinned_client;
-pub use refusals::RejectionLog;
+pub use rejection_log::RejectionLog;
 #[cfg(feature = "server")]
 pub use tcp::{ClientAuth, tcp_server};
 

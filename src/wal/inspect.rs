@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::damage::Corruption;
+use super::corruption::Corruption;
 use super::format::{BLOCK_BYTES, Kind};
 use super::loaded::{Segment, SegmentFile, UnreadSegment};
 use super::mark::{Mark, MarkFile};

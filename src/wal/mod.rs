@@ -45,7 +45,7 @@
 
 mod active;
 mod batch;
-mod damage;
+mod corruption;
 mod format;
 mod inspect;
 mod loaded;
@@ -72,7 +72,7 @@ use std::sync::Arc;
 pub use batch::{
     BODY_BYTES_MAX, Batch, BatchBuilder, ENTRY_HEADER_BYTES, Entry, EntryMeta, Malformed,
 };
-pub use damage::Corruption;
+pub use corruption::Corruption;
 pub use inspect::{Item, RecordContent, Report, dump, identity, read, segment_headers, verify};
 pub use log::{Log, MEMORY_BYTES};
 pub use recovery::{OpenOutcome, open, open_above};

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::active::Unsynced;
-use super::damage::Corruption;
+use super::corruption::Corruption;
 use super::format::Kind;
 use super::loaded::{self, UnreadSegment};
 use super::log::Log;

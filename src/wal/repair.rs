@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::active::Unsynced;
-use super::damage::Corruption;
+use super::corruption::Corruption;
 use super::mark::{Mark, MarkFile};
 use super::next_segment::NextSegment;
 use super::replay::{Gap, Replay, Slot};

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
-use super::damage::Corruption;
+use super::corruption::Corruption;
 use super::format::{BLOCK_BYTES, Kind, RecordHeader};
 use super::loaded::{Segment, SegmentFile, UnreadSegment};
 use super::mark::Mark;

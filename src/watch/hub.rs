@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::bell::Notifier;
+use super::notifier::Notifier;
 use super::ranges::{Keys, Ranges};
 use crate::lock::Mutex;
 use crate::proto::client::ChangeKinds;

@@ -13,13 +13,13 @@
 //! - A change costs one search (`ranges.rs`) while any watcher is waiting, and nothing otherwise.
 //! - Each read does a bounded amount of work, so no watcher starves the others.
 
-mod bell;
 mod hub;
+mod notifier;
 mod ranges;
 #[cfg(test)]
 mod tests;
 mod watcher;
 
-pub use bell::Notifier;
 pub use hub::Hub;
+pub use notifier::Notifier;
 pub use watcher::{ChangeBatch, Compacted, WatchSpec, Watcher};

@@ -7,24 +7,24 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
-mod draw;
+mod blocking;
+mod browsers;
 mod faults;
+mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod json;
 mod large;
 mod metrics;
-mod pages;
+mod permissions;
 mod random;
 mod restart;
-mod rights;
 #[allow(dead_code, reason = "only the simulator uses every method")]
 #[path = "../sim/rng.rs"]
 mod rng;
 mod rpc;
 mod server;
 mod tls;
-mod waiting;
 
 use std::error::Error;
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use prost_reflect::{DynamicMessage, Value};
 use tokio::time::timeout;
 
-use crate::draw::{Generator, KEYS, TTL_STEP_S};
+use crate::generator::{Generator, KEYS, TTL_STEP_S};
 use crate::harness::{WAIT_TIMEOUT, until};
 use crate::rng::Rng;
 use crate::rpc::{Connection, ResponseStream, text};

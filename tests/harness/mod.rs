@@ -7,14 +7,14 @@
 
 pub mod documents;
 pub mod floods;
-pub mod held;
+pub mod isolated_init;
 pub mod joiner;
 pub mod partition;
 pub mod ports;
 pub mod programs;
 pub mod relay;
 pub mod short_lived;
-pub mod unheard;
+pub mod suspend;
 pub mod web;
 pub mod workload;
 

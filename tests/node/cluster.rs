@@ -17,7 +17,7 @@ use quicraft::raft::{Body, Bootstrap, Config, DataId, Index, Message, NodeId, Re
 use quicraft::store;
 use quicraft::wal::{self, Batch, Writer};
 
-use crate::answers::{Response, Responses};
+use crate::responses::{Response, Responses};
 use crate::snapshots::{Lost, checkpoint, compact};
 
 pub(crate) struct TestNode {

@@ -11,9 +11,9 @@ use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::peer::SnapshotHeader;
 use quicraft::raft::{Index, NodeId, Term};
 
-use crate::answers::Response;
 use crate::cluster::{Cluster, disk};
 use crate::put;
+use crate::responses::Response;
 use crate::snapshots::Lost;
 
 impl Cluster {

@@ -12,8 +12,8 @@ use quicraft::proto::client::Manage;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::raft::{Index, NodeId};
 
-use crate::answers::Response;
 use crate::cluster::Cluster;
+use crate::responses::Response;
 use crate::{append, put};
 
 /// The session and the last writes of the client that filled the golden directory.

@@ -7,8 +7,8 @@ use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 
-use crate::answers::Response;
 use crate::cluster::Cluster;
+use crate::responses::Response;
 
 const ID: LeaseId = LeaseId(7);
 const TTL_S: u64 = 30;

@@ -1,23 +1,23 @@
 //! Tests of complete nodes without threads, network or clock, on disks that lose unsynced writes.
 
-mod answers;
 mod cluster;
 mod disks;
 mod golden;
 mod leases;
-mod looks;
+mod maintenance;
 mod newer;
+mod open_errors;
+mod responses;
 mod restore;
 mod sessions;
 mod snapshots;
-mod upkeep;
 
-use answers::Response;
 use cluster::Cluster;
 use quicraft::proto::client::{Refusal, Status};
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::peer::FetchEntries;
 use quicraft::raft::{Index, Term};
+use responses::Response;
 
 fn put<'a>(session: SessionId, seq: u64, key: &'a str, value: &'a str) -> Command<'a> {
     let op = Op::Put { key: key.as_bytes(), value: value.as_bytes() };

@@ -10,8 +10,8 @@ use quicraft::proto::level::{self, Levels};
 use quicraft::raft::{EntryKind, HardState, NodeId};
 use quicraft::wal::{self, BatchBuilder};
 
-use crate::answers::Response;
 use crate::cluster::{Cluster, disk};
+use crate::responses::Response;
 
 #[test]
 fn a_node_stops_before_a_command_that_it_does_not_know() {

@@ -8,8 +8,8 @@ use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId, decod
 use quicraft::proto::limits::SESSION_IDLE_MS_MAX;
 use quicraft::raft::{EntryKind, Index};
 
-use crate::answers::Response;
 use crate::cluster::Cluster;
+use crate::responses::Response;
 
 const DAY_MS: i64 = 24 * 3_600_000;
 

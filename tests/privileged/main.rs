@@ -6,16 +6,17 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod full_disk;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod mounts;
-mod room;
 
 use std::fs;
 use std::pin::Pin;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
+use full_disk::{filled_by_others, filled_by_the_wal, large_blocks, no_space_for_snapshot};
 use harness::workload::{self, Workload};
 use harness::{Cluster, WAIT_TIMEOUT, until};
 use libtest_mimic::{Arguments, Completion, Trial};
@@ -24,7 +25,6 @@ use mounts::{
     fill, run,
 };
 use quicraft::client::{Client, Error};
-use room::{filled_by_others, filled_by_the_wal, large_blocks, no_space_for_snapshot};
 
 /// The number of node kills, and of power cuts, for each `log_io` mode.
 const KILLS: usize = 200;

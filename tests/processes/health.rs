@@ -6,11 +6,11 @@ use std::net::{SocketAddr, TcpStream};
 use quicraft::client::{Error, Manage};
 use rustix::process::Signal;
 
-use crate::harness::held::SuspendedThread;
 use crate::harness::joiner::Joiner;
+use crate::harness::suspend::SuspendedThread;
 use crate::harness::web::{free_address, get};
 use crate::harness::{Cluster, until};
-use crate::page::Page;
+use crate::status_page::Page;
 
 /// Returns the HTTP status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
 fn codes(address: SocketAddr) -> Option<[u16; 4]> {

@@ -13,7 +13,7 @@ use quinn::Connection;
 use tokio::time::timeout;
 
 use crate::harness::{Cluster, until};
-use crate::wire::{connect, exchange, frame};
+use crate::malformed_frames::{connect, exchange, frame};
 
 /// The receiving side of a watch's QUIC stream.
 struct WatchStream {

@@ -6,11 +6,11 @@
 mod checks;
 mod cluster;
 mod command;
-mod dice;
 mod forge;
 mod links;
 mod node;
-mod places;
 mod random;
+mod replacement;
+mod rng;
 mod script;
 mod trace;

@@ -9,8 +9,8 @@ use quicraft::raft::{
 };
 
 use crate::checks::Checks;
-use crate::dice::{Action, Rng, weights};
 use crate::node::{Disk, Node};
+use crate::rng::{Action, Rng, weights};
 
 /// A snapshot in flight.
 #[derive(Clone, Copy, Debug)]

@@ -272,10 +272,10 @@ scripts! {
     sizes,
     membership,
     membership_bugs,
-    strangers,
+    unknown_peers,
     leases,
     published,
-    founding,
+    bootstrap,
 }
 
 /// A script without a test would never run.

@@ -11,7 +11,7 @@ use std::path::Path;
 use quote::ToTokens;
 use syn::{Attribute, Fields, Ident, ImplItem, Item, TraitItem, Type, UseTree, Visibility};
 
-use crate::house::{files, module};
+use crate::files::{files, module};
 
 /// Returns one line for each public item of the library.
 pub(crate) fn lines() -> BTreeSet<String> {

@@ -23,10 +23,10 @@
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
 mod data;
+#[path = "../harness/files.rs"]
+mod files;
 #[path = "../harness/mod.rs"]
 mod harness;
-#[path = "../harness/files.rs"]
-mod house;
 mod library;
 mod node;
 mod programs;

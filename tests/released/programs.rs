@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use crate::files::files;
 use crate::harness::programs::{ChildGuard, example_command, first_line};
-use crate::house::files;
 use crate::library;
 use crate::node::Node;
 use crate::releases;

@@ -14,7 +14,7 @@ use quicraft::config::{Config, KEYS};
 use quicraft::health::Name;
 use serde_json::Value as Json;
 
-use crate::house::{files, module};
+use crate::files::{files, module};
 use crate::library;
 use crate::node::{Node, copy};
 

@@ -14,9 +14,9 @@ use quicraft::store::{Reader, TxnOutcome};
 
 use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult, Record};
-use crate::minds::{Completion, Context, NextOp, Workload};
 use crate::rng::Rng;
 use crate::steps::StepOutput;
+use crate::workloads::{Completion, Context, NextOp, Workload};
 
 pub(crate) struct Client {
     pub(crate) workload: Workload,

@@ -8,7 +8,7 @@ use quicraft::proto::command::{Command, decode_entry};
 use quicraft::raft::{EntryKind, Index, RoleKind, Term};
 
 use crate::coverage::Coverage;
-use crate::truth::Violation;
+use crate::oracle::Violation;
 
 #[derive(Default)]
 pub(crate) struct LogClock {

@@ -6,8 +6,8 @@ use quicraft::node::{Forward, Forwarded, RequestBody, Response};
 use quicraft::proto::command::Principal;
 use quicraft::raft::NodeId;
 
-use crate::cell::Process;
 use crate::event::Event;
+use crate::host::Process;
 use crate::world::World;
 
 impl World {

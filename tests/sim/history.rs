@@ -15,11 +15,11 @@ use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::lease::LeaseId;
 use quicraft::proto::txn::{Select, Step, Txn};
 
-use crate::linear::{self, Action, Operation, Verdict};
+use crate::linearizability::{self, Action, Operation, Verdict};
 use crate::model::Model;
+use crate::oracle::Violation;
 use crate::state::Version;
 use crate::steps::StepOutput;
-use crate::truth::Violation;
 
 /// An operation in its encoded form, which owns its keys and values.
 #[derive(Clone)]
@@ -129,7 +129,7 @@ pub(crate) fn check(records: &[Record], keys: &[Vec<u8>], model: &Model) -> Resu
     for key in keys {
         let own = records.iter().filter_map(|record| operation(record, key, model));
         let operations: Vec<_> = own.chain(others(key, model, &plain)).collect();
-        match linear::check(&operations, BUDGET) {
+        match linearizability::check(&operations, BUDGET) {
             Verdict::Linearizable => {}
             verdict => {
                 let lines: Vec<_> = operations.iter().map(|one| format!("  {one:?}\n")).collect();

@@ -13,11 +13,11 @@ use quicraft::proto::txn::{
 
 use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult};
-use crate::minds::{Completion, Context, NextOp};
 use crate::model::Model;
+use crate::oracle::Violation;
 use crate::rng::Rng;
 use crate::steps::StepOutput;
-use crate::truth::Violation;
+use crate::workloads::{Completion, Context, NextOp};
 
 #[derive(Default)]
 pub(crate) struct Locker {

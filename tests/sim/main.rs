@@ -8,42 +8,42 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod alone;
-mod cell;
+mod bindings;
 mod clients;
 mod clock;
+mod commit_recovery;
 mod compose;
 mod coverage;
-mod ending;
 mod event;
+mod final_checks;
 mod forward;
 mod history;
+mod host;
 mod hostile;
-mod lifetimes;
-mod linear;
+mod joiners;
+mod lease_expiry;
+mod linearizability;
 mod lockers;
 mod members;
-mod minds;
 mod model;
 mod nemesis;
 mod network;
-mod newcomers;
 mod options;
+mod oracle;
+mod process;
 mod repair;
+mod requests;
 mod rng;
 mod run;
-mod running;
-mod seats;
 mod state;
 mod steps;
 mod syncs;
-mod talk;
 mod transfer;
-mod truth;
 mod versions;
 mod wan;
 mod watchers;
 mod wire;
+mod workloads;
 mod world;
 
 use std::process::ExitCode;

@@ -4,8 +4,8 @@ use quicraft::node::{self, RequestBody};
 use quicraft::proto::client::Manage;
 use quicraft::raft::NodeId;
 
-use crate::cell::Host;
 use crate::event::Event;
+use crate::host::Host;
 use crate::options::JOINERS_MAX;
 use crate::world::World;
 

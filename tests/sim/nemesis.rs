@@ -7,8 +7,8 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use crate::cell::START_MS;
-use crate::truth::Violation;
+use crate::host::START_MS;
+use crate::oracle::Violation;
 use crate::world::World;
 
 /// The kinds of injected faults. Each has one bit in `Options::faults`.

@@ -2,7 +2,7 @@
 
 use quicraft::wal::LogIo;
 
-use crate::cell::SMALL_DISK_BYTES;
+use crate::host::SMALL_DISK_BYTES;
 use crate::rng::Rng;
 
 /// The parameters of one run. Times are in microseconds, and probabilities are per mille.

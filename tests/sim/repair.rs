@@ -5,7 +5,7 @@ use quicraft::proto::peer::{FetchEntries, FetchKeys, FetchedKeys};
 use quicraft::raft::NodeId;
 
 use crate::event::Event;
-use crate::truth::Violation;
+use crate::oracle::Violation;
 use crate::world::World;
 
 impl World {

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use crate::coverage::Coverage;
-use crate::linear;
+use crate::linearizability;
 use crate::options::Options;
-use crate::truth::Violation;
+use crate::oracle::Violation;
 use crate::wan;
 use crate::world::World;
 
@@ -72,7 +72,7 @@ struct Outcome {
 }
 
 pub(crate) fn all(arguments: &Arguments) -> ExitCode {
-    if let Err(problem) = linear::self_test(20_000) {
+    if let Err(problem) = linearizability::self_test(20_000) {
         eprintln!("{problem}");
         return ExitCode::FAILURE;
     }

@@ -3,7 +3,7 @@
 use quicraft::wal;
 
 use crate::event::Event;
-use crate::truth::Violation;
+use crate::oracle::Violation;
 use crate::world::World;
 
 impl World {

@@ -5,9 +5,9 @@ use quicraft::proto::peer::{SnapshotHeader, StateHash};
 use quicraft::raft::{DataId, NodeId, Term};
 use quicraft::store::{self, Outgoing, Pace, Store};
 
-use crate::cell::{CLUSTER, Host, STORE};
 use crate::coverage::Coverage;
 use crate::event::Event;
+use crate::host::{CLUSTER, Host, STORE};
 use crate::world::World;
 
 impl World {

@@ -7,9 +7,9 @@ use quicraft::proto::command::{Command, Level};
 use quicraft::proto::level::{self, Levels};
 use quicraft::raft::{Membership, NodeId};
 
-use crate::cell::Host;
 use crate::coverage::Coverage;
-use crate::truth::Violation;
+use crate::host::Host;
+use crate::oracle::Violation;
 use crate::world::World;
 
 const OLD: Levels = Levels { highest: Level(1), needed };

@@ -11,7 +11,7 @@ use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
 
 use crate::options::{Disk, Net, Options, Protocol, Tuning};
-use crate::truth::Violation;
+use crate::oracle::Violation;
 use crate::world::{TICK_US, World};
 
 /// A geographic placement of three nodes, with suitable Raft timeouts.

@@ -14,9 +14,9 @@ use quicraft::watch::{Compacted, Hub, Notifier, WatchSpec, Watcher};
 
 use crate::coverage::Coverage;
 use crate::event::Event;
+use crate::oracle::Violation;
 use crate::rng::Rng;
 use crate::state::{Row, State};
-use crate::truth::Violation;
 use crate::world::World;
 
 pub(crate) struct Watch {

@@ -6,14 +6,14 @@ use bytes::Bytes;
 use quicraft::node::{self, Admission, PeerRejection};
 use quicraft::proto;
 use quicraft::proto::command::Level;
-use quicraft::proto::greeting::{TailWith, VERSIONS};
+use quicraft::proto::handshake::{TailWith, VERSIONS};
 use quicraft::proto::peer::{LeasePromise, PeerHello};
 use quicraft::raft::{Body, Message, NodeId};
 use quicraft::wal::Batch;
 
-use crate::cell::{Process, bootstrap_config};
 use crate::event::{Event, message_name};
-use crate::truth::Violation;
+use crate::host::{Process, bootstrap_config};
+use crate::oracle::Violation;
 use crate::world::World;
 
 impl World {

@@ -7,17 +7,17 @@ use quicraft::node::{Output, Response};
 use quicraft::proto::command::Outcome;
 use quicraft::raft::{Index, NodeId, RoleKind};
 
-use crate::cell::Host;
 use crate::clients::Client;
 use crate::coverage::Coverage;
 use crate::event::{Event, ScheduledEvent};
 use crate::history::Record;
-use crate::minds;
+use crate::host::Host;
 use crate::network::Network;
 use crate::options::{JOINERS_MAX, Options};
+use crate::oracle::{Oracle, Violation};
 use crate::rng::Rng;
-use crate::truth::{Oracle, Violation};
 use crate::watchers::Watch;
+use crate::workloads;
 
 pub(crate) struct World {
     pub(crate) options: Options,
@@ -49,7 +49,7 @@ impl World {
     pub(crate) fn new(options: Options) -> Result<World, Violation> {
         let mut rng = Rng::new(options.seed ^ 0x5157);
         let hosts: Vec<_> = (0..options.nodes).map(|id| Host::new(id, &options)).collect();
-        let clients = minds::clients(&options, &mut rng);
+        let clients = workloads::clients(&options, &mut rng);
         let keys: Vec<_> = (0..options.keys).map(|key| format!("key{key}").into_bytes()).collect();
         let watches = (0..options.watches).map(|_| Watch::new(&keys, &mut rng)).collect();
         let mut world = World {

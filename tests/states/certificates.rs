@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 use crate::harness::short_lived::shorten;
-use crate::site::Deployment;
-use crate::table::{HEALTHY, NO_TOLERANCE, State};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

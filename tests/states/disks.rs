@@ -6,9 +6,9 @@ use quicraft::client::{Client, Error};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::places::Finding;
-use crate::site::Deployment;
-use crate::table::{HEALTHY, NO_TOLERANCE, State};
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::sources::Finding;
 
 #[tokio::test]
 #[ignore = "privileged: needs root to mount a file system"]

@@ -1,7 +1,7 @@
 //! Health findings for nodes that are down or paused, and after a leader change.
 
-use crate::site::Deployment;
-use crate::table::{HEALTHY, NO_TOLERANCE, State};
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 #[tokio::test]
 async fn a_node_is_frozen_or_down() {

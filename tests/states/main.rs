@@ -14,13 +14,13 @@
 mod harness;
 
 mod certificates;
+mod deployment;
 mod disks;
 mod down;
+mod expected;
 mod members;
 mod network;
-mod one_node;
-mod places;
-mod site;
-mod started;
-mod table;
-mod typed;
+mod single_node;
+mod sources;
+mod suggestions;
+mod systemd;

@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::site::Deployment;
-use crate::table::{HEALTHY, NO_TOLERANCE, State};
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 const TWO: &[&str] = &["healthy: All 2 nodes answer, and n1 leads. Writes stop if one fails"];
 

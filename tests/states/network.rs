@@ -1,7 +1,7 @@
 //! Health findings for partitions between the nodes. Clients can still reach every node.
 
-use crate::site::Deployment;
-use crate::table::{HEALTHY, NO_TOLERANCE, State};
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
 #[tokio::test]
 async fn the_network_is_partitioned() {

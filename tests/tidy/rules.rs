@@ -205,7 +205,7 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
             "node/run.rs",
             "node/run",
             "store/image/files.rs",
-            "tls/refusals.rs",
+            "tls/rejection_log.rs",
         ],
     },
     Restriction {
@@ -258,7 +258,7 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
             "server",
             "main.rs",
             // These files use only channel senders, a `watch` channel, or task spawning.
-            "node/answer.rs",
+            "node/response.rs",
             "tls/keyring.rs",
             "task.rs",
         ],
@@ -272,9 +272,9 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
 
 /// Files that may contain `unsafe` code.
 pub(crate) const UNSAFE: &[&str] = &[
-    "cli/tools/command/terminal.rs",
-    "cli/tools/signals.rs",
-    "disk/bus.rs",
+    "cli/console/command/terminal.rs",
+    "cli/console/signals.rs",
+    "disk/signals.rs",
     "disk/map.rs",
     "disk/system.rs",
     "store/keys/arena.rs",

@@ -22,10 +22,10 @@ mod keys;
 mod login;
 mod long_reads;
 pub(crate) mod messages;
+mod methods;
 mod passwords;
 mod shared;
 mod tokens;
-mod verbs;
 mod wire;
 
 use std::io;

@@ -11,10 +11,10 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use rustls::pki_types::CertificateDer;
 use tokio::time::Instant;
 
-use super::answer::{Body, text};
 use super::hosts;
 use super::page::ApiRequest;
 use super::query::Query;
+use super::response::{Body, text};
 use super::site::Site;
 use crate::pki::Token;
 use crate::server::{Caller, Service};

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_io_timeout::TimeoutStream;
 
 use super::access::Requester;
-use super::answer::BusyBody;
+use super::response::BusyBody;
 use super::routes;
 use super::site::Site;
 use crate::api::tls::reject_plaintext;

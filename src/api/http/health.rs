@@ -7,8 +7,8 @@
 
 use http::{Response, StatusCode};
 
-use super::answer::{Body, json};
 use super::query::Query;
+use super::response::{Body, json};
 use crate::server::Facts;
 
 pub(super) fn respond(facts: &Facts, query: Query<'_>) -> Response<Body> {

@@ -3,7 +3,7 @@
 use http::header::ACCEPT;
 use http::{HeaderMap, Response, StatusCode};
 
-use super::answer::{Body, full, text};
+use super::response::{Body, full, text};
 use super::site::Site;
 use crate::api::metrics::{self, Scrape};
 use crate::task;

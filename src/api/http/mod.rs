@@ -25,7 +25,6 @@
 //!   connections are evicted, so they cannot lock other clients out ([`Places`]).
 
 mod access;
-mod answer;
 mod connection;
 mod health;
 mod hosts;
@@ -33,6 +32,7 @@ mod metrics;
 mod page;
 mod probe;
 mod query;
+mod response;
 mod routes;
 mod site;
 #[cfg(test)]
@@ -44,7 +44,7 @@ use std::sync::Arc;
 #[cfg(feature = "etcd")]
 pub(super) use access::{Requester, may_scrape};
 #[cfg(feature = "etcd")]
-pub(super) use answer::{BusyBody, full};
+pub(super) use response::{BusyBody, full};
 #[cfg(feature = "etcd")]
 pub(super) use routes::respond;
 pub use site::Site;

@@ -8,8 +8,8 @@
 
 use http::{Response, StatusCode};
 
-use super::answer::{Body, text};
 use super::query::Query;
+use super::response::{Body, text};
 use crate::server::{Activity, Check, Facts};
 
 /// `/livez`: whether the process is making progress.

@@ -6,9 +6,9 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::access::{Requester, authenticate, may_scrape, unauthorized};
-use super::answer::{Body, add_security_headers, json, text};
 use super::page::{self, Endpoint, File};
 use super::query::Query;
+use super::response::{Body, add_security_headers, json, text};
 use super::site::Site;
 use super::{health, hosts, metrics, probe};
 use crate::server::Facts;

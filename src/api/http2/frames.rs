@@ -6,7 +6,7 @@ use bytes::BufMut;
 use http::{HeaderMap, Request, StatusCode};
 
 use super::frame::{self, Code, Header};
-use super::head::{self, RequestHeaders};
+use super::header_block::{self, RequestHeaders};
 use super::hpack::Decoder;
 use super::limits::{
     DEFAULT_WINDOW_BYTES, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, TASKS_MAX,
@@ -155,7 +155,7 @@ impl Frames {
 
     /// Processes a complete header block: the headers of a request, or its trailers.
     fn on_header_block(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), Code> {
-        let block = head::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
+        let block = header_block::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
         let block = block.map_err(|_| Code::Compression)?;
         let mut streams = self.streams.lock();
         if id <= self.last {
@@ -181,13 +181,13 @@ impl Frames {
             RequestHeaders::TooLong => {
                 streams.open_stream(u64::from(id), is_last, None);
                 let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-                let write = |out: &mut _| head::write(out, status, &HeaderMap::new());
+                let write = |out: &mut _| header_block::write(out, status, &HeaderMap::new());
                 let _ = streams.send_headers(u64::from(id), true, write);
                 return Ok(());
             }
             RequestHeaders::Request(request) => request,
         };
-        let length = head::content_length(request.headers());
+        let length = header_block::content_length(request.headers());
         if is_last && length.is_some_and(|bytes| bytes > 0) {
             frame::reset(&mut streams.out, id, Code::Protocol);
             return Ok(());

@@ -16,7 +16,7 @@
 mod connection;
 mod frame;
 mod frames;
-mod head;
+mod header_block;
 mod hpack;
 mod huffman;
 mod limits;

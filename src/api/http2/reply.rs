@@ -11,7 +11,7 @@ use http::header::CONTENT_LENGTH;
 use hyper::body::Body;
 
 use super::frame::{self, Code};
-use super::head;
+use super::header_block;
 use super::streams::{StreamClosed, Streams};
 
 /// Sends a response as flow control allows. The response to a `HEAD` request has no body.
@@ -33,7 +33,7 @@ where
         parts.headers.insert(CONTENT_LENGTH, bytes.into());
     }
     let mut is_finished = is_head || body.is_end_stream();
-    let write = |out: &mut _| head::write(out, parts.status, &parts.headers);
+    let write = |out: &mut _| header_block::write(out, parts.status, &parts.headers);
     streams.lock().send_headers(id, is_finished, write)?;
     while !is_finished {
         match poll_fn(|context| body.as_mut().poll_frame(context)).await {
@@ -45,7 +45,7 @@ where
                 }
                 Err(frame) => {
                     let trailers = frame.into_trailers().unwrap_or_default();
-                    let write = |out: &mut _| head::fields(out, &trailers);
+                    let write = |out: &mut _| header_block::fields(out, &trailers);
                     return streams.lock().send_headers(id, true, write);
                 }
             },

@@ -6,10 +6,10 @@ use quinn::{Connection, Endpoint, SendStream};
 
 use super::stream_limits::StreamLimits;
 use super::streams::{Stream, Streams};
-use super::{answers, requests};
+use super::{replies, requests};
 use crate::pki::Identity;
 use crate::proto::closing::Closing;
-use crate::proto::greeting::VERSIONS;
+use crate::proto::handshake::VERSIONS;
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
 use crate::server::{Caller, ConnectionGuard, Window};
@@ -105,7 +105,7 @@ fn start(
     let stream = streams.open(writer, is_shared, Arc::clone(caller), Arc::clone(limits));
     let (streams, responding) = (Arc::clone(streams), Arc::clone(&stream));
     task::spawn(async move {
-        answers::run(&responding).await;
+        replies::run(&responding).await;
         streams.forget(&responding);
     });
     stream

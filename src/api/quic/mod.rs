@@ -9,11 +9,11 @@
 //!
 //! Authorization and leadership are handled by [`crate::server::Service`].
 
-mod answers;
 mod clients;
 mod gets;
 mod inspect;
 mod metric_labels;
+mod replies;
 mod requests;
 mod rows;
 mod scan;

@@ -14,7 +14,7 @@ use crate::pki::{Identity, Who};
 use crate::proto;
 use crate::proto::client::{Consistency, Get, HelloReply, Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::greeting::{Hello, TailWith, VERSIONS, Versions};
+use crate::proto::handshake::{Hello, TailWith, VERSIONS, Versions};
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::ChangeRefused;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use super::answers;
+use super::replies;
 use super::requests::Dispatcher;
 use super::streams::{STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream, Streams};
 use crate::node::{Input, ReadView, Response};
@@ -59,7 +59,7 @@ impl Frontend {
         let dispatcher = Dispatcher::new(Arc::clone(&stream));
         let (streams, responding) = (Arc::clone(&self.streams), Arc::clone(&stream));
         tokio::spawn(async move {
-            answers::run(&responding).await;
+            replies::run(&responding).await;
             streams.forget(&responding);
         });
         TestStream { stream, dispatcher, _driver: driver }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use crate::cli::tools::{
+use crate::cli::console::{
     ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_width,
 };
 use crate::client::Client;

@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 
-use crate::cli::tools::{
+use crate::cli::console::{
     ClientFlags, Column, Failure, Result, eprint_line, print_line, table, terminal_text,
     terminal_width,
 };

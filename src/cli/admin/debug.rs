@@ -16,7 +16,7 @@ use flate2::write::GzEncoder;
 use serde_json::json;
 
 use super::{member, status};
-use crate::cli::tools::{ClientFlags, Failure, Format, Output, Result, Target, human_bytes};
+use crate::cli::console::{ClientFlags, Failure, Format, Output, Result, Target, human_bytes};
 use crate::client::Client;
 use crate::config::WAIT_OR_NONE;
 

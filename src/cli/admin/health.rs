@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::cli::tools::{Failure, Result};
+use crate::cli::console::{Failure, Result};
 use crate::client::{Client, Look, NodeStatus};
 use crate::health::{Evaluation, Facts, MemberView, Unreachable, evaluate};
 use crate::proto::report::Report;

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::member;
-use crate::cli::tools::{Output, Result};
+use crate::cli::console::{Output, Result};
 use crate::client::{Client, LogLevel, NoLevel};
 use crate::config::WAIT;
 
@@ -24,7 +24,7 @@ pub(crate) struct LogLevelArgs {
     time: Duration,
 }
 
-/// Parses `[TARGET=]LEVEL`.
+/// Parses `[PSEUDO_HEADERS=]LEVEL`.
 fn read(text: &str) -> Result<(Option<String>, LogLevel), NoLevel> {
     match text.split_once('=') {
         Some((target, level)) => Ok((Some(target.to_owned()), level.parse()?)),

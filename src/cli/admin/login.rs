@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::cert::Dir;
-use crate::cli::tools::{Failure, Result, client_file, eprint_line, print_line, runtime};
+use crate::cli::console::{Failure, Result, client_file, eprint_line, print_line, runtime};
 use crate::enrollment::{Request, Welcome, enroll};
 use crate::pki::{JoinKind, JoinToken, NewKey};
 

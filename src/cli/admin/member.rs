@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use serde_json::json;
 
-use crate::cli::tools::{Column, Failure, Output, Result, table, terminal_text, terminal_width};
+use crate::cli::console::{Column, Failure, Output, Result, table, terminal_text, terminal_width};
 use crate::client::{Client, Manage, MemberInfo, MemberKind};
 use crate::proto::address::check_address;
 

@@ -4,7 +4,7 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::cli::tools::{Failure, Output, Result, terminal_text};
+use crate::cli::console::{Failure, Output, Result, terminal_text};
 use crate::client::{Client, EndpointHealth, Finding};
 use crate::proto::report::Report;
 

@@ -3,8 +3,8 @@
 //! A saved snapshot is fully verified before any of it reaches its destination, and a restore
 //! verifies the whole file before it changes anything. The file format is defined in `store`.
 
+mod convert;
 mod etcd;
-mod foreign;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
@@ -17,7 +17,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::health;
-use crate::cli::tools::{
+use crate::cli::console::{
     ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, eprint_line, human_bytes,
     print_line, source, terminal_text,
 };
@@ -213,11 +213,11 @@ pub(crate) fn open(path: &Path, skip_hash_check: bool) -> Result<Dir> {
 
 fn open_any(path: &Path, skip_hash_check: bool) -> Result<(Dir, Option<ImportSummary>)> {
     if path.is_dir() {
-        return Ok((dir_of(path, foreign::from_directory(path)?), None));
+        return Ok((dir_of(path, convert::from_directory(path)?), None));
     }
     let file = source::open_seekable(path)?;
     source::check_uncompressed(path, &file)?;
-    let (file, found) = foreign::from_file(path, file, skip_hash_check)?;
+    let (file, found) = convert::from_file(path, file, skip_hash_check)?;
     Ok((dir_of(path, file), found))
 }
 

@@ -14,7 +14,7 @@ use clap::Args;
 use serde_json::{Value as Json, json};
 
 use super::{health, member};
-use crate::cli::tools::{
+use crate::cli::console::{
     Column, Format, Output, Result, Signals, human_bytes, table, terminal_text, terminal_width,
     wrap,
 };

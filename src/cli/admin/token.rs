@@ -5,7 +5,7 @@ use clap::Subcommand;
 use serde_json::json;
 
 use super::cert::role_parser;
-use crate::cli::tools::{Output, Result, eprint_line};
+use crate::cli::console::{Output, Result, eprint_line};
 use crate::client::Client;
 use crate::pki::Role;
 use crate::proto::inspect::{Inspect, Pass};

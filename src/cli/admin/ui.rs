@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::cli::tools::{Failure, Output, Result, eprint_line};
+use crate::cli::console::{Failure, Output, Result, eprint_line};
 use crate::client::Client;
 
 /// Prints the link and, if `opens` is set, opens it in a browser.

@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::scan::print_rows;
-use crate::cli::tools::{
+use crate::cli::console::{
     Failure, Output, Result, confirm, eprint_line, json_bytes, json_value, keys, print_bytes,
     print_line, push_field, terminal_text,
 };

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
-use crate::cli::tools::{
+use crate::cli::console::{
     Column, Failure, Output, Result, confirm, counted, eprint_line, json_bytes, keys, next_result,
     print_bytes, push_field, table, terminal_width,
 };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::cli::tools::{Result, eprint_line, terminal_text};
+use crate::cli::console::{Result, eprint_line, terminal_text};
 use crate::client::{Client, Status};
 
 /// Waits briefly for the node to apply its Raft log, and warns about entries that stay unapplied.

@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::scan::json_row;
-use crate::cli::tools::{
+use crate::cli::console::{
     ChildCommand, ClientFlags, Failure, Output, Result, Signals, eprint_line, json_bytes,
     print_bytes, push_field, terminal_text,
 };
@@ -220,7 +220,7 @@ async fn nearly_lost(lock: &Lock, grace: Duration) {
 }
 
 const STOPPED: &str = "the command was stopped because the lock was about to expire";
-/// The command receives SIGTERM when 1/`GRACE` of the lock's TTL remains.
+/// The command receives SIGTERM when 1/`GRACE_DIVISOR` of the lock's TTL remains.
 const GRACE_DIVISOR: u32 = 5;
 /// How many times per TTL the watchdog process is sent the lock's current deadline.
 const RENEWALS: u32 = 8;

@@ -1,8 +1,8 @@
 //! The commands that read and write keys.
 
 pub(super) mod delete;
+pub(super) mod jsonl;
 pub(super) mod lease;
-pub(super) mod lines;
 pub(super) mod local;
 pub(super) mod lock;
 pub(super) mod put;

@@ -11,7 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::lease::parse_id;
-use crate::cli::tools::{Output, Result, json_value, print_line, read_value};
+use crate::cli::console::{Output, Result, json_value, print_line, read_value};
 use crate::client::{Client, LeaseId, Write};
 use crate::config::{LEASE_TIME, REVISION};
 

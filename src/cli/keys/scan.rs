@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
 use super::local;
-use crate::cli::tools::{
+use crate::cli::console::{
     Format, Output, Result, Writer, json_bytes, print_bytes, push_field, write_rows,
 };
 use crate::client::{

@@ -15,7 +15,7 @@ use serde_json::{Value as Json, json};
 
 pub(crate) use self::script::Script;
 use super::scan::{json_row, write_row};
-use crate::cli::tools::{
+use crate::cli::console::{
     Failure, Output, Result, eprint_line, keys, print_bytes, print_line, source,
 };
 use crate::client::{Action, Client, Row, ScanMode, StepResult, Txn};

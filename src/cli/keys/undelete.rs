@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use clap::Args;
 use serde_json::json;
 
-use crate::cli::tools::{
+use crate::cli::console::{
     Failure, HistoryPoint, Leased, Output, Result, confirm, keys, terminal_text,
 };
 use crate::client::{Client, Error, Row, ScanMode, ScanRequest, ScanStream, StepResult, Txn, key};

@@ -27,7 +27,7 @@ use tokio::net::unix::pipe::Sender;
 use tokio::time::sleep;
 
 use super::scan::{json_row, named_keys, push_value};
-use crate::cli::tools::{
+use crate::cli::console::{
     ChildCommand, Failure, Output, Result, Signals, Writer, eprint_line, json_bytes, json_value,
     push_field,
 };
@@ -276,7 +276,7 @@ const VARIABLE_BYTES_MAX: usize = 64 << 10;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::tools::Format;
+    use crate::cli::console::Format;
     use crate::client::{LeaseId, Row};
 
     fn change(now: Option<&'static [u8]>, before: Option<&'static [u8]>) -> Change {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::client::connections::answer::Response;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Request};
 use crate::client::{Client, Error, LogLevel, unexpected};
 use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
-use crate::proto::greeting::Hello;
+use crate::proto::handshake::Hello;
 use crate::proto::inspect::Inspect;
 use crate::task::Boxed;
 

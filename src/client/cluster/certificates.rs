@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::client::connections::answer::Response;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::{Client, Error};
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::proto::frame::FrameKind;

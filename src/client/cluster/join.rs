@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use crate::client::connections::answer::Response;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::{Client, Error};
 use crate::proto::client::ClusterFingerprint;
 use crate::proto::frame::FrameKind;

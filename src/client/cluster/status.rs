@@ -8,11 +8,11 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::client::connections::answer::Response;
 use crate::client::connections::connection::Link;
 use crate::client::connections::dial_error::{DialError, Target};
-use crate::client::connections::one_question::send_once;
+use crate::client::connections::response::Response;
 use crate::client::connections::routes::Routes;
+use crate::client::connections::single_request::send_once;
 use crate::client::{Client, Error, MemberInfo, Status, unexpected};
 use crate::proto::frame::FrameKind;
 use crate::proto::inspect::{Finding, Inspect, Pass};
@@ -254,7 +254,7 @@ async fn inspect(
 const STATUS: &str = "a status request";
 const INSPECT: &str = "an inspect request";
 
-/// Returns the `HOST:PORT` at which a browser can reach a node's HTTP listener `listens`, and
+/// Returns the `HOST:DEFAULT_PORT` at which a browser can reach a node's HTTP listener `listens`, and
 /// whether that is a loopback address although the client's `endpoint` is remote.
 fn host(listens: &str, endpoint: &str) -> (String, bool) {
     let endpoint = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);

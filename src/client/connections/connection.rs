@@ -13,7 +13,7 @@
 //!
 //! See `routes` for node selection, `retry` for retries, and `watchdog` for failure detection.
 
-mod alone;
+mod dedicated;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::sleep;
 
-use self::alone::{DedicatedStream, PendingGuard, ResetOnDrop};
+use self::dedicated::{DedicatedStream, PendingGuard, ResetOnDrop};
 use super::dial_error::DialError;
 use super::shared_task::SharedTask;
 use crate::lock::Mutex;

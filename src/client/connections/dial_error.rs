@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::client::Error;
 use crate::proto::client::ClusterFingerprint;
-use crate::proto::greeting::Versions;
+use crate::proto::handshake::Versions;
 use crate::quic::{self, Disconnect, Rejection};
 
 /// The node to which a request must be sent.

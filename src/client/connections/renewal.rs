@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::answer::Response;
 use super::connection::Link;
 use super::files::Files;
-use super::one_question::send_once;
+use super::response::Response;
+use super::single_request::send_once;
 use crate::pki::{self, Credentials};
 use crate::proto::certificates::CertificateRequest;
 use crate::proto::frame::FrameKind;

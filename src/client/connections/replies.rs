@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use super::answer::Response;
 use super::connection::{ConnectionLost, read};
+use super::response::Response;
 use super::shared_task::TaskGuard;
 use crate::proto::Malformed;
 use crate::proto::frame::Frame;

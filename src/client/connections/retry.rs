@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::answer::Response;
 use super::connection::Link;
 use super::dial_error::Target;
 use super::replies::{Failure, Replies};
+use super::response::Response;
 use super::routes::Routes;
 use crate::client::Error;
 use crate::client::data::error::refusal_text;

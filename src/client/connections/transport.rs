@@ -12,18 +12,18 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::answer::Response;
 use super::connection::{Link, reader};
 use super::dial_error::DialError;
 use super::files::{Files, log_warnings};
 use super::renewal;
+use super::response::Response;
 use crate::client::Error;
 use crate::pki::Credentials;
 use crate::proto::client::HelloReply;
 use crate::proto::closing::Closing;
 use crate::proto::encode;
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
-use crate::proto::greeting::Hello;
+use crate::proto::handshake::Hello;
 use crate::quic::{self, FrameWriter, Keyring, PortKind, WriterDriver};
 use crate::task;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::client::Value;
 use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
-use crate::proto::greeting::Versions;
+use crate::proto::handshake::Versions;
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::text;
 

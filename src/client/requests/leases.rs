@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 
-use crate::client::connections::answer::Response;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::connections::retry::random_u64;
 use crate::client::data::steps::ceil_secs;
 use crate::client::{Client, Error, LeaseId, LeaseInfo, Revision};

@@ -1,10 +1,10 @@
 //! Reads, writes and watches, with one module per kind of request.
 
 pub(super) mod leases;
-pub(super) mod one_key;
-pub(super) mod reading;
+pub(super) mod pending_read;
 pub(super) mod scan;
 pub(super) mod session;
+pub(super) mod single_key;
 pub(super) mod size;
 pub(super) mod snapshot;
 pub(super) mod txn;

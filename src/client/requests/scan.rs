@@ -16,9 +16,9 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 
 use self::source::Source;
-use super::reading::PendingRead;
-use crate::client::connections::answer::ScanEnd;
+use super::pending_read::PendingRead;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::ScanEnd;
 use crate::client::{Client, Error, Row, prefix_end};
 use crate::proto::client::{Consistency, Scan, ScanMode};
 use crate::proto::limits::KEY_BYTES_MAX;

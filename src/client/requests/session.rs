@@ -39,11 +39,11 @@ impl Session {
         loop {
             let advanced = self.advanced.notified();
             tokio::pin!(advanced);
-            moved.as_mut().enable();
+            advanced.as_mut().enable();
             if let Some(number) = self.window.lock().take() {
                 return Seq { session: Arc::clone(self), number };
             }
-            moved.await;
+            advanced.await;
         }
     }
 }

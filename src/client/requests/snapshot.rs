@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::scan::broken;
 use crate::client::Error;
-use crate::client::connections::answer::Response;
 use crate::client::connections::replies::Replies;
+use crate::client::connections::response::Response;
 use crate::client::connections::retry::NodeResponse;
 use crate::task::Boxed;
 

@@ -26,8 +26,8 @@
 use std::time::Duration;
 
 use super::leases::new_id;
-use crate::client::connections::answer::Response;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::data::results::{StepResult, Transacted};
 use crate::client::data::steps::{Action, Txn};
 use crate::client::{Client, Condition, Error, LeaseId, unexpected};

@@ -22,8 +22,8 @@
 //!
 //! `source` tracks progress and handles failover. `resync` computes the net effect of a gap.
 
+mod resync;
 mod source;
-mod state;
 mod stream;
 
 use self::source::Source;

@@ -19,8 +19,8 @@ use tracing::{Instrument, debug_span};
 
 use super::session::{Seq, Session};
 use super::size::{Size, name_of};
-use crate::client::connections::answer::Response;
 use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Request, random_u64};
 use crate::client::{Client, Deleted, Error, Revision, check_key, unexpected};
 use crate::proto::command::{Command, Op, Outcome, SessionId};

@@ -18,7 +18,7 @@ use crate::proto::client::{
 };
 use crate::proto::command::{Command, Outcome, SessionId};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
-use crate::proto::greeting::TailWith;
+use crate::proto::handshake::TailWith;
 use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
 use crate::proto::{decode, encode};
 use crate::quic::{self, FrameReader, PortKind};

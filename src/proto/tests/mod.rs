@@ -12,7 +12,7 @@ use self::every::every;
 use super::client::{Consistency, Get, Manage, Meta, Query, Reply, Scan, Watch};
 use super::command::{Command, Op, Outcome, SessionId};
 use super::frame::{FrameKind, encode_frame};
-use super::greeting::{Hello, TailWith, VERSIONS, Versions};
+use super::handshake::{Hello, TailWith, VERSIONS, Versions};
 use super::inspect::Inspect;
 use super::lease::{LeaseId, LeaseRequest};
 use super::peer::{

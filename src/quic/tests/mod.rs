@@ -1,8 +1,8 @@
 //! Loopback tests of accepted and rejected connections, and of the frames sent on them.
 
-mod halves;
 mod handshake;
-pub(super) mod names;
+mod partial_frames;
+pub(super) mod resolve;
 mod streams;
 
 use std::fs;

@@ -4,7 +4,7 @@
 //! members every 2 seconds. `overview` exposes both to probes, the status page and the service
 //! manager. `housekeeping` runs periodic work once per second.
 
+pub(super) mod evaluation;
 mod facts;
 pub(super) mod housekeeping;
-pub(super) mod judgement;
 pub(super) mod overview;

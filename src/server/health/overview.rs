@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::judgement::FindingLog;
+use super::evaluation::FindingLog;
 use crate::lock::Mutex;
 use crate::proto::report::Start;
 use crate::server::{Activity, Facts, Service, Tokens};

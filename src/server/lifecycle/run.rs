@@ -17,7 +17,7 @@ use crate::node::run::Threads;
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::server::clients::urls;
-use crate::server::health::{housekeeping, judgement};
+use crate::server::health::{evaluation, housekeeping};
 use crate::server::limits::ports::Ports;
 use crate::server::members::joining;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
@@ -127,7 +127,7 @@ fn spawn_background(
         certificates,
         Box::pin(housekeeping::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
-        Box::pin(judgement::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
+        Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
     work.into_iter().collect()
 }

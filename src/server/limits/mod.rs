@@ -15,5 +15,5 @@ pub(super) mod budget;
 pub(super) mod gate;
 pub(super) mod handshakes;
 pub(super) mod pace;
-pub(super) mod places;
 pub(super) mod ports;
+pub(super) mod tcp;

@@ -1,6 +1,6 @@
 //! Fingerprints that let clients and joining nodes distinguish clusters that share a CA.
 //!
-//! A [`ClusterMark`] is derived from the committed membership. It contains only digests, because
+//! A [`ClusterFingerprint`] is derived from the committed membership. It contains only digests, because
 //! data directory IDs are disclosed only to other nodes.
 
 use aws_lc_rs::digest::{SHA256, digest};

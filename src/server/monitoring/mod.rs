@@ -4,9 +4,9 @@
 //! `recorder` keeps the last 10 minutes of samples, and `trends` tracks ongoing problems.
 
 pub(super) mod checks;
-mod figures;
 pub(super) mod findings;
 pub(super) mod recorder;
+mod sampler;
 pub(super) mod slow;
 mod stages;
 pub(super) mod syncs;

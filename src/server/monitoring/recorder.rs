@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::figures::Sampler;
+use super::sampler::Sampler;
 use crate::disk::ProcessLoad;
 use crate::lock::Mutex;
 use crate::metrics::Metrics;

@@ -16,7 +16,7 @@ use crate::node::{PeerRejection, decode_message};
 use crate::pki::Who;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::greeting::{VERSIONS, Versions};
+use crate::proto::handshake::{VERSIONS, Versions};
 use crate::proto::limits::{CONTACT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};

@@ -14,7 +14,7 @@ use crate::health::Unreachable;
 use crate::lock::Mutex;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{FrameKind, encode_frame};
-use crate::proto::greeting::{TailWith, VERSIONS};
+use crate::proto::handshake::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{LeasePromise, PeerHello};

@@ -13,7 +13,7 @@
 //! Existing readers keep the old arenas. Once an arena has no readers, [`Store::take_unused`]
 //! returns it, to be unmapped or reused by the next compaction ([`Compaction::reuse`]).
 
-mod choice;
+mod selection;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -28,8 +28,8 @@ use crate::store::keys::change_log::Entry;
 use crate::store::keys::changes::Changes;
 use crate::store::keys::count::Counts;
 use crate::store::keys::keyspace::NewShard;
-use crate::store::keys::parts::Shards;
 use crate::store::keys::records;
+use crate::store::keys::shards::Shards;
 use crate::store::keys::tree::Tree;
 use crate::store::{Error, Store};
 

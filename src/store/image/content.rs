@@ -12,17 +12,17 @@ use super::format::Output;
 use super::header::Header;
 use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::FileList;
-use super::shared::pieces::{self, ChunkLayout};
-use super::shared::stored::FileId;
+use super::shared::chunks::{self, ChunkLayout};
+use super::shared::file::FileId;
 use super::shared::writer::{Verify, Writer};
 use super::snapshot::{self, Dir, SnapshotInfo};
 use crate::proto::command::Level;
 use crate::proto::level;
 use crate::store::keys::count::Counts;
 use crate::store::keys::frozen::{FrozenKeys, FrozenShard};
+use crate::store::state::enrollment::Enrollment;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
-use crate::store::state::newcomers::Enrollment;
 use crate::store::state::once::Once;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Users};
@@ -79,7 +79,7 @@ impl Image {
             let mut chunks = ChunkLayout { chunk_bytes: self.chunk_bytes, arenas: Vec::new() };
             for shard in &self.frozen.shards {
                 let to = (&mut writer, &mut files);
-                chunks.arenas.push(pieces::write(shard, self.chunk_bytes, to, on_progress)?);
+                chunks.arenas.push(chunks::write(shard, self.chunk_bytes, to, on_progress)?);
             }
             self.small.extend([shards_section(&self.frozen), (Tag::CHUNKS, encode(&chunks))]);
         } else {
@@ -94,7 +94,7 @@ impl Image {
         let extents = self.frozen.extents().filter_map(|(extent, len)| {
             Some(FileId { bytes: len as u32, hash: extent.cached_hash(len)? })
         });
-        let bases = self.frozen.shards.iter().flat_map(|it| pieces::bases(it, self.chunk_bytes));
+        let bases = self.frozen.shards.iter().flat_map(|it| chunks::bases(it, self.chunk_bytes));
         let known: Vec<FileId> = bases.chain(extents).collect();
         let (group, index) = (main.group.clone(), self.header.meta.index);
         let set = group.dir.next_set(index)?;
@@ -231,7 +231,7 @@ fn stats_section(image: &FrozenKeys) -> Option<SectionData> {
     Some(shards_section(image))
 }
 
-/// The `PART` section, which holds the statistics of each shard.
+/// The `SHARE_DIVISOR` section, which holds the statistics of each shard.
 fn shards_section(image: &FrozenKeys) -> SectionData {
     let stats = image.shards.iter().map(|shard| ShardStats {
         nodes: shard.counts.nodes,

@@ -17,7 +17,7 @@ use super::files::{Dir, NewFile, Pace};
 use super::format::Input;
 use super::header::{END_BYTES, Header};
 use super::sections::Tag;
-use super::shared::stored::FileId;
+use super::shared::file::FileId;
 use super::shared::writer::{Verify, Writer};
 use super::snapshot::{self, SnapshotMeta};
 use crate::store::{Error, Options, Store};

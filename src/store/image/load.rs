@@ -9,8 +9,8 @@ use super::files::Dir;
 use super::format::{self, Input};
 use super::header::Header;
 use super::sections::{Section, Tag};
-use super::shared::pieces::{self, ChunkLayout, ChunkSource};
-use super::shared::stored::{self, FileSource};
+use super::shared::chunks::{self, ChunkLayout, ChunkSource};
+use super::shared::file::{self, FileSource};
 use super::snapshot::SnapshotMeta;
 use crate::proto::command::{Level, Revision};
 use crate::proto::level;
@@ -193,7 +193,7 @@ impl Content {
         (chunk_bytes, chunks): (u32, &[ChunkSource<'_>]),
         extents: &[FileSource],
     ) -> Result<Tree, Error> {
-        let baseline = pieces::restore(chunks, chunk_bytes, writer.restore(bytes)?)?;
+        let baseline = chunks::restore(chunks, chunk_bytes, writer.restore(bytes)?)?;
         let mut tree =
             tree(writer, shard, &read_extents(extents)?).ok_or_else(|| self.invalid())?;
         // If the chunk size differs, the next snapshot must write new chunks.
@@ -243,7 +243,7 @@ impl Content {
         extents.is_empty().then_some(shards)
     }
 
-    /// The statistics of the only shard in a snapshot that has no `PART` section.
+    /// The statistics of the only shard in a snapshot that has no `SHARE_DIVISOR` section.
     fn only_shard(&self, values: &Values) -> Option<ShardStats> {
         let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
         let Counts { nodes, keys, live_bytes } = self.header.counts;
@@ -306,7 +306,7 @@ fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[Arc<Extent>]) -> Opt
 
 fn read_extents(files: &[FileSource]) -> Result<Vec<Arc<Extent>>, Error> {
     let lengths: Vec<u32> = files.iter().map(|file| file.file_id.bytes).collect();
-    let all = Extents::restore(&lengths, |memory| stored::fill(files, memory))?;
+    let all = Extents::restore(&lengths, |memory| file::fill(files, memory))?;
     all.iter().zip(files).for_each(|(extent, file)| extent.set_hash(file.file_id.hash));
     Ok(all)
 }

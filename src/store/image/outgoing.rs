@@ -6,7 +6,7 @@ use super::digest::DIGEST_BYTES;
 use super::files::Dir;
 use super::header::END_BYTES;
 use super::in_use::PinGuard;
-use super::shared::stored::FileSource;
+use super::shared::file::FileSource;
 use crate::disk::File;
 use crate::lock::Mutex;
 use crate::raft::Index;

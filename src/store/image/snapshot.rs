@@ -23,7 +23,7 @@ use super::format::{self, Input, Output};
 use super::header::END_BYTES;
 pub(crate) use super::header::Header;
 use super::sections::Tag;
-use super::shared::stored::{FileSource, in_parallel};
+use super::shared::file::{FileSource, in_parallel};
 use crate::proto::command::{Level, Revision};
 use crate::raft::{Index, Term};
 pub use crate::store::meta::{MEMBERSHIP_BYTES_MAX, SnapshotMeta};

@@ -23,10 +23,10 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
+use super::baseline::{LINE_UNITS, Lines};
 use super::extents::{Extents, prefetch};
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::OldWords;
-use super::saved::{LINE_UNITS, Lines};
 use crate::store::Error;
 
 /// The largest arena that 32-bit offsets can address.

@@ -11,15 +11,15 @@ use loom::cell::UnsafeCell;
 pub(crate) use loom::sync::atomic::fence;
 use loom::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
+use super::baseline::Lines;
 use super::extents::Extents;
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::OldWords;
-use super::saved::Lines;
 use crate::store::Error;
 
 /// An arena whose memory accesses are tracked by loom.
 pub(crate) struct Arena {
-    halves: Mutex<BTreeMap<usize, Arc<AtomicU32>>>,
+    half_words: Mutex<BTreeMap<usize, Arc<AtomicU32>>>,
     words: Mutex<BTreeMap<usize, Arc<AtomicU64>>>,
     payloads: Mutex<BTreeMap<usize, &'static Payload>>,
     used: AtomicU32,
@@ -46,7 +46,7 @@ pub(crate) struct ArenaWriter {
 impl Arena {
     pub(crate) fn reserve(_: u64) -> Result<ArenaWriter, Error> {
         let arena = Arena {
-            halves: Mutex::default(),
+            half_words: Mutex::default(),
             words: Mutex::default(),
             payloads: Mutex::default(),
             used: AtomicU32::new(1),
@@ -55,7 +55,7 @@ impl Arena {
         Ok(ArenaWriter { arena: Arc::new(arena), overwritten: None })
     }
 
-    pub(crate) fn fitting(bytes: u64) -> u64 {
+    pub(crate) fn capacity_for(bytes: u64) -> u64 {
         bytes
     }
 
@@ -89,8 +89,8 @@ impl Arena {
     pub(crate) fn prefetch(&self, _: Offset, _: usize) {}
 
     fn half_at(&self, at: Offset, index: usize) -> Arc<AtomicU32> {
-        let halves = self.halves.lock().expect("the lock is not poisoned");
-        Arc::clone(halves.get(&(at.0 as usize * 2 + index)).expect("the word was allocated"))
+        let half_words = self.half_words.lock().expect("the lock is not poisoned");
+        Arc::clone(half_words.get(&(at.0 as usize * 2 + index)).expect("the word was allocated"))
     }
 
     fn word_at(&self, at: Offset, index: usize) -> Arc<AtomicU64> {
@@ -107,8 +107,8 @@ impl Arena {
     ) -> u64 {
         let unit = unit as usize;
         let words = self.words.lock().expect("the lock is not poisoned");
-        let halves = self.halves.lock().expect("the lock is not poisoned");
-        let (word, pair) = (words.get(&unit), [2 * unit + 1, 2 * unit].map(|i| halves.get(&i)));
+        let half_words = self.half_words.lock().expect("the lock is not poisoned");
+        let (word, pair) = (words.get(&unit), [2 * unit + 1, 2 * unit].map(|i| half_words.get(&i)));
         let whole = word.map_or(0, |word| load(word));
         pair.into_iter().fold(0, |high, low| high << 32 | u64::from(low.map_or(0, |low| half(low))))
             | whole
@@ -119,21 +119,21 @@ impl Arena {
     pub(crate) unsafe fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
         for unit in units {
             // SAFETY: loom reports any store that races with these loads.
-            let held =
+            let old =
                 self.unit(unit, |it| unsafe { it.unsync_load() }, |it| unsafe { it.unsync_load() });
-            to.extend(held.to_ne_bytes());
+            to.extend(old.to_ne_bytes());
         }
     }
 
     /// Creates the loom atomics for `count` words in advance, because they must not be created
     /// lazily on first access.
     fn make_words(&self, at: usize, count: usize) {
-        let mut halves = self.halves.lock().expect("the lock is not poisoned");
+        let mut half_words = self.half_words.lock().expect("the lock is not poisoned");
         let mut words = self.words.lock().expect("the lock is not poisoned");
         for unit in at..at + count {
             words.insert(unit, Arc::new(AtomicU64::new(0)));
-            halves.insert(2 * unit, Arc::new(AtomicU32::new(0)));
-            halves.insert(2 * unit + 1, Arc::new(AtomicU32::new(0)));
+            half_words.insert(2 * unit, Arc::new(AtomicU32::new(0)));
+            half_words.insert(2 * unit + 1, Arc::new(AtomicU32::new(0)));
         }
     }
 
@@ -157,10 +157,10 @@ impl ArenaWriter {
     /// Allocates a record. Each word is modeled both whole and as two independent halves.
     pub(crate) fn alloc(&mut self, words: &[u64], payload: [&[u8]; 2]) -> Option<Offset> {
         let bytes: Vec<u8> = payload.concat();
-        let Offset(at) = self.take(words.len(), bytes.len().div_ceil(UNIT_BYTES));
-        for (place, &word) in (at as usize..).zip(words) {
+        let Offset(at) = self.bump(words.len(), bytes.len().div_ceil(UNIT_BYTES));
+        for (unit, &word) in (at as usize..).zip(words) {
             // Use stores rather than initial values, which every thread would always observe.
-            let at = Offset(place as u32);
+            let at = Offset(unit as u32);
             self.arena.word_at(at, 0).store(word, Ordering::Relaxed);
             self.arena.half_at(at, 0).store(word as u32, Ordering::Relaxed);
             self.arena.half_at(at, 1).store((word >> 32) as u32, Ordering::Relaxed);
@@ -176,10 +176,10 @@ impl ArenaWriter {
     }
 
     pub(crate) fn alloc_zeros(&mut self, words: usize) -> Option<Offset> {
-        Some(self.take(words, 0))
+        Some(self.bump(words, 0))
     }
 
-    fn take(&mut self, words: usize, payload_units: usize) -> Offset {
+    fn bump(&mut self, words: usize, payload_units: usize) -> Offset {
         let at = self.arena.used.load(Ordering::Relaxed);
         self.arena.used.store(at + (words + payload_units) as u32, Ordering::Relaxed);
         self.arena.make_words(at as usize, words);
@@ -191,19 +191,19 @@ impl ArenaWriter {
     }
 
     pub(crate) fn set_half(&mut self, at: Offset, index: usize, value: u32) {
-        self.keep(at.0 + index as u32 / 2);
+        self.before_store(at.0 + index as u32 / 2);
         self.arena.half_at(at, index).store(value, Ordering::Release);
     }
 
     pub(crate) fn set_word(&mut self, at: Offset, index: usize, value: u64) {
-        self.keep(at.0 + index as u32);
+        self.before_store(at.0 + index as u32);
         self.arena.word_at(at, index).store(value, Ordering::Release);
     }
 
-    fn keep(&self, unit: u32) {
+    fn before_store(&self, unit: u32) {
         let relaxed = Ordering::Relaxed;
-        let held = || self.arena.unit(unit, |it| it.load(relaxed), |it| it.load(relaxed));
-        self.overwritten.iter().for_each(|words| words.before_store(unit, held));
+        let old = || self.arena.unit(unit, |it| it.load(relaxed), |it| it.load(relaxed));
+        self.overwritten.iter().for_each(|words| words.before_store(unit, old));
     }
 
     /// Freezes the image. Changed lines are not modeled, because readers never use them.

@@ -7,9 +7,9 @@
 use std::ops::RangeInclusive;
 
 use super::change_log::{ChangeId, Cursor, Entry};
-use super::parts::Shard;
 use super::reader::{Reader, Versioned};
 use super::records::Node;
+use super::shards::Shard;
 use super::versions::Version;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};

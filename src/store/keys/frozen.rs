@@ -22,10 +22,10 @@ use std::sync::{Arc, MutexGuard};
 use loom::sync::atomic::Ordering;
 
 use super::arena::{Arena, ArenaWriter, UNIT_BYTES};
+use super::baseline::{Baseline, Lines};
 use super::count::Counts;
 use super::extents::Extent;
 use super::overwritten::OldWords;
-use super::saved::{Baseline, Lines};
 use crate::lock::Mutex;
 
 /// The frozen images of all non-empty shards, in key order.

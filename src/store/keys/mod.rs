@@ -14,6 +14,7 @@ pub(super) mod arena;
 #[cfg(model_check)]
 #[path = "arena_model.rs"]
 pub(super) mod arena;
+pub(super) mod baseline;
 mod bucket;
 pub(super) mod change_log;
 pub(super) mod changes;
@@ -25,11 +26,10 @@ mod index;
 pub(super) mod keyspace;
 mod offset;
 mod overwritten;
-pub(super) mod parts;
 pub(super) mod prefetch;
 pub(super) mod reader;
 pub(super) mod records;
-pub(super) mod saved;
+pub(super) mod shards;
 pub(super) mod skiplist;
 pub(super) mod tree;
 pub(super) mod versions;

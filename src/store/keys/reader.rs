@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use super::count;
 use super::index::{self, Lookup};
-use super::parts::Shards;
 use super::prefetch::Prefetch;
 use super::records::{Key, Node};
+use super::shards::Shards;
 use super::versions::Version;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};

@@ -4,19 +4,19 @@
 //! The revisions of each key must be ascending. `build` constructs a tree during a memory
 //! compaction or a snapshot load. Limits and sessions are enforced by the store.
 
-mod filling;
+mod build;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::arena::{Arena, ArenaWriter, Offset};
+use super::baseline::Baseline;
 use super::change_log::{ChangeId, ChangeLog, ChangeRef as ChangeAt};
 use super::count::Counts;
 use super::extents::ValueWriter;
 use super::frozen::FrozenShard;
 use super::index::{self, Lookup, NextSplit};
 use super::records::{self, Key, Node};
-use super::saved::Baseline;
 use super::skiplist::{self, Hint, Position, Tail};
 use super::versions::{self, Content, Version, VersionHeader};
 use crate::lock::Mutex;

@@ -5,12 +5,12 @@
 //! and the tables that deduplicate retried writes (`session`, and `once` for sessionless writes).
 //! `import` builds a store from the history of another database.
 
+pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;
 mod invitations;
 pub(super) mod lease_keys;
 pub(super) mod leases;
-pub(super) mod newcomers;
 pub(super) mod once;
 mod owners;
 mod revocations;

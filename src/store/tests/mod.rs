@@ -1,25 +1,25 @@
 //! Tests of the store through its public interface.
 
 mod changes;
+mod chunks;
 mod crash;
 mod frozen;
 mod golden;
 mod history;
-mod long;
-mod many;
-mod mending;
+mod long_values;
 mod model;
 mod once;
-mod parts;
-mod pieces;
 #[cfg(model_check)]
 mod publication;
+mod reference;
+mod repair;
 mod results;
 mod sessions;
+mod shards;
 mod shared_files;
 mod snapshots;
+mod stress;
 mod transfers;
-mod whole;
 
 use super::{Options, Store};
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision, SessionId};

@@ -60,7 +60,7 @@ fn an_overwritten_key_has_the_value_of_the_revision_that_is_read() {
 }
 
 #[test]
-fn a_new_key_is_there_in_both_directions_when_its_revision_is() {
+fn a_published_key_is_visible_in_both_scan_directions() {
     explore(
         |tree| {
             put(tree, 1, b"a");
@@ -108,15 +108,15 @@ fn no_key_is_missed_while_its_bucket_is_split() {
     numbers.extend(others.take(KEYS - numbers.len()));
     let moves = |number: &u64| hash(*number) & 8 != 0;
     let in_first = &numbers[..ENTRIES];
-    let (stays, goes) = (in_first.iter().find(|n| !moves(n)), in_first.iter().find(|n| moves(n)));
-    let looked_for = [*stays.unwrap(), *goes.unwrap(), numbers[ENTRIES]];
+    let (stays, moved) = (in_first.iter().find(|n| !moves(n)), in_first.iter().find(|n| moves(n)));
+    let probes = [*stays.unwrap(), *moved.unwrap(), numbers[ENTRIES]];
     numbers.sort_unstable();
     explore(
         move |tree| put_all(tree, &numbers),
         |tree| put(tree, u64::MAX, b"one more"),
         move |reader| {
             let at = reader.latest();
-            for number in looked_for {
+            for number in probes {
                 assert_eq!(value(reader, &number.to_be_bytes(), at), Some(number));
             }
         },
@@ -127,7 +127,7 @@ fn no_key_is_missed_while_its_bucket_is_split() {
 fn an_image_is_read_as_it_was_while_it_is_written_to() {
     let frozen = |tree: &mut Keyspace| {
         let mut bytes = Vec::new();
-        let read: Result<(), ()> = tree.freeze().parts[0].read(4096, |block| {
+        let read: Result<(), ()> = tree.freeze().shards[0].read(4096, |block| {
             bytes.extend_from_slice(block);
             Ok(())
         });
@@ -150,7 +150,7 @@ fn an_image_is_read_as_it_was_while_it_is_written_to() {
         let image = tree.freeze();
         let reader = loom::thread::spawn(move || {
             let mut bytes = Vec::new();
-            let read: Result<(), ()> = image.parts[0].read(4096, |block| {
+            let read: Result<(), ()> = image.shards[0].read(4096, |block| {
                 bytes.extend_from_slice(block);
                 Ok(())
             });

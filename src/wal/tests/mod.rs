@@ -1,12 +1,12 @@
 //! WAL tests, on the in-memory disk and on the real file system.
 
 mod committed;
-mod damage;
+mod corruption;
+mod full_disk;
 mod golden;
-mod mending;
 mod ordinary;
 mod proof;
-mod room;
+mod repair;
 mod skipping;
 
 use std::path::{Path, PathBuf};

@@ -24,7 +24,7 @@ use super::grpc::CallRequest;
 use super::requests;
 use crate::api::etcd::call::Call;
 use crate::api::etcd::shared::Shared;
-use crate::api::etcd::wire::line::CountedStream;
+use crate::api::etcd::wire::counted_stream::CountedStream;
 use crate::api::etcd::wire::open_requests::ConnectionBudget;
 use crate::api::http::BusyBody;
 use crate::api::http2;

@@ -7,7 +7,7 @@ use prost_reflect::DynamicMessage;
 
 use super::{json, routes};
 use crate::api::etcd::messages::etcdserverpb::TxnRequest;
-use crate::api::etcd::verbs::txn;
+use crate::api::etcd::methods::txn;
 
 /// Converts a JSON request body for a path such as `/v3/kv/txn` to gRPC messages. Returns whether
 /// the request would reach its handler.

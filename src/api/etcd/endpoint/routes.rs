@@ -11,7 +11,7 @@ use super::grpc::{CallRecorder, CallRequest, Method, encoded, stream, unary};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::login;
-use crate::api::etcd::verbs::{
+use crate::api::etcd::methods::{
     auth, compact, delete_range, election, hash, health, keep_alive, lease, lock, maintenance,
     members, put, range, range_stream, roles, snapshot, txn, users, watch,
 };

@@ -2,9 +2,9 @@
 //! gRPC requests, `body` encodes responses, and `rows` encodes range responses. `open_requests`
 //! accounts for open requests, and `responses` buffers the messages of streams.
 
-pub(super) mod answers;
+pub(super) mod body;
+pub(super) mod counted_stream;
 pub(super) mod framing;
-pub(super) mod line;
 pub(super) mod open_requests;
 pub(super) mod responses;
 pub(super) mod rows;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Response, StatusCode};
 
-use crate::api::http::answer::{Body, full};
+use crate::api::http::response::{Body, full};
 
 /// A static file of the status page.
 #[derive(Clone, Copy, Debug)]

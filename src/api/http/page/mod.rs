@@ -18,13 +18,13 @@
 //! Every request is authorized with the permissions of the client, which `access` authenticates.
 //! The page runs only its own scripts, and renders keys and values only as text.
 
-mod board;
 mod clients;
 mod cluster;
 mod files;
 mod keys;
 mod member;
 mod series;
+mod status_cache;
 mod stream;
 mod watch;
 
@@ -37,16 +37,16 @@ use http::{HeaderMap, Response, StatusCode};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::answer::{Body, json, text};
 use super::query::Query;
+use super::response::{Body, json, text};
 use crate::auth::{Access, Verb};
 use crate::diagnostics::{self, Diagnostics};
 use crate::proto::client::Refusal;
 use crate::proto::range::{KeyRange, prefix_end};
 use crate::server::{Caller, Overview, Service};
 
-pub(super) use board::StatusCache;
 pub(super) use files::File;
+pub(super) use status_cache::StatusCache;
 
 /// An endpoint under `/api/v1/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub(super) async fn value(
             let since_ms = number(request.query, "since")?.unwrap_or(0);
             Ok(json(StatusCode::OK, cache.history(&request.service, since_ms).await))
         }
-        Endpoint::Events => board::follow(
+        Endpoint::Events => status_cache::follow(
             request.service.stream_grant(&request.caller, request.until),
             cache,
             overview,

@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use hyper::body::Frame;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-use crate::api::http::answer::{Body, full};
+use crate::api::http::response::{Body, full};
 
 /// The sending half of an event stream.
 pub(super) struct Events(Sender<Bytes>);

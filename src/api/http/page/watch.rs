@@ -10,11 +10,11 @@ use http::Response;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::board::StatusCache;
 use super::keys::{PREVIEW_BYTES, Value, value};
+use super::status_cache::StatusCache;
 use super::stream::{self, Disconnected, Events};
 use super::{ApiRequest, base64url, bytes, number, write};
-use crate::api::http::answer::Body;
+use crate::api::http::response::Body;
 use crate::api::subscription::Subscription;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::range::{KeyRange, prefix_end};

@@ -19,7 +19,7 @@ use super::Workload;
 use super::keys::{PREFIX, Rng};
 use super::plan::{ERROR_PAUSE, Plan};
 use super::tally::Tally;
-use crate::cli::tools::next_result;
+use crate::cli::console::next_result;
 use crate::client::{Client, Error, Keys, LeaseId, ScanRequest, key, prefix};
 use crate::lock::Mutex;
 

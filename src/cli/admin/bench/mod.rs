@@ -10,7 +10,7 @@
 //! and `report` formats the output.
 
 mod cpu;
-mod keeper;
+mod fixture;
 mod keys;
 mod load;
 mod plan;
@@ -30,13 +30,13 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
 use self::cpu::CpuSampler;
-use self::keeper::Fixture;
+use self::fixture::Fixture;
 use self::keys::{KeyPicker, Keys};
 use self::plan::{AckTimes, Plan};
 use self::report::Report;
 use self::tally::Tally;
 use super::health;
-use crate::cli::tools::{
+use crate::cli::console::{
     ClientFlags, Failure, Output, Result, Signals, runtime, stderr, terminal_width, wrap,
 };
 use crate::client::{Builder, Client};

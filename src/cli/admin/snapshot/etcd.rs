@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::cli::tools::{Failure, Format, Result, Target, counted, human_bytes, keys};
+use crate::cli::console::{Failure, Format, Result, Target, counted, human_bytes, keys};
 use crate::disk::{PacedWriter, ReadDisk};
 use crate::migration::{self, ImportSummary, Snapshot};
 use crate::proto::lease::{LeaseId, LeaseInfo};

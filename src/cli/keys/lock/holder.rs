@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::sleep;
 
-use crate::cli::tools::{eprint_line, terminal_text};
+use crate::cli::console::{eprint_line, terminal_text};
 use crate::client::{Client, Error, Revision, Row, ScanMode, Sort, prefix};
 use crate::text;
 

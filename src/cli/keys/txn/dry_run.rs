@@ -6,7 +6,7 @@
 use serde_json::{Value as Json, json};
 
 use super::branch_of;
-use crate::cli::tools::{Failure, Output, Result, keys, print_line, terminal_text};
+use crate::cli::console::{Failure, Output, Result, keys, print_line, terminal_text};
 use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 
 /// Prints the branch that would be taken and one line per operation. Fails if the cluster would

@@ -16,9 +16,9 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
 use super::script::relation;
+use crate::cli::console::bytes_of;
 use crate::cli::keys::lease::parse_id;
 use crate::cli::keys::scan::{FilterArgs, Order, mode};
-use crate::cli::tools::bytes_of;
 use crate::client::{self, Action, Condition, LeaseId, Relation, from_key, key, prefix, range};
 use crate::config::{LEASE_TIME, ValueFormat};
 

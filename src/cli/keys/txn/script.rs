@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use clap::{Args, Parser};
 
+use crate::cli::console::{one_line, read_value, shell_words};
 use crate::cli::keys::lease::parse_id;
 use crate::cli::keys::scan::{ScanArgs, named_keys};
-use crate::cli::tools::{one_line, read_value, shell_words};
 use crate::client::{
     Action, Condition, Consistency, Keys, LeaseId, Put, Relation, ScanRequest, Txn, from_key, key,
     prefix, range,

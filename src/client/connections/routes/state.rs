@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use crate::client::connections::connection::Link;
 use crate::client::connections::dial_error::{DialError, ForeignCluster, Mismatch};
 use crate::proto::client::{ClusterFingerprint, HelloReply, MemberInfo};
-use crate::proto::greeting::TailWith;
+use crate::proto::handshake::TailWith;
 use crate::text;
 
 /// The dial timeout for a node other than the leader. After it, a pending dial is treated as failed

@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Routes;
-use crate::client::connections::answer::Response;
 use crate::client::connections::connection::Link;
+use crate::client::connections::response::Response;
 use crate::client::connections::transport::is_refused;
 use crate::proto::client::{RoleName, Status};
 use crate::task::Boxed;

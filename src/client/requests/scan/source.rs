@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::{ScanEnd, ScanRequest, broken, key_after};
-use crate::client::connections::answer::Response;
 use crate::client::connections::replies::Replies;
-use crate::client::requests::reading::PendingRead;
+use crate::client::connections::response::Response;
+use crate::client::requests::pending_read::PendingRead;
 use crate::client::{Client, Error, Row, ScanMode};
 use crate::proto::frame::FrameKind;
 

@@ -8,9 +8,9 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span, debug_span};
 
 use super::Watch;
-use super::state::{Gap, KnownKeys};
-use crate::client::connections::answer::Response;
+use super::resync::{Gap, KnownKeys};
 use crate::client::connections::replies::{Failure, Replies};
+use crate::client::connections::response::Response;
 use crate::client::connections::retry::Backoff;
 use crate::client::data::rows::Change;
 use crate::client::{Error, Revision, unexpected};

@@ -9,7 +9,7 @@ use futures_core::Stream;
 
 use super::source::Source;
 use crate::client::data::rows::Change;
-use crate::client::requests::reading::PendingRead;
+use crate::client::requests::pending_read::PendingRead;
 use crate::client::{Error, Revision};
 
 /// A stream of changes to the watched keys. Dropping it cancels the watch.

@@ -13,8 +13,8 @@
 //!   snapshots therefore have no file in common, and a corrupt file can often be replaced by its
 //!   second copy in the other set. A received snapshot keeps the sender's set.
 
-pub(super) mod pieces;
-pub(super) mod stored;
+pub(super) mod chunks;
+pub(super) mod file;
 pub(super) mod writer;
 
 use std::collections::BTreeSet;
@@ -22,7 +22,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use self::stored::{FileId, FileSource, Location, SUFFIXES, Set};
+use self::file::{FileId, FileSource, Location, SUFFIXES, Set};
 use super::files::{CORRUPT_EXTENSION, Dir};
 use super::format::Input;
 use super::header::Header;

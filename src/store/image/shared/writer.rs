@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::stored::{FileId, Set};
+use super::file::{FileId, Set};
 use crate::raft::Index;
 use crate::store::Error;
 use crate::store::image::files::{FileGroup, NewFile, Source};

@@ -1,0 +1,388 @@
+//! Command failures. Each one prints a single line on standard error and maps to one of the
+//! [`EXIT_CODES`], which scripts can rely on.
+
+use std::fmt::Display;
+use std::io;
+use std::path::Path;
+use std::process::ExitCode;
+
+use super::advice::{client_text, rows_text};
+use super::stderr;
+use crate::client::Error;
+use crate::{config, node, pki, server, wal};
+
+/// All exit codes and their meanings, as listed in `docs/exit-codes.md` and the man page.
+pub const EXIT_CODES: [(u8, &str); 15] = [
+    (0, "success, or a node or cluster was shut down on request"),
+    (
+        1,
+        "a key or lease was not found; `log verify` found corruption; or a node, or every node of \
+         a local cluster, exited with an error",
+    ),
+    (2, "invalid command line, file, certificate, port, value or output; nothing was changed"),
+    (3, "no node responded in time, or there is no quorum; nothing was changed"),
+    (
+        4,
+        "the cluster rejected the request, or the data is in use or corrupt; nothing was changed. \
+         Also: `status --check` found a member down or a disk full, or `health` found a node that \
+         is not ready",
+    ),
+    (5, "a write timed out after it was sent: it may or may not have been applied"),
+    (6, "the change succeeded, but the output could not be written"),
+    (7, "partial success; the message says what was done"),
+    (
+        8,
+        "a condition was not met, or the lock is held by another client; nothing was changed, \
+         except by the `else` branch of a transaction",
+    ),
+    (9, "the lock or leadership was lost, and the command running under it was stopped"),
+    (EXIT_DISK, "`node`: the disk failed"),
+    (75, "`node`: a memory-mapped file was truncated while in use"),
+    (
+        EXIT_DATA_REJECTED,
+        "`node`: must not be restarted with this data directory, because its data has diverged \
+         from the cluster's, or the member was removed or replaced",
+    ),
+    (
+        EXIT_NEEDS_UPGRADE,
+        "`node`: the data directory or the cluster requires a newer version of Quicraft",
+    ),
+    (130, "interrupted by Ctrl-C or another signal"),
+];
+
+/// The result of a command or of one of its steps.
+pub(crate) type Result<T = (), E = Failure> = std::result::Result<T, E>;
+
+/// Why a command failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    /// A requested key does not exist. No further message is printed.
+    #[error("not found")]
+    NotFound,
+    /// A transaction's conditions were not met. The output already shows this.
+    #[error("the conditions were not met")]
+    ConditionFailed,
+    /// The cluster was unreachable, rejected the request, or left its outcome unknown.
+    #[error("{}", client_text(.0))]
+    Client(#[from] Error),
+    /// A scan failed before its last row.
+    #[error("{}", rows_text(*.rows, .error))]
+    Rows {
+        /// Number of rows printed before the failure.
+        rows: u64,
+        /// The error that stopped the scan.
+        error: Error,
+    },
+    /// The reader closed standard output (broken pipe). The command exits with code 0.
+    #[error("standard output is closed")]
+    OutputClosed,
+    /// Writing to standard output or the terminal failed for a reason other than a broken pipe.
+    #[error("cannot write the output: {0}")]
+    Output(io::Error),
+    /// The change was applied, but printing its result failed.
+    #[error("the change succeeded, but the output could not be written: {0}")]
+    OutputAfterChange(io::Error),
+    /// A failure at a specific line of a script or input file.
+    #[error("{location}: {cause}; {rest}")]
+    At {
+        /// Where the failure occurred, such as `line 7`.
+        location: String,
+        /// The underlying failure, which determines the exit code.
+        cause: Box<Failure>,
+        /// What happened to the other lines.
+        rest: String,
+    },
+    /// Only some of several changes were applied. The text says which, and why the rest failed.
+    #[error("{0}")]
+    Partial(String),
+    /// Any other failure, with its exit code.
+    #[error("{text}")]
+    Other { code: u8, text: String },
+}
+
+impl Failure {
+    /// Creates a failure with one of the [`EXIT_CODES`].
+    pub(crate) fn new(code: u8, text: impl Display) -> Failure {
+        Failure::Other { code, text: text.to_string() }
+    }
+
+    /// Exit code 2: the command line, or a file that it refers to, is invalid.
+    pub(crate) fn usage(text: impl Display) -> Failure {
+        Failure::new(2, text)
+    }
+
+    /// Exit code 3: no node is reachable, or there is no quorum.
+    pub(crate) fn unavailable(text: impl Display) -> Failure {
+        Failure::new(3, text)
+    }
+
+    /// Exit code 4: the cluster rejected the request, or existing data prevents it.
+    pub(crate) fn refused(text: impl Display) -> Failure {
+        Failure::new(4, text)
+    }
+
+    /// Returns a mapper from an I/O error to "cannot ACTION PATH: …" with exit code 2.
+    pub(crate) fn io(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+        move |error| Failure::usage(format!("cannot {action} {}: {error}", path.display()))
+    }
+
+    /// A failure after `count` changes of a batch were applied, as described by `done`. It is a
+    /// partial success unless `count` is 0.
+    pub(crate) fn after(count: u64, done: impl Display, error: Error) -> Failure {
+        match count {
+            0 => error.into(),
+            _ => Failure::Partial(format!("{done}: {error}")),
+        }
+    }
+
+    /// Exit code 130: the command was interrupted by a signal.
+    pub(crate) fn interrupted() -> Failure {
+        Failure::new(130, "interrupted")
+    }
+
+    /// A data directory could not be initialized. The node is not running yet, so the cause is
+    /// either invalid input (exit code 2) or existing data (exit code 4).
+    pub(crate) fn init_failed(error: &server::Error) -> Failure {
+        let is_usage = server_code(error) == 2 || matches!(error, server::Error::Credentials(_));
+        Failure::new(if is_usage { 2 } else { 4 }, error)
+    }
+
+    /// Marks an output error as having occurred after a change was applied (exit code 6). Other
+    /// failures are returned unchanged.
+    pub(crate) fn after_change(self) -> Failure {
+        match self {
+            Failure::Output(error) => Failure::OutputAfterChange(error),
+            other => other,
+        }
+    }
+
+    /// Adds the cluster-wide diagnosis `problem` to the failure. In a timeout, it replaces the
+    /// error of the last node tried.
+    pub(crate) fn with_diagnosis(self, problem: &str) -> Failure {
+        let explained = |error| match error {
+            Error::Timeout { may_have_happened, .. } => {
+                Error::Timeout { may_have_happened, last: Some(problem.to_owned()) }
+            }
+            other => other,
+        };
+        match self {
+            Failure::Client(error) => Failure::Client(explained(error)),
+            Failure::Rows { rows, error } => Failure::Rows { rows, error: explained(error) },
+            Failure::At { location, cause, rest } => {
+                Failure::At { location, cause: Box::new(cause.with_diagnosis(problem)), rest }
+            }
+            Failure::Partial(text) => Failure::Partial(format!("{text}; {problem}")),
+            other => other,
+        }
+    }
+
+    /// The process exit code for this failure.
+    pub(crate) fn code(&self) -> u8 {
+        match self {
+            Failure::OutputClosed => 0,
+            Failure::NotFound => 1,
+            Failure::Output(_) => 2,
+            Failure::Client(error) | Failure::Rows { error, .. } => client_code(error),
+            Failure::At { cause, .. } => cause.code(),
+            Failure::OutputAfterChange(_) => 6,
+            Failure::Partial(_) => 7,
+            Failure::ConditionFailed => 8,
+            Failure::Other { code, .. } => *code,
+        }
+    }
+
+    /// Whether the failure only sets the exit code and prints no message.
+    pub(crate) fn is_silent(&self) -> bool {
+        matches!(self, Failure::NotFound | Failure::ConditionFailed | Failure::OutputClosed)
+    }
+
+    /// Prints the message on standard error and returns the exit code.
+    pub(crate) fn report(&self) -> ExitCode {
+        if !self.is_silent() {
+            stderr::error(self);
+        }
+        ExitCode::from(self.code())
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        match error.kind() {
+            io::ErrorKind::BrokenPipe => Failure::OutputClosed,
+            _ => Failure::Output(error),
+        }
+    }
+}
+
+impl From<config::Error> for Failure {
+    fn from(error: config::Error) -> Failure {
+        Failure::usage(error)
+    }
+}
+
+impl From<pki::Error> for Failure {
+    fn from(error: pki::Error) -> Failure {
+        Failure::usage(error)
+    }
+}
+
+/// Converts the error that stopped a node.
+impl From<server::Error> for Failure {
+    fn from(error: server::Error) -> Failure {
+        Failure::new(server_code(&error), error)
+    }
+}
+
+/// Formats a clap error as a single line.
+pub(crate) fn one_line(error: &clap::Error) -> String {
+    // Keep the first paragraph: the error, and possibly a list that continues it.
+    let text = error.to_string();
+    let lines = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
+    lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
+}
+
+/// Maps the error that stopped a node to its exit code.
+fn server_code(error: &server::Error) -> u8 {
+    use node::Error as Data;
+    use server::Error as Server;
+    match error {
+        _ if error.is_port_in_use() => 2,
+        _ if error.needs_newer() => EXIT_NEEDS_UPGRADE,
+        // A transient error: the service manager should restart the node.
+        Server::Credentials(error) if error.may_pass() => 1,
+        Server::Credentials(_)
+        | Server::WrongCertificate { .. }
+        | Server::NotAMember(_)
+        | Server::ReadOnly(_)
+        | Server::Data(
+            Data::Older(_)
+            | Data::TooManySkipped { .. }
+            | Data::Log(wal::Error::Foreign { .. } | wal::Error::Version { .. }),
+        ) => 2,
+        Server::Joining(_)
+        | Server::Data(Data::NotEmpty(_) | Data::Log(wal::Error::Locked { .. })) => 4,
+        Server::Log(wal::Error::Disk(_)) | Server::Data(Data::Log(wal::Error::Disk(_))) => {
+            EXIT_DISK
+        }
+        Server::Diverged { .. }
+        | Server::Contradicted { .. }
+        | Server::Superseded { .. }
+        | Server::Removed { .. } => EXIT_DATA_REJECTED,
+        _ => 1,
+    }
+}
+
+/// The disk failed, so its contents are unknown until the next start (`EX_IOERR` in sysexits.h).
+const EXIT_DISK: u8 = 74;
+/// The data directory can no longer be used in this cluster: it has diverged, the member is bound
+/// to another directory, or the member was removed (`EX_PROTOCOL` in sysexits.h).
+pub(crate) const EXIT_DATA_REJECTED: u8 = 76;
+/// The data directory or the cluster requires a newer version of Quicraft.
+const EXIT_NEEDS_UPGRADE: u8 = 77;
+
+fn client_code(error: &Error) -> u8 {
+    match error {
+        Error::Unknown | Error::Timeout { may_have_happened: true, .. } => 5,
+        Error::ResultsLost { .. } => 6,
+        Error::ConditionFailed { .. } => 8,
+        Error::Lost => 9,
+        Error::LeaseUnknown => 1,
+        Error::KeyInvalid { .. }
+        | Error::Credentials(_)
+        | Error::Endpoint { .. }
+        | Error::OtherCluster { .. }
+        | Error::NoSuchNode { .. } => 2,
+        Error::Rejected { .. }
+        | Error::OtherVersions { .. }
+        | Error::WrongNode { .. }
+        | Error::TooLarge { .. }
+        | Error::NoSpace
+        | Error::Denied { .. }
+        | Error::Invalid { .. }
+        | Error::Compacted { .. }
+        | Error::FutureRevision { .. }
+        | Error::BeforeHistory { .. }
+        | Error::KeyMissing
+        | Error::LeaseExists
+        | Error::TooManyLeases
+        | Error::LevelTooLow { .. }
+        | Error::Protocol { .. } => 4,
+        Error::Unreachable { .. }
+        | Error::Timeout { may_have_happened: false, .. }
+        | Error::Local(_)
+        | Error::ScanBroken { .. }
+        | Error::Closed => 3,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::handshake::VERSIONS;
+
+    #[test]
+    fn each_exit_code_is_documented() {
+        let book = include_str!("../../../docs/exit-codes.md");
+        let rows: Vec<&str> = book.lines().filter(|line| line.starts_with("| ")).skip(1).collect();
+        assert_eq!(rows.len(), EXIT_CODES.len());
+        for ((code, meaning), row) in EXIT_CODES.iter().zip(rows) {
+            let is_row = row == format!("| {code} | {meaning} |")
+                || row == format!("| [{code}](exit-codes/{code}.md) | {meaning} |");
+            assert!(is_row, "{code}, {meaning:?}: {row}");
+        }
+    }
+
+    #[test]
+    fn errors_map_to_the_documented_exit_codes() {
+        let late = |may_have_happened| Error::Timeout { may_have_happened, last: None };
+        for (error, code) in [
+            (Error::Unknown, 5),
+            (late(true), 5),
+            (late(false), 3),
+            (Error::Unreachable { tried: vec![] }, 3),
+            (Error::NoSpace, 4),
+            (Error::OtherVersions { address: String::new(), theirs: VERSIONS }, 4),
+            (Error::Denied { role: "readonly".into() }, 4),
+            (Error::TooLarge { limit: 1 }, 4),
+            (Error::KeyInvalid { bytes: 0 }, 2),
+            (Error::Credentials(String::new()), 2),
+            (Error::ConditionFailed { found: None }, 8),
+            (Error::Lost, 9),
+        ] {
+            assert_eq!(Failure::Client(error.clone()).code(), code, "{error:?}");
+        }
+        assert_eq!(Failure::NotFound.code(), 1);
+        assert_eq!(Failure::usage("x").code(), 2);
+        let output = |kind: io::ErrorKind| Failure::from(io::Error::from(kind));
+        assert_eq!(output(io::ErrorKind::BrokenPipe).after_change().code(), 0);
+        assert_eq!(output(io::ErrorKind::StorageFull).code(), 2);
+        assert_eq!(output(io::ErrorKind::StorageFull).after_change().code(), 6);
+        assert_eq!(Failure::Partial(String::new()).code(), 7);
+    }
+
+    #[test]
+    fn a_diagnosis_changes_the_message_but_not_the_exit_code() {
+        let problem = "no quorum: 2 of 3 voters are down (n1, n2); writes are blocked";
+        let late = |may_have_happened| {
+            let last = Some("a:1: gone".to_owned());
+            Failure::Client(Error::Timeout { may_have_happened, last }).with_diagnosis(problem)
+        };
+        assert_eq!(late(false).to_string(), format!("no answer in time: {problem}"));
+        assert_eq!((late(false).code(), late(true).code()), (3, 5));
+        assert!(
+            late(true).to_string().ends_with("blocked; the write may or may not have happened")
+        );
+        let partial = Failure::Partial("3 keys were removed".to_owned()).with_diagnosis(problem);
+        assert_eq!(partial.to_string(), format!("3 keys were removed; {problem}"));
+    }
+
+    #[test]
+    fn a_failed_scan_reports_its_row_count() {
+        let text = |rows, error| Failure::Rows { rows, error }.to_string();
+        let gone = text(7, Error::Compacted { oldest: 9 });
+        assert!(gone.starts_with("scan failed after 7 rows: its revision"), "{gone}");
+        assert!(gone.contains("oldest available: 9") && gone.contains("history_age"), "{gone}");
+        assert_eq!(text(0, Error::Closed), "the client was closed");
+        assert_eq!(text(2, Error::Closed), "scan failed after 2 rows: the client was closed");
+    }
+}

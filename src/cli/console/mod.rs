@@ -1,0 +1,45 @@
+//! Input and output shared by all commands: flags, files, formatting, signals and child processes.
+//!
+//! `failure` defines the exit codes, and `advice` the messages for client library errors.
+
+mod advice;
+pub(super) mod client_file;
+pub(super) mod command;
+pub(super) mod confirm;
+pub(super) mod environment;
+pub(super) mod examples;
+pub(super) mod failure;
+pub(super) mod flags;
+mod leased;
+pub(super) mod man;
+mod node_flags;
+mod output;
+pub(super) mod shell_words;
+mod signals;
+pub(super) mod source;
+pub(super) mod stderr;
+mod table;
+mod target;
+mod tasks;
+mod timestamp;
+pub(super) mod usage_error;
+mod value;
+mod writer;
+
+pub(super) use self::command::ChildCommand;
+pub(super) use self::failure::{EXIT_DATA_REJECTED, Failure, Result, one_line};
+pub(super) use self::flags::ClientFlags;
+pub(super) use self::leased::Leased;
+pub(super) use self::node_flags::NodeFlags;
+pub(super) use self::output::{
+    Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
+    print_line, push_field, terminal_text,
+};
+pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals};
+pub(super) use self::stderr::eprint_line;
+pub(super) use self::table::{Column, table, terminal_width, wrap};
+pub(super) use self::target::{Target, write_text};
+pub(super) use self::tasks::{next_result, runtime};
+pub(super) use self::timestamp::HistoryPoint;
+pub(super) use self::value::read_value;
+pub(super) use self::writer::{Writer, write_rows};

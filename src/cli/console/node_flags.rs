@@ -1,0 +1,95 @@
+//! Node flags: one flag per configuration setting, generated from [`KEYS`].
+
+use std::io;
+use std::path::PathBuf;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+
+use crate::config::{Config, Error, KEYS};
+
+/// The flags that select and override a node's configuration.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct NodeFlags {
+    /// Configuration file [default: node.toml, if it exists]
+    #[arg(long, value_name = "FILE", env = "QUICRAFT_CONFIG")]
+    config: Option<PathBuf>,
+    /// Read the member list from a file with lines such as node0ip=10.0.0.1 and node0port=29016
+    #[arg(long, value_name = "FILE")]
+    members_from: Option<PathBuf>,
+    #[command(flatten)]
+    keys: Keys,
+}
+
+impl NodeFlags {
+    /// Returns the path of the configuration file and whether it exists.
+    pub(crate) fn file(&self) -> (PathBuf, bool) {
+        let file = self.config.clone().unwrap_or_else(|| CONFIG_FILE.into());
+        // Errors other than "not found" are reported when the file is read.
+        let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+        let exists = !file.symlink_metadata().is_err_and(is_missing);
+        (file, exists)
+    }
+
+    /// Builds the configuration from flags and environment variables only, for a first start that
+    /// has yet to write the configuration file.
+    pub(crate) fn load_without_file(&self) -> Result<Config, Error> {
+        Config::load(None, |name| std::env::var_os(name), &self.keys.0, None)
+    }
+
+    /// Loads the configuration from the file, environment variables and flags.
+    pub(crate) fn load(self) -> Result<Config, Error> {
+        let (file, exists) = self.file();
+        let file = Some(&*file).filter(|_| exists || self.config.is_some());
+        let variable = |name: &str| std::env::var_os(name);
+        let mut config = Config::load(file, variable, &self.keys.0, self.members_from.as_deref())?;
+        if file.is_none() {
+            config.notes.push(format!(
+                "no {CONFIG_FILE} in the current directory: using flags, environment variables \
+                 and defaults"
+            ));
+        }
+        Ok(config)
+    }
+}
+
+/// The settings given as flags, as (name, unparsed value) pairs.
+#[derive(Clone, Debug, Default)]
+struct Keys(Vec<(&'static str, String)>);
+
+impl Args for Keys {
+    fn augment_args(command: Command) -> Command {
+        let arg = |key: &crate::config::Key| {
+            Arg::new(key.name)
+                .long(key.flag())
+                .env(key.variable())
+                .hide_env_values(true)
+                .value_name(key.value_name)
+                .help(key.help)
+                .long_help(key.about())
+                .help_heading("Configuration")
+        };
+        command.args(KEYS.iter().map(arg))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Keys {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        // Skip values from the environment: `Config::load` reads those itself, below flags.
+        let is_flag = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
+        let given = KEYS.iter().map(|key| key.name).filter(|name| is_flag(name));
+        let text = |name| matches.get_one::<String>(name).cloned().map(|text| (name, text));
+        Ok(Keys(given.filter_map(text).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+const CONFIG_FILE: &str = "node.toml";

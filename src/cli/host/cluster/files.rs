@@ -1,0 +1,289 @@
+//! Creates the files of a local cluster: certificates, a data directory and configuration file per
+//! node, and `client.toml`.
+
+use std::fs;
+use std::net::{SocketAddr, UdpSocket};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::ClusterArgs;
+use super::members::{self, NewCluster};
+use super::ports::{self, Listen, ReservedPorts};
+use super::show;
+use crate::cli::admin::snapshot::SKIP_REVISIONS_DEFAULT;
+use crate::cli::console::{Failure, Result, write_text};
+use crate::cli::host::first_start::certificate_hosts;
+use crate::config::Config;
+use crate::node;
+use crate::pki::{Authority, Issue, Role};
+use crate::server::{self, Member, Settings};
+use crate::store::snapshot::Dir;
+
+/// The name of a local cluster, to which a random suffix is added.
+const CLUSTER_NAME: &str = "local";
+/// The client name that commands use by default.
+const CLIENT_NAME: &str = "client";
+/// How long to wait for the nodes of a killed supervisor to exit and release their ports.
+const PORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The nodes that the supervisor is to run.
+pub(super) struct Plan {
+    pub(super) args: ClusterArgs,
+    pub(super) nodes: Vec<Settings>,
+    /// Sockets that reserve the nodes' ports until the nodes start.
+    pub(super) reserved: ReservedPorts,
+    /// One-line messages to show the user at startup.
+    pub(super) notes: Vec<String>,
+    /// The address of one node, if `client.toml` points to a different cluster.
+    pub(super) endpoint: Option<String>,
+}
+
+/// Creates any missing files, printing progress. `new` holds the members chosen for a new cluster.
+pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Plan> {
+    match (members::existing(&args.data)?, new) {
+        (None, Some(new)) => create(args, new),
+        // No cluster exists after all, so choose its members now.
+        (None, None) => create(args, members::choose(args)?),
+        (Some(members), _) => resume(args, members),
+    }
+}
+
+fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
+    let NewCluster { members, reserved, note, snapshot } = new;
+    create_certificates(args, &members, false)?;
+    if let (Some(snapshot), Some(path)) = (snapshot, &args.restore) {
+        let settings = |member: &Member| {
+            let text = config_text(args, &members, member)?;
+            Ok(Config::parse(&config_path(&args.data, &member.name), &text)?.settings)
+        };
+        restore(&members.iter().map(settings).collect::<Result<Vec<_>>>()?, &snapshot, path)?;
+    }
+    let nodes = plan_nodes(args, &members)?;
+    let endpoint = write_client(args, &members, true)?;
+    Ok(Plan { args: args.clone(), nodes, reserved, notes: note.into_iter().collect(), endpoint })
+}
+
+/// Restores the snapshot into the data directories of all nodes, or of none if one restore fails.
+fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
+    let mut created = Vec::new();
+    for settings in nodes {
+        // Clean up only directories that are known not to have existed before.
+        if matches!(settings.data.try_exists(), Ok(false)) {
+            created.push(&settings.data);
+        }
+        show::line(format_args!("restoring {} from the snapshot", settings.data.display()));
+        let restored = server::restore(settings, snapshot, path, SKIP_REVISIONS_DEFAULT);
+        if let Err(error) = restored {
+            for data in created {
+                // Ignore the error: the next attempt reports a leftover directory.
+                let _ = fs::remove_dir_all(data);
+            }
+            return Err(match error {
+                server::Error::Data(node::Error::SameCluster) => Failure::refused(format!(
+                    "{} was saved from the cluster that uses the certificates in {}; a restored \
+                     cluster needs its own CA, so use another --certs directory",
+                    path.display(),
+                    settings.certs.display()
+                )),
+                error => Failure::init_failed(&error),
+            });
+        }
+    }
+    Ok(())
+}
+
+fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
+    members::check_flags(args, &members)?;
+    create_certificates(args, &members, true)?;
+    let mut nodes = plan_nodes(args, &members)?;
+    let mut notes = Vec::new();
+    let n = u16::try_from(nodes.len()).unwrap_or(u16::MAX);
+    let who = || members.iter().map(|member| (member.id, member.name.clone()));
+    let wanted = args.base_port.map(|base| members::on_ports(who(), base));
+    let listen: Vec<Listen> = match &wanted {
+        Some(wanted) => members::listening(wanted),
+        None => nodes.iter().flat_map(listening).collect(),
+    };
+    let first = listen.first().map_or(ports::BASE_PORT_DEFAULT, |first| first.port());
+    let hint = || match ports::next_free(first, n) {
+        Some((free, _)) => {
+            format!(
+                "stop the process that uses it, or move this cluster to free ports with \
+                 --base-port {free}"
+            )
+        }
+        None => "stop the process that uses it, or move this cluster with --base-port".to_owned(),
+    };
+    let reserved = ports::reserve(&listen, Instant::now() + PORT_TIMEOUT, hint)?;
+    let moves = wanted.filter(|wanted| *wanted != members);
+    if let Some(wanted) = &moves {
+        for Settings { name, .. } in &nodes {
+            move_node(&config_path(&args.data, name), wanted)?;
+        }
+        members.clone_from(wanted);
+        nodes = plan_nodes(args, &members)?;
+        notes.push(format!("The cluster has moved to ports starting at {first}."));
+    }
+    let endpoint = write_client(args, &members, moves.is_some())?;
+    Ok(Plan { args: args.clone(), nodes, reserved, notes, endpoint })
+}
+
+/// Creates a directory with mode 0700 if it does not exist.
+pub(super) fn create_directory(path: &Path) -> Result {
+    let mut builder = fs::DirBuilder::new();
+    builder
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(Failure::io("create the directory", path))
+}
+
+fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Result {
+    let has = |name: &str| exists(&args.certs.join(name));
+    let mut missing = Vec::new();
+    for name in members.iter().map(|member| member.name.as_str()).chain([CLIENT_NAME]) {
+        if !has(&format!("{name}.crt"))? {
+            missing.push(name);
+        }
+    }
+    let has_authority = has("ca.crt")?;
+    if has_authority && missing.is_empty() {
+        return Ok(());
+    }
+    if old && !has_authority {
+        return Err(Failure::usage(format!(
+            "{} is missing, but the cluster in {} requires it: restore the file, or use another \
+             --data directory",
+            args.certs.join("ca.crt").display(),
+            args.data.display()
+        )));
+    }
+    show::line(format_args!("creating certificates in {}", args.certs.display()));
+    let authority = if has_authority {
+        Authority::load_root(&args.certs)?
+    } else {
+        Authority::create(&args.certs, CLUSTER_NAME)?
+    };
+    for name in missing {
+        let Some(member) = members.iter().find(|member| member.name == name) else {
+            // The user who runs a local cluster is its administrator.
+            authority.issue_client(name, Role::Admin, Issue::default())?;
+            continue;
+        };
+        let address = member.client_address.parse::<SocketAddr>();
+        let host = address.map_or_else(|_| "localhost".to_owned(), |it| it.ip().to_string());
+        authority.issue_node(name, &certificate_hosts(&host), Issue::default())?;
+    }
+    Ok(())
+}
+
+/// Loads each node's configuration, first initializing any node that has none.
+fn plan_nodes(args: &ClusterArgs, members: &[Member]) -> Result<Vec<Settings>> {
+    members.iter().map(|member| plan_node(args, members, member)).collect()
+}
+
+fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<Settings> {
+    let config = config_path(&args.data, &member.name);
+    if !exists(&config)? {
+        // Initialize the data directory before writing the configuration: an existing configuration
+        // marks a node that must never be initialized again.
+        let text = config_text(args, members, member)?;
+        let settings = Config::parse(&config, &text)?.settings;
+        if args.restore.is_none() {
+            show::line(format_args!("creating the data directory {}", settings.data.display()));
+        }
+        match server::init(&settings) {
+            Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
+            Err(error) => return Err(Failure::init_failed(&error)),
+        }
+        write_text(&config, &text)?;
+    }
+    let flags: Vec<_> = args.etcd_tls.iter().map(|how| ("etcd_tls", how.clone())).collect();
+    Ok(Config::load(Some(&config), |_| None, &flags, None)?.settings)
+}
+
+/// Returns all addresses that a node listens on.
+fn listening(node: &Settings) -> impl Iterator<Item = Listen> {
+    let udp = [node.client_listen, node.peer_listen].map(Listen::Udp);
+    let tcp = [node.etcd.listen, node.http.listen].into_iter().flatten().map(Listen::Tcp);
+    udp.into_iter().chain(tcp)
+}
+
+pub(super) fn config_path(data: &Path, name: &str) -> PathBuf {
+    data.join(format!("{name}.toml"))
+}
+
+fn config_text(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<String> {
+    let off = || "off".to_owned();
+    let [etcd, http] =
+        ports::tcp_addresses_of(&member.client_address).unwrap_or_else(|| [off(), off()]);
+    let keys = [
+        ("name", member.name.clone()),
+        ("data", args.data.join(&member.name).display().to_string()),
+        ("certs", args.certs.display().to_string()),
+        ("peer_listen", member.peer_address.clone()),
+        ("client_listen", member.client_address.clone()),
+        ("etcd_listen", if cfg!(feature = "etcd") { etcd } else { off() }),
+        ("http_listen", http),
+    ];
+    Ok(Config::load(None, |_| None, &[], None)?.initial_file(&keys, members))
+}
+
+/// Replaces the members' addresses in a node's configuration file, preserving all other text.
+fn move_node(config: &Path, members: &[Member]) -> Result {
+    let text = fs::read_to_string(config).map_err(Failure::io("read", config))?;
+    // Take the old addresses from this file itself: after a crash during a move, only some files
+    // have been updated.
+    let old = Config::parse(config, &text)?.settings.members;
+    let moved = |part: &str| {
+        let is = |address: &String| address == part;
+        old.iter().zip(members).find_map(|(old, new)| match part {
+            _ if part == old.client_address => Some(new.client_address.clone()),
+            _ if part == old.peer_address => Some(new.peer_address.clone()),
+            _ => {
+                let index = ports::tcp_addresses_of(&old.client_address)?.iter().position(is)?;
+                Some(ports::tcp_addresses_of(&new.client_address)?[index].clone())
+            }
+        })
+    };
+    let parts: Vec<_> =
+        text.split('"').map(|part| moved(part).unwrap_or_else(|| part.to_owned())).collect();
+    write_text(config, &parts.join("\""))
+}
+
+/// Writes `client.toml` if it is missing or outdated. If it points to another running cluster,
+/// leaves it unchanged and returns a client address of this cluster instead.
+fn write_client(
+    args: &ClusterArgs,
+    members: &[Member],
+    has_changed: bool,
+) -> Result<Option<String>> {
+    let path = args.certs.join("client.toml");
+    let existed = exists(&path)?;
+    let old = match existed {
+        true => fs::read_to_string(&path).map_err(Failure::io("read", &path))?,
+        false => String::new(),
+    };
+    let is_own = |address: &SocketAddr| {
+        members.iter().any(|member| member.client_address == address.to_string())
+    };
+    let listed = old.split('"').filter_map(|part| part.parse::<SocketAddr>().ok());
+    let elsewhere: Vec<_> = listed.filter(|address| !is_own(address)).collect();
+    let is_used = |address: &SocketAddr| UdpSocket::bind(address).is_err();
+    if existed && (!has_changed || elsewhere.iter().any(is_used)) {
+        let first = members.first().filter(|_| !elsewhere.is_empty());
+        return Ok(first.map(|member| member.client_address.clone()));
+    }
+    let endpoints: Vec<_> = members.iter().map(|member| &member.client_address).collect();
+    let text = format!(
+        "# Client addresses of the cluster's nodes. Generated by `quicraft cluster`.\nendpoints = \
+         {endpoints:?}\n"
+    );
+    write_text(&path, &text)?;
+    Ok(None)
+}
+
+fn exists(path: &Path) -> Result<bool> {
+    path.try_exists().map_err(Failure::io("access", path))
+}

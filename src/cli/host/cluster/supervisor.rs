@@ -1,0 +1,267 @@
+//! The supervisor's event loop. One thread owns all node processes, and receives signals, log lines
+//! and control requests as events.
+
+use std::path::Path;
+use std::process::Child;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::child::{self, Event};
+use super::control::Control;
+use super::files::Plan;
+use super::show::{self, format_log_line, shell_word};
+use crate::cli::console::{Failure, Result, Signals, counted, runtime};
+
+/// Capacity of the event channel. When it is full, log lines are dropped and other events block.
+const EVENTS_MAX: usize = 1024;
+const ALL_EXITED: &str = "all nodes have exited; see the messages above and the nodes' log files";
+/// A node that has not exited this long after SIGTERM is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs the nodes until a signal arrives or all of them have exited unexpectedly.
+pub(super) fn run(plan: Plan, control: Control) -> Result {
+    let (sender, events) = sync_channel(EVENTS_MAX);
+    watch_signals(sender.clone())?;
+    let nodes = plan.nodes.iter().map(|_| Node::default()).collect();
+    let mut supervisor = Supervisor { plan, nodes, sender };
+    supervisor.plan.reserved.clear();
+    for index in 0..supervisor.nodes.len() {
+        supervisor.start(index, false)?;
+    }
+    supervisor.show_help();
+    control.serve(supervisor.sender.clone())?;
+    let ended = supervisor.run_loop(&events);
+    supervisor.stop(&events);
+    ended
+}
+
+/// The process state of one node, at the same index as its settings in the plan.
+#[derive(Default)]
+struct Node {
+    process: Option<Child>,
+    /// Number of times the node has been started. Events from earlier runs are ignored.
+    run: u64,
+    /// Whether the supervisor stopped or killed the node, as opposed to an unexpected exit.
+    stop_requested: bool,
+}
+
+struct Supervisor {
+    plan: Plan,
+    nodes: Vec<Node>,
+    sender: SyncSender<Event>,
+}
+
+impl Supervisor {
+    fn start(&mut self, index: usize, rejoins: bool) -> Result {
+        let node = &mut self.nodes[index];
+        node.run += 1;
+        node.stop_requested = false;
+        let run = (index, node.run);
+        node.process = Some(child::start(&self.plan, run, rejoins, self.sender.clone())?);
+        Ok(())
+    }
+
+    /// Prints example commands for this cluster, ready to copy and paste.
+    fn show_help(&self) {
+        let plan = &self.plan;
+        let data = if plan.args.data == Path::new("data") {
+            String::new()
+        } else {
+            format!(" --data {}", shell_word(&plan.args.data))
+        };
+        let last = plan.nodes.last().map_or("n1", |node| &node.name);
+        let nodes = counted(plan.nodes.len() as u64, "node");
+        plan.notes.iter().for_each(show::line);
+        show::line(format_args!(
+            "{nodes}, data and logs in {}. In a second terminal:\n  \
+             export {}\n  \
+             quicraft put greeting hello\n  quicraft get greeting\n  quicraft status\n  \
+             quicraft cluster{data} kill {last}\n  quicraft cluster{data} start {last}\n\
+             Press Ctrl-C to stop all nodes.",
+            plan.args.data.display(),
+            self.variables().join(" "),
+        ));
+        self.show_etcd();
+        let http = plan.nodes.iter().filter_map(|node| node.http.listen);
+        let http: Vec<_> = http.map(|address| format!("http://{address}")).collect();
+        if !http.is_empty() {
+            let all = http.join(", ");
+            show::line(format_args!("Status pages: {all} (`quicraft ui` prints a login link)"));
+        }
+    }
+
+    /// The environment variables that let a shell in any directory find the binary and the cluster.
+    fn variables(&self) -> Vec<String> {
+        let certs = std::path::absolute(&self.plan.args.certs);
+        let certs = certs.unwrap_or_else(|_| self.plan.args.certs.clone());
+        let mut all = vec![format!("QUICRAFT_CERTS={}", shell_word(&certs))];
+        let endpoint = self.plan.endpoint.iter();
+        all.extend(endpoint.map(|address| format!("QUICRAFT_ENDPOINTS={address}")));
+        // If the binary was started without a path, it is already in `PATH`.
+        let is_found = std::env::args().next().is_some_and(|name| !name.contains('/'));
+        let program = std::env::current_exe().ok().filter(|_| !is_found);
+        let dir = program.as_deref().and_then(Path::parent);
+        all.extend(dir.map(|dir| format!("PATH={}:\"$PATH\"", shell_word(dir))));
+        all
+    }
+
+    /// Prints the `etcdctl` flags for connecting to this cluster.
+    fn show_etcd(&self) {
+        let urls = self.plan.nodes.iter().filter_map(|node| node.etcd.url());
+        let urls: Vec<_> = urls.collect();
+        let Some(first) = urls.first() else { return };
+        let mut line = format!("etcd clients: --endpoints {}", urls.join(","));
+        if first.starts_with("https:") {
+            let file = |name| shell_word(&self.plan.args.certs.join(name));
+            let (cert, key) = (file("client.crt"), file("client.key"));
+            line += &format!(" --cacert {} --cert {cert} --key {key}", file("ca.crt"));
+        }
+        show::line(line);
+    }
+
+    /// Handles events until a signal arrives or all nodes have exited unexpectedly.
+    fn run_loop(&mut self, events: &Receiver<Event>) -> Result {
+        while let Ok(event) = events.recv() {
+            if let Event::Stop = event {
+                return Ok(());
+            }
+            self.on_event(event);
+            if self.nodes.iter().all(|node| node.process.is_none() && !node.stop_requested) {
+                return Err(Failure::new(1, ALL_EXITED));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Line { index, run, text, missed } => {
+                if missed > 0 {
+                    let text = format!("{missed} lines not shown; see the node's log file");
+                    self.event(index, &text);
+                }
+                if run == self.nodes[index].run
+                    && let Some(text) = format_log_line(&text)
+                {
+                    self.event(index, &text);
+                }
+            }
+            Event::Exited { index, run, last } => self.on_exit(index, run, &last),
+            Event::Request { verb, node, reply } => {
+                // Ignore the error: the requester may have disconnected.
+                let _ = reply.try_send(self.on_request(&verb, &node));
+            }
+            Event::Stop => {}
+        }
+    }
+
+    fn on_exit(&mut self, index: usize, run: u64, last: &str) {
+        let node = &mut self.nodes[index];
+        if node.run != run {
+            return;
+        }
+        let Some(process) = node.process.take() else { return };
+        let requested = node.stop_requested;
+        let status = child::wait(process);
+        if requested {
+            self.event(index, &format!("stopped ({status})"));
+        } else {
+            let last = format_log_line(last).unwrap_or_default();
+            self.event(index, &format!("exited unexpectedly ({status}); last log line: {last}"));
+        }
+    }
+
+    fn on_request(&mut self, verb: &str, name: &str) -> Result<String, String> {
+        let Some(index) = self.plan.nodes.iter().position(|node| node.name == name) else {
+            let names: Vec<_> = self.plan.nodes.iter().map(|node| &*node.name).collect();
+            return Err(format!("unknown node {name}; the nodes are {}", names.join(", ")));
+        };
+        match (verb, self.nodes[index].process.take()) {
+            ("kill", Some(process)) => {
+                self.nodes[index].stop_requested = true;
+                let status = child::kill(process);
+                self.event(index, &format!("down ({status})"));
+                Ok(format!("{name} killed"))
+            }
+            ("kill", None) => Err(format!("{name} is not running")),
+            ("start", None) if !self.holds_data(name)? => Err(format!(
+                "{name} has lost its data, including its votes and acknowledged entries: replace \
+                 it with a new member by running `quicraft cluster start {name} --rejoin`"
+            )),
+            ("start" | "rejoin", None) => {
+                self.start(index, verb == "rejoin").map_err(|error| error.to_string())?;
+                let pid = self.nodes[index].process.as_ref().map_or(0, Child::id);
+                self.event(index, &format!("restarted (process {pid})"));
+                Ok(format!("{name} started"))
+            }
+            (verb, process) => {
+                self.nodes[index].process = process;
+                match verb {
+                    "start" | "rejoin" => Err(format!("{name} is already running")),
+                    _ => Err(format!("unknown request {verb}; expected kill, start or rejoin")),
+                }
+            }
+        }
+    }
+
+    /// Whether the named node's data directory contains a WAL.
+    fn holds_data(&self, name: &str) -> Result<bool, String> {
+        let reserved =
+            crate::node::holds_data(&crate::disk::OsDisk, &self.plan.args.data.join(name));
+        reserved.map_err(|error| error.to_string())
+    }
+
+    /// Stops all nodes gracefully, and kills those still running after a timeout or a second
+    /// signal.
+    fn stop(mut self, events: &Receiver<Event>) {
+        if self.nodes.iter().all(|node| node.process.is_none()) {
+            return;
+        }
+        show::line("stopping all nodes");
+        for node in &mut self.nodes {
+            node.stop_requested = true;
+            if let Some(process) = &node.process {
+                child::terminate(process);
+            }
+        }
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while self.nodes.iter().any(|node| node.process.is_some()) {
+            match events.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(Event::Stop)
+                | Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
+                Ok(Event::Request { reply, .. }) => {
+                    let _ = reply.try_send(Err("the cluster is stopping".to_owned()));
+                }
+                Ok(event) => self.on_event(event),
+            }
+        }
+        for index in 0..self.nodes.len() {
+            if let Some(process) = self.nodes[index].process.take() {
+                let status = child::kill(process);
+                self.event(index, &format!("did not stop in time ({status})"));
+            }
+        }
+    }
+
+    fn event(&self, index: usize, text: &str) {
+        show::event(index, &self.plan.nodes[index].name, text);
+    }
+}
+
+/// Spawns a thread that turns termination signals into [`Event::Stop`].
+fn watch_signals(events: SyncSender<Event>) -> Result {
+    let io = Failure::io("handle", Path::new("signals"));
+    let runtime = runtime()?;
+    let mut signals = runtime.block_on(async { Signals::new() }).map_err(&io)?;
+    thread::spawn(move || {
+        loop {
+            runtime.block_on(signals.next());
+            if events.send(Event::Stop).is_err() {
+                return;
+            }
+            runtime.block_on(signals.debounce());
+        }
+    });
+    Ok(())
+}

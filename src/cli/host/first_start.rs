@@ -1,0 +1,297 @@
+//! `quicraft node --new` and `--join --token`: the first start of a node that has neither
+//! certificates nor a configuration file.
+//!
+//! `node.toml` is written last. Once it exists, the same command simply starts the node; until
+//! then, the command resumes an interrupted first start.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use crate::cli::admin::login::{parse_token, request_certificate};
+use crate::cli::admin::token::node_line;
+use crate::cli::console::{
+    Failure, NodeFlags, Result, client_file, eprint_line, print_line, write_text,
+};
+use crate::config::Config;
+use crate::disk::OsDisk;
+use crate::enrollment::Request;
+use crate::node;
+use crate::pki::{
+    Authority, Error, Identity, JoinKind, NewKey, Role, Terms, check_name, has_signer,
+};
+use crate::proto::address::check_address;
+use crate::proto::client::Refusal;
+use crate::server::{self, Member, Overview, Phase, Settings};
+use crate::task;
+
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::first_start";
+
+/// Bootstraps a single-node cluster and returns `true`, or returns `false` if the configuration
+/// file already exists. Fails if the directories belong to another node.
+pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
+    let (file, exists) = keys.file();
+    if exists {
+        return check_host(keys, host).map(|()| false);
+    }
+    let host = host.ok_or_else(|| {
+        Failure::usage(
+            "--new requires --host HOST, the address at which other machines can reach this one",
+        )
+    })?;
+    let given = keys.load_without_file()?;
+    let host_name = host_name().filter(|_| !given.is_given("name"));
+    let name = host_name.unwrap_or_else(|| given.settings.name.clone());
+    let text = first_config(&given, &name, host, BOOTSTRAP_ID)?;
+    let settings = Config::parse(&file, &text)?.settings;
+    check_new(&settings)?;
+    create_certificates(&settings, host)?;
+    match server::init(&settings) {
+        Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let endpoints: Vec<_> = settings.members.iter().map(|own| own.client_address.clone()).collect();
+    client_file::write(&settings.certs, &endpoints)?;
+    write_text(&file, &text)?;
+    eprint_line(format_args!(
+        "Bootstrapped a new cluster. The nodes do not need {}: move it to a safe place.",
+        settings.certs.join("ca.key").display()
+    ));
+    Ok(true)
+}
+
+/// Rejects directories that hold a node or cluster not created by an interrupted `--new`.
+fn check_new(settings: &Settings) -> Result {
+    let Settings { certs, data, .. } = settings;
+    let holds_data = node::holds_data(&OsDisk, data).map_err(server::Error::from)?;
+    let has = |file: &str| certs.join(file).exists();
+    if holds_data && !has_signer(certs) {
+        return Err(Failure::usage(format!(
+            "{} already contains a node that was not created with --new: start it with `quicraft \
+             node`, or run --new in an empty directory",
+            data.display()
+        )));
+    }
+    // `client.toml` is written after the data directory, so without data it implies data loss.
+    if !holds_data && (has(CLIENT_FILE) || has_signer(certs) && !has("ca.key")) {
+        return Err(Failure::usage(format!(
+            "{} belongs to an existing cluster: to bootstrap another cluster, use an empty \
+             directory. If this node has lost its data, see `quicraft node --rejoin`",
+            certs.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Rejects a `--host` that differs from the node's address in the configuration file.
+fn check_host(keys: &NodeFlags, host: Option<&str>) -> Result {
+    let (Some(host), settings) = (host, keys.clone().load()?.settings) else { return Ok(()) };
+    let own = settings.members.iter().find(|member| member.name == settings.name);
+    let known = own.and_then(|own| own.peer_address.rsplit_once(':')).map(|(host, _)| host);
+    match known.map(|known| known.trim_matches(['[', ']'])) {
+        Some(known) if known != host => Err(Failure::usage(format!(
+            "--host is {host}, but {} gives this node's address as {known}: edit the file, or \
+             omit --host",
+            keys.file().0.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Creates the CA, the intermediate CA, this node's certificate and an admin client certificate.
+fn create_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
+    let Settings { certs, name, certificate_life, .. } = settings;
+    if !has_signer(certs) {
+        let key = certs.join("ca.key");
+        if key.exists() && !certs.join("ca.crt").exists() {
+            // An earlier attempt stopped before writing ca.crt. Its key is unused; move it aside.
+            let old = key.with_extension("key.old");
+            fs::rename(&key, old).map_err(|source| Error::Io {
+                op: "rename",
+                path: key,
+                source,
+            })?;
+        }
+        let authority = match certs.join("ca.crt").exists() {
+            true => Authority::load_root(certs)?,
+            false => Authority::create(certs, CLUSTER_NAME)?,
+        };
+        authority.create_signer()?;
+    }
+    let signer = Authority::load_signer(certs)?;
+    let cluster = signer.cluster();
+    for (who, hosts) in [
+        (Identity::node(cluster, name), certificate_hosts(host)),
+        (Identity::client(cluster, "client", Role::Admin), Vec::new()),
+    ] {
+        if !certs.join(format!("{}.crt", who.name())).exists() {
+            signer.issue(&who, &hosts, Terms::now(*certificate_life, true), true)?;
+        }
+    }
+    Ok(())
+}
+
+/// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
+/// node already has one.
+pub(crate) async fn enroll(
+    keys: &NodeFlags,
+    host: Option<&str>,
+    via: &str,
+    text: &str,
+) -> Result<bool> {
+    let (file, exists) = keys.file();
+    let given = if exists { keys.clone().load()? } else { keys.load_without_file()? };
+    let Settings { certs, name, .. } = &given.settings;
+    if exists && certs.join(format!("{name}.crt")).exists() {
+        return check_host(keys, host).map(|()| false);
+    }
+    let token = parse_token(text, JoinKind::Node)?;
+    let host = host.map_or_else(|| local_address(via), |host| Ok(host.to_owned()))?;
+    // Validate the addresses first, because the token is single-use.
+    first_config(&given, name, &host, JOINER_ID)?;
+    let key = NewKey::load_or_generate(certs)?;
+    let request = Request {
+        name: (exists || given.is_given("name")).then(|| name.clone()),
+        host_name: host_name(),
+        hosts: certificate_hosts(&host),
+        ..Request::new(&token, key.public.clone())
+    };
+    let files = request_certificate(via, &token, (&request, &key)).await?.files;
+    files.write(certs, &key)?;
+    if !exists {
+        write_text(&file, &first_config(&given, &files.name, &host, JOINER_ID)?)?;
+    }
+    key.remove();
+    Ok(true)
+}
+
+/// Returns this machine's short host name, if it is a valid node name.
+fn host_name() -> Option<String> {
+    let full_name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    let name = full_name.trim().split('.').next()?.to_ascii_lowercase();
+    (check_name(&name).is_ok() && name != "localhost").then_some(name)
+}
+
+/// Waits until this node is a member, then prints the join command for the next machine.
+pub(crate) async fn print_join_command(overview: Arc<Overview>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_running = overview.activity().phase() == Phase::Running;
+        let Some(service) = overview.service().filter(|_| is_running) else { continue };
+        let (members, leader, _) = service.members();
+        if leader.is_none() || members.iter().all(|member| member.id != service.node_id()) {
+            continue;
+        }
+        let pass = match service.invite(None, None).await {
+            Ok(pass) => pass,
+            Err(Refusal::Invalid { reason }) => {
+                return tracing::warn!(
+                    target: LOG_TARGET,
+                    "cannot create a join token for the next machine: {reason}"
+                );
+            }
+            // Retry: a new cluster needs a moment before it can commit the token.
+            Err(_) => continue,
+        };
+        // Print on another thread, because standard output may block.
+        let printed = task::spawn_blocking(move || {
+            eprint_line(
+                "To add a node, run this command on its machine within 1 hour (`quicraft token \
+                 node` creates another token):",
+            );
+            print_line(node_line(&pass))
+        });
+        return drop(printed.await);
+    }
+}
+
+/// Renders the configuration file that a node writes on its first start.
+fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<String> {
+    let Settings { client_listen, peer_listen, data, .. } = &config.settings;
+    let listen = |key: &str, usual: &SocketAddr| match config.is_given(key) {
+        true => *usual,
+        false => SocketAddr::new(listen_ip(host), usual.port()),
+    };
+    let (client, peer) =
+        (listen("client_listen", client_listen), listen("peer_listen", peer_listen));
+    let member = Member {
+        id,
+        name: name.to_owned(),
+        peer_address: with_port(host, peer.port()),
+        client_address: with_port(host, client.port()),
+    };
+    check_address(&member.peer_address).map_err(|why| {
+        Failure::usage(format!("--host {host} is not reachable from other machines: {why}"))
+    })?;
+    let data = match config.is_given("data") {
+        true => data.display().to_string(),
+        false => format!("data/{name}"),
+    };
+    let keys = [
+        ("name", name.to_owned()),
+        ("data", data),
+        ("certs", config.settings.certs.display().to_string()),
+        ("peer_listen", peer.to_string()),
+        ("client_listen", client.to_string()),
+    ];
+    Ok(config.initial_file(&keys, &[member]))
+}
+
+/// Formats `HOST:DEFAULT_PORT`, with brackets around an IPv6 address.
+pub(super) fn with_port(host: &str, port: u16) -> String {
+    match host.parse::<Ipv6Addr>() {
+        Ok(ip) => format!("[{ip}]:{port}"),
+        Err(_) => format!("{host}:{port}"),
+    }
+}
+
+/// Returns the listen IP for a node reachable at `host`: the wildcard address of the same family,
+/// or `host` itself if it is a loopback address, so that several nodes can share one machine.
+pub(super) fn listen_ip(host: &str) -> IpAddr {
+    if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
+        return ip;
+    }
+    let mut found = (host, 0).to_socket_addrs().ok().into_iter().flatten().peekable();
+    match found.peek().is_some() && found.all(|address| address.is_ipv6()) {
+        true => Ipv6Addr::UNSPECIFIED.into(),
+        false => Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
+
+/// The subject alternative names of a node certificate, which etcd clients verify.
+pub(super) fn certificate_hosts(host: &str) -> Vec<String> {
+    let here = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
+    let others = here.into_iter().filter(|other| other != host);
+    [host.to_owned()].into_iter().chain(others).collect()
+}
+
+/// Returns the local IP address that this machine uses to reach `via`.
+fn local_address(via: &str) -> Result<String> {
+    let bad = |error: io::Error| {
+        Failure::usage(format!(
+            "no route to {via}: {error}. Specify this machine's address with --host"
+        ))
+    };
+    let to = via.to_socket_addrs().map_err(bad)?.next();
+    let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
+    let from: IpAddr = match to {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    // Connecting a UDP socket selects a route without sending anything.
+    let socket = UdpSocket::bind((from, 0)).map_err(bad)?;
+    socket.connect(to).map_err(bad)?;
+    Ok(socket.local_addr().map_err(bad)?.ip().to_string())
+}
+
+/// The default cluster name, to which a random suffix is added.
+pub(super) const CLUSTER_NAME: &str = "quicraft";
+/// The member ID in the configuration of a node that bootstraps a cluster. A joining node gets its
+/// real ID from the cluster, and must use a different placeholder so that it never bootstraps.
+const BOOTSTRAP_ID: u64 = 1;
+const JOINER_ID: u64 = 2;
+/// The endpoint list for clients, stored in the certificate directory.
+const CLIENT_FILE: &str = "client.toml";
+const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,0 +1,413 @@
+//! `quicraft node --init`, `--join`, `--rejoin` and `--init-or-join`: establishes a node's
+//! membership before the node starts.
+//!
+//! The cluster being joined is authoritative for membership, whatever the node's data directory
+//! says about another cluster. The membership is not changed until the leader has reached the node
+//! at its advertised address.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+
+use crate::cli::console::{EXIT_DATA_REJECTED, Failure, Result};
+use crate::client::{Client, Error as ClientError, Manage, Options};
+use crate::disk::OsDisk;
+use crate::node;
+use crate::proto::address::check_address;
+use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
+use crate::server::{
+    self, JoinFuture, JoinListener, JoinResponse, KnownMember, Member, Overview, Phase, Settings,
+};
+use crate::task::LocalBoxed;
+
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::join";
+
+/// Joins the cluster through `via` and creates the data directory, unless already a member.
+pub(crate) fn join(
+    settings: &Settings,
+    via: Option<String>,
+    rejoins: bool,
+) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
+        let is_foreign = has_foreign_data(settings, &endpoints).await?;
+        if is_foreign && !rejoins {
+            let at = endpoints.concat();
+            let text = format!(
+                "{} contains data that does not belong to the cluster at {at}: it is from another \
+             cluster or from a former membership of this node. To join and move that data aside, \
+             run `quicraft node --join {at} --rejoin`. If clients wrote to it, save their keys \
+             first with `quicraft export`",
+                settings.data.display()
+            );
+            return Err(Failure::new(EXIT_DATA_REJECTED, text));
+        }
+        let Some(node) = server::prepare_join(settings, rejoins, is_foreign)? else {
+            info!(
+                target: LOG_TARGET,
+                "{} is already a member; starting with its existing data",
+                settings.name
+            );
+            return Ok(());
+        };
+        if endpoints.is_empty() {
+            return Err(Failure::usage(
+                "--rejoin requires --join HOST:PORT, or the other members listed in [[members]]",
+            ));
+        }
+        for own in settings.members.iter().filter(|member| member.name == settings.name) {
+            for address in [&own.peer_address, &own.client_address] {
+                if check_address(address).is_err() {
+                    return Err(Failure::usage(format!(
+                        "cannot join with the address {address}, which other nodes cannot connect to: \
+                     set a reachable address in this node's [[members]] entry"
+                    )));
+                }
+            }
+            check_addresses(settings, own, &endpoints).await?;
+        }
+        let deadline = Instant::now() + JOIN_TIMEOUT;
+        let admitted =
+            request_join(options(settings, endpoints), &node.request, Some(deadline)).await;
+        let admitted = admitted.map_err(refused)?;
+        let id = admitted.id;
+        server::init_joined(settings, &node, admitted)?;
+        info!(target: LOG_TARGET, "joined the cluster as member {id}");
+        Ok(())
+    })
+}
+
+fn refused(error: ClientError) -> Failure {
+    Failure::new(1, format!("cannot join: {error}"))
+}
+
+/// Whether the node's data does not belong to the cluster at `endpoints`. If that cluster is
+/// unreachable, the data is assumed to belong to it.
+async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<bool> {
+    let holds_data = node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)?;
+    if !holds_data || endpoints.is_empty() {
+        return Ok(false);
+    }
+    let Ok(client) = probe(settings, endpoints.to_vec()).await else { return Ok(false) };
+    let mark = client.cluster_mark();
+    client.close().await;
+    Ok(server::is_foreign(settings, &mark)?)
+}
+
+/// Listens on this node's advertised addresses and has the leader dial them. Retries for a while,
+/// because a new DNS name may not resolve immediately.
+async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]) -> Result {
+    let listener = JoinListener::open(settings).await?;
+    let request = Inspect::DialBack {
+        name: own.name.clone(),
+        peer_address: own.peer_address.clone(),
+        client_address: own.client_address.clone(),
+        nonce: listener.nonce,
+    };
+    let mut reported = None;
+    let mut deadline = None;
+    let tried = loop {
+        let (options, retry_deadline) =
+            (options(settings, endpoints.to_vec()), Instant::now() + JOIN_TIMEOUT);
+        let result = retry_until(options, Some(retry_deadline), async |client: &Client| {
+            client.dial_back(&request).await
+        });
+        let findings = match result.await {
+            Ok(findings) => findings,
+            // The leader runs an older version that does not support dial-back.
+            Err(ClientError::Invalid { .. }) => break Ok(()),
+            Err(error) => break Err(refused(error)),
+        };
+        let problem = |check: &str| {
+            let found = findings.iter().find(|finding: &&Finding| finding.check == check);
+            found.and_then(|finding| finding.problem.clone())
+        };
+        let Some(unreached) = problem(PEER_ADDRESS) else {
+            if let Some(problem) = problem(CLIENT_ADDRESS) {
+                warn!(
+                    target: LOG_TARGET,
+                    "the leader cannot reach this node's advertised client address {problem}. If \
+                     clients cannot reach it either, correct `client` in this node's [[members]] \
+                     entry"
+                );
+            }
+            break Ok(());
+        };
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + DIAL_BACK_TIMEOUT) {
+            let text = format!(
+                "cannot join: the leader cannot reach this node at {unreached}. Nothing was \
+                 changed. Correct `peer` in this node's [[members]] entry, or allow UDP traffic \
+                 to that address"
+            );
+            break Err(Failure::new(1, text));
+        }
+        if reported.as_ref() != Some(&unreached) {
+            warn!(
+                target: LOG_TARGET,
+                "not yet joined: the leader cannot reach this node at {unreached}"
+            );
+            reported = Some(unreached);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    };
+    listener.close().await;
+    tried
+}
+
+/// Checks with the other members that this member is not already running elsewhere, for example
+/// from a copy of its data directory. If no member responds, the node may start.
+pub(crate) async fn check_not_running(settings: &Settings) -> Result {
+    let Some((id, others)) = server::local_member(settings)? else { return Ok(()) };
+    // If the ports are taken on this machine, binding them reports a clearer error later.
+    if others.is_empty() || !server::has_free_ports(settings) {
+        return Ok(());
+    }
+    let Ok(client) = probe(settings, others).await else { return Ok(()) };
+    let running_at = client.reachable_address(id).await;
+    client.close().await;
+    running_at.map_or(Ok(()), |at| {
+        Err(Failure::refused(format!(
+            "{} is already running at {at}, and a member must run only once: stop the other \
+             process first. A copy of a data directory is not a new node; a new node needs its \
+             own name and certificate, and `--join`",
+            settings.name
+        )))
+    })
+}
+
+/// Checks that the configured members do not already form a running cluster. Bootstrapping a second
+/// one would split the clients' writes between two clusters.
+pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+            // The node already has data, so nothing will be bootstrapped.
+            return Ok(());
+        }
+        check_alone(settings)?;
+        let others = others(settings);
+        if others.is_empty() {
+            return Ok(());
+        }
+        let client = match probe(settings, others).await {
+            Ok(client) => client,
+            Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
+            Err(_) => return Ok(()),
+        };
+        let (members, leader) = (client.members(), client.leader());
+        let is_formed = leader.is_some() || client.cluster_mark().bootstrap != 0;
+        client.close().await;
+        let others = members.iter().filter(|member| member.name != settings.name);
+        match others.max_by_key(|member| leader == Some(member.id)) {
+            Some(member) if is_formed => {
+                let at = &member.client_address;
+                let is_member = members.iter().any(|member| member.name == settings.name);
+                let next = match is_member {
+                    true => format!(
+                        "it already has a member named {}; if that is this node and it has lost its \
+                     data, start it with `quicraft node --rejoin`",
+                        settings.name
+                    ),
+                    false => format!("to join it, run `quicraft node --join {at}`"),
+                };
+                Err(Failure::refused(format!(
+                    "refusing to bootstrap a new cluster, because {} at {at} is a member of a running \
+                 one: {next}",
+                    member.name
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    })
+}
+
+/// Only the node with ID 1 may bootstrap alone. Any other node would create a second cluster.
+fn check_alone(settings: &Settings) -> Result {
+    match &settings.members[..] {
+        [Member { id, name, .. }] if *id != 1 => Err(Failure::usage(format!(
+            "{name} has ID {id} and no other members are configured: to join a running cluster, \
+             run `quicraft node --join HOST:PORT` or list the other members in [[members]]; only \
+             a node with ID 1 can bootstrap a single-node cluster"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Initializes a node that has no data: joins if another configured node has a leader, and
+/// bootstraps otherwise. If the other nodes have meanwhile bootstrapped without it, they reject it,
+/// and [`join_late`] makes it a member.
+pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
+    Box::pin(async move {
+        if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
+            return Ok(());
+        }
+        check_alone(settings)?;
+        if has_leader(settings).await {
+            return join(settings, None, true).await;
+        }
+        match server::init(settings) {
+            // An earlier join is unfinished, and that cluster may return soon, so do not bootstrap.
+            Err(server::Error::Joining(_)) => return join(settings, None, true).await,
+            result => result?,
+        }
+        info!(
+            target: LOG_TARGET,
+            "no node has a leader; {} is bootstrapping a new cluster as an initial member",
+            settings.name
+        );
+        Ok(())
+    })
+}
+
+/// Recovers an `--init-or-join` node that the other nodes rejected, or whose interrupted start left
+/// an empty WAL. Data that belongs to the cluster is kept.
+pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Result {
+    if has_leader(settings).await {
+        return join(settings, None, true).await;
+    }
+    match ended {
+        server::Error::Data(node::Error::Empty(_)) => Ok(server::init(settings)?),
+        server::Error::Superseded { .. } => Err(Failure::new(
+            1,
+            "this member is registered with a different data directory, and there is no leader to \
+             admit it again; it will retry on the next start",
+        )),
+        // Keep the original exit code, so that a removed node is not restarted in a loop.
+        ended => Err(ended.into()),
+    }
+}
+
+/// Stops a bootstrapping node if the other nodes have formed the cluster without it. Polling is
+/// needed because nodes with a different initial member list do not notify it.
+pub(crate) async fn watch_bootstrap(settings: Settings, overview: Arc<Overview>) {
+    let mut is_formed = false;
+    loop {
+        tokio::time::sleep(BOOTSTRAP_POLL).await;
+        // A node that is repairing its data does not know the membership.
+        let is_running = overview.activity().phase() == Phase::Running;
+        let Some(service) = overview.service().filter(|_| is_running) else { continue };
+        if !service.membership.is_bootstrapping() {
+            return;
+        }
+        if is_formed {
+            return service.membership.missed_bootstrap();
+        }
+        drop(service);
+        // Wait one more round: this node may have just voted for that leader and hear from it soon.
+        is_formed = has_leader(&settings).await;
+    }
+}
+
+/// Whether any other configured node has a leader.
+async fn has_leader(settings: &Settings) -> bool {
+    let others = others(settings);
+    if others.is_empty() {
+        return false;
+    }
+    let Ok(client) = Client::connect(options(settings, others)).await else { return false };
+    let members = client.current_members().await;
+    client.close().await;
+    members.is_ok()
+}
+
+/// Returns the callback that rejoins a node after data loss. It retries without a deadline.
+pub(crate) fn rejoin_callback(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> JoinFuture {
+    let settings = settings.clone();
+    move |request, endpoints| {
+        let options = options(&settings, endpoints);
+        Box::pin(async move {
+            let result = request_join(options, &request, None).await;
+            result.map_err(|error| error.to_string())
+        })
+    }
+}
+
+/// The client addresses of the other configured members.
+fn others(settings: &Settings) -> Vec<String> {
+    let others = settings.members.iter().filter(|member| member.name != settings.name);
+    others.map(|member| member.client_address.clone()).collect()
+}
+
+/// Connects with a short timeout, to find out whether a cluster is running at `endpoints`.
+async fn probe(settings: &Settings, endpoints: Vec<String>) -> Result<Client, ClientError> {
+    Client::connect(Options { timeout: PROBE_TIMEOUT, ..options(settings, endpoints) }).await
+}
+
+fn options(settings: &Settings, endpoints: Vec<String>) -> Options {
+    Options {
+        endpoints,
+        certs: settings.certs.clone(),
+        name: settings.name.clone(),
+        timeout: REQUEST_TIMEOUT,
+    }
+}
+
+/// Requests a membership change, retrying until it succeeds, fails permanently, or times out.
+async fn request_join(
+    options: Options,
+    request: &Manage,
+    deadline: Option<Instant>,
+) -> Result<JoinResponse, ClientError> {
+    // Retrying is safe, because the join request is idempotent.
+    retry_until(options, deadline, async |client: &Client| {
+        let id = client.manage(request).await?;
+        let members = client.members().into_iter().map(|member| KnownMember {
+            name: member.name,
+            peer: member.peer_address,
+            client: member.client_address,
+        });
+        Ok(JoinResponse { id, members: members.collect() })
+    })
+    .await
+}
+
+/// Retries a request on a new connection until it succeeds, fails permanently, or times out.
+async fn retry_until<T>(
+    options: Options,
+    deadline: Option<Instant>,
+    send: impl AsyncFn(&Client) -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    let mut reported = None;
+    loop {
+        let result = async {
+            let client = Client::connect(options.clone()).await?;
+            let response = send(&client).await;
+            client.close().await;
+            response
+        };
+        match result.await {
+            Ok(response) => return Ok(response),
+            Err(error)
+                if is_permanent(&error) || deadline.is_some_and(|at| Instant::now() >= at) =>
+            {
+                return Err(error);
+            }
+            Err(error) => {
+                let text = error.to_string();
+                if reported.as_ref() != Some(&text) {
+                    warn!(target: LOG_TARGET, "not yet joined: {text}");
+                    reported = Some(text);
+                }
+            }
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn is_permanent(error: &ClientError) -> bool {
+    !matches!(
+        error,
+        ClientError::Unknown | ClientError::Timeout { .. } | ClientError::Unreachable { .. }
+    )
+}
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to retry while the leader cannot reach this node's peer address.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for checking whether the other nodes are running a cluster.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How often a bootstrapping node checks whether the other nodes have formed a cluster.
+const BOOTSTRAP_POLL: Duration = Duration::from_secs(3);

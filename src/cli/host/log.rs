@@ -1,0 +1,281 @@
+//! `quicraft log`: inspects and salvages the WAL of a stopped node.
+//!
+//! `dump` and `verify` are read-only; `verify` exits with code 1 if the WAL is corrupt. Only
+//! `salvage --yes` discards entries.
+
+mod entry;
+mod keys;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value as Json, json};
+
+use crate::cli::console::{Failure, Format, Output, Result};
+use crate::disk::{Disk, OsDisk, ReadDisk};
+use crate::node;
+use crate::raft::{EntryKind, Index, Term};
+use crate::wal::{self, Item, OpenOutcome, RecordContent, Report};
+
+/// Subcommands of `quicraft log`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum LogCommand {
+    /// Print all WAL records, including corrupt ones
+    Dump {
+        #[command(flatten)]
+        which: LogArgs,
+        /// Also print the values in the entries
+        #[arg(long)]
+        bodies: bool,
+    },
+    /// Verify the WAL's checksums; exits with code 1 if it is corrupt
+    Verify(LogArgs),
+    /// Recover data that no other node has: export all keys, or truncate a corrupt WAL
+    ///
+    /// With --keys, exports all keys for `quicraft import` into a new cluster, and marks values
+    /// that may be uncommitted. The data directory is not modified.
+    ///
+    /// With --yes, discards everything from the first lost entry onwards. Warning: this can lose
+    /// acknowledged writes. With neither flag, only reports what would be lost.
+    Salvage {
+        #[command(flatten)]
+        which: LogArgs,
+        /// Export all keys to this file, or - for standard output
+        #[arg(long, value_name = "FILE|-", conflicts_with = "yes")]
+        keys: Option<PathBuf>,
+        /// Replace the output file if it exists, once the export is complete
+        #[arg(long, requires = "keys")]
+        overwrite: bool,
+        /// Truncate the WAL, instead of only reporting what would be lost
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Arguments shared by the `quicraft log` subcommands.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct LogArgs {
+    /// Data directory of the node, such as data/n1
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+    /// Output format
+    #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
+    output: Format,
+}
+
+/// Runs a `quicraft log` subcommand.
+pub(crate) fn run(command: &LogCommand) -> Result {
+    let (LogCommand::Dump { which, .. }
+    | LogCommand::Verify(which)
+    | LogCommand::Salvage { which, .. }) = command;
+    let output = Output::stdout(which.output);
+    let log = which.dir.join("wal");
+    if !node::holds_data(&ReadDisk::default(), &which.dir).map_err(Failure::refused)? {
+        return Err(Failure::usage(no_data(&which.dir)));
+    }
+    match command {
+        LogCommand::Dump { bodies, .. } => dump(&log, *bodies, &output),
+        LogCommand::Verify(_) => verify(&log, &output),
+        LogCommand::Salvage { keys: Some(file), overwrite, .. } => {
+            keys::write(&which.dir, file, *overwrite, &output)
+        }
+        LogCommand::Salvage { yes, .. } => salvage(&which.dir, &log, *yes, &output),
+    }
+}
+
+/// A read-only disk, for subcommands that must not modify the data directory.
+fn read_only_disk() -> Arc<dyn Disk> {
+    Arc::new(ReadDisk::default())
+}
+
+fn dump(log: &Path, bodies: bool, output: &Output) -> Result {
+    let mut written = Ok(());
+    wal::dump(&ReadDisk::default(), log, &mut |item| {
+        if written.is_ok() {
+            written = output.line(|| text_of(&item, bodies), || json_of(&item, bodies));
+        }
+    })
+    .map_err(Failure::refused)?;
+    written
+}
+
+/// Formats an item of `log dump` as one line of text.
+fn text_of(item: &Item, bodies: bool) -> String {
+    match item {
+        Item::Segment { path, incarnation, first_ordinal, .. } => {
+            format!("{}: incarnation {incarnation}, first record {first_ordinal}", path.display())
+        }
+        Item::Record { offset, ordinal, durable, content: what } => {
+            let what = match what {
+                RecordContent::Entry { index, term, kind: EntryKind::Command, body } => {
+                    let body = entry::text(body, bodies);
+                    format!("entry {index} of term {term}: {body}")
+                }
+                RecordContent::Entry { index, term, kind, body } => {
+                    format!("entry {index} of term {term}: {kind:?}, {} bytes", body.len())
+                }
+                RecordContent::Hard(hard) => format!(
+                    "term {}, vote for {}, commit {}",
+                    hard.term,
+                    hard.voted_for.map_or_else(|| "nobody".to_owned(), |node| node.to_string()),
+                    hard.commit_index
+                ),
+                RecordContent::Other(name, index, term) => format!("{name} {index} of term {term}"),
+            };
+            format!("  {offset:>9} record {ordinal} (durable {durable}): {what}")
+        }
+        Item::Corruption(damage) => format!("  {damage}"),
+    }
+}
+
+fn json_of(item: &Item, bodies: bool) -> Json {
+    match item {
+        Item::Segment { path, seq, incarnation, first_ordinal } => json!({
+            "segment": path.display().to_string(), "seq": seq, "incarnation": incarnation,
+            "first_ordinal": first_ordinal,
+        }),
+        Item::Corruption(damage) => json!({"damage": damage_json(damage)}),
+        Item::Record { offset, ordinal, durable, content: what } => {
+            let mut json = json!({"offset": offset, "ordinal": ordinal, "durable": durable});
+            match what {
+                RecordContent::Entry { index, term, kind, body } => {
+                    let kind_name = format!("{kind:?}").to_lowercase();
+                    json["entry"] = json!({
+                        "index": index.0, "term": term.0, "kind": kind_name, "bytes": body.len(),
+                    });
+                    if *kind == EntryKind::Command {
+                        entry::add_json(&mut json["entry"], body, bodies);
+                    }
+                }
+                RecordContent::Hard(hard) => {
+                    let vote = hard.voted_for.map(|node| node.0);
+                    json["hard_state"] = json!({
+                        "term": hard.term.0, "voted_for": vote, "commit_index": hard.commit_index.0,
+                    });
+                }
+                RecordContent::Other(name, Index(index), Term(term)) => {
+                    json[name.replace(' ', "_")] = json!({"index": index, "term": term});
+                }
+            }
+            json
+        }
+    }
+}
+
+fn damage_json(damage: &wal::Corruption) -> Json {
+    let path = damage.path.display().to_string();
+    json!({"path": path, "offset": damage.offset, "reason": damage.reason})
+}
+
+/// The error for a directory that is not a data directory. Lists any data directories inside it.
+fn no_data(dir: &Path) -> String {
+    let below = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_node = |path: &PathBuf| node::holds_data(&ReadDisk::default(), path).unwrap_or(false);
+    let mut nodes: Vec<_> = below.filter(is_node).map(|path| path.display().to_string()).collect();
+    nodes.sort();
+    match &nodes[..] {
+        [] => format!("{} is not a node's data directory", dir.display()),
+        nodes => format!(
+            "{} contains the data directories of several nodes: specify one of {}",
+            dir.display(),
+            nodes.join(", ")
+        ),
+    }
+}
+
+/// Returns the text that `quicraft log verify` prints for a data directory.
+pub(crate) fn verdict(data: &Path) -> String {
+    match wal::verify(&read_only_disk(), &data.join("wal")) {
+        Ok(report) => report_text(&report),
+        Err(error) => error.to_string(),
+    }
+}
+
+fn verify(log: &Path, output: &Output) -> Result {
+    let report = wal::verify(&read_only_disk(), log).map_err(Failure::refused)?;
+    output.line(|| report_text(&report), || report_json(&report))?;
+    if report.corruptions.is_empty() { Ok(()) } else { Err(Failure::NotFound) }
+}
+
+fn report_text(report: &Report) -> String {
+    let hard = &report.hard_state;
+    let mut text = format!(
+        "{}: entries {} to {}, term {}, commit index at least {}",
+        report.identity.node,
+        report.base.0.next(),
+        report.last,
+        hard.term,
+        hard.commit_index
+    );
+    let damages = report.corruptions.iter().map(ToString::to_string);
+    let gaps = report.gaps.iter();
+    let gaps = gaps.map(|gap| format!("entries {} to {} are lost", gap.first, gap.last));
+    for line in report.torn.iter().cloned().chain(damages).chain(gaps) {
+        text += &format!("\n{line}");
+    }
+    if report.has_unknown_loss {
+        text += "\nfurther records were lost, but their extent is unknown";
+    }
+    text + if report.corruptions.is_empty() { "\nOK (checksums verified)" } else { "\nCORRUPT" }
+}
+
+fn report_json(report: &Report) -> Json {
+    let damages: Vec<Json> = report.corruptions.iter().map(damage_json).collect();
+    let gaps: Vec<Json> =
+        report.gaps.iter().map(|gap| json!({"first": gap.first.0, "last": gap.last.0})).collect();
+    json!({
+        "node": report.identity.node.0,
+        "first": report.base.0.next().0,
+        "last": report.last.0,
+        "term": report.hard_state.term.0,
+        "commit_index": report.hard_state.commit_index.0,
+        "torn": report.torn,
+        "damages": damages,
+        "lost": gaps,
+        "unnamed_loss": report.has_unknown_loss,
+        "whole": report.corruptions.is_empty(),
+    })
+}
+
+/// Truncates a corrupt WAL at its first lost entry. Without `yes`, only reports what would be lost.
+fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
+    let report = wal::verify(&read_only_disk(), log).map_err(Failure::refused)?;
+    if report.corruptions.is_empty() {
+        return output.line(
+            || "the WAL is intact: there is nothing to salvage".to_owned(),
+            || json!({"whole": true}),
+        );
+    }
+    let snapshots = node::snapshots_dir(&read_only_disk(), data);
+    let covered = snapshots.newest_intact().map_err(Failure::refused)?;
+    if !yes {
+        output.line(|| report_text(&report), || report_json(&report))?;
+        return Err(Failure::refused(format!(
+            "nothing was changed. If another node has this data, start this node and it will \
+             repair its WAL automatically. Otherwise, add --yes to discard everything from the \
+             first lost entry onwards, including acknowledged writes (a snapshot covers entries \
+             up to {}); the corrupt files are kept as *.damaged",
+            covered.map_or(0, |at| at.0.0)
+        )));
+    }
+    let options = wal::Options::new(wal::LogIo::Write);
+    let opening =
+        wal::open(Arc::new(OsDisk), log, report.identity, options).map_err(Failure::refused)?;
+    let OpenOutcome::Corrupt(mut damaged) = opening else {
+        return Err(Failure::refused("the WAL is no longer corrupt"));
+    };
+    damaged.discard_through(covered.unwrap_or_default());
+    let Some(last) = damaged.salvage().map_err(Failure::refused)? else {
+        return Err(Failure::refused(
+            "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it",
+        ));
+    };
+    damaged.repair().map_err(Failure::refused)?;
+    output
+        .line(
+            || format!("salvaged everything up to entry {last}; later entries were discarded"),
+            || json!({"last": last.0}),
+        )
+        .map_err(Failure::after_change)
+}

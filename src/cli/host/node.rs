@@ -1,0 +1,361 @@
+//! `quicraft node`: runs one node in the foreground.
+//!
+//! This module loads the configuration (`config`), performs any bootstrap or join, and runs the
+//! `server`, restarting it after each repair. Logs and the final error go to standard error.
+//!
+//! SIGTERM and SIGINT shut the node down gracefully, even while it is starting or joining; a second
+//! signal exits immediately (`stop`). SIGHUP reloads the certificates and never stops the node.
+
+mod notify;
+mod start;
+
+use std::io;
+use std::path::PathBuf;
+use std::process::{self, ExitCode};
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::{info, warn};
+
+use self::notify::SystemdNotifier;
+use super::{first_start, join, log, stop};
+use crate::cli::admin::debug::Archive;
+use crate::cli::console::{
+    Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
+};
+use crate::config::Config;
+use crate::disk::{BUS_ERROR, install_sigbus_handler};
+use crate::server::{self, Ended, Overview, Phase, Settings};
+use crate::task;
+use crate::task::LocalBoxed;
+use crate::{api, diagnostics};
+
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::node";
+
+/// Run a single node
+///
+/// On the first start, use --new to bootstrap a cluster or --join to join one. After that, plain
+/// `quicraft node` is enough.
+///
+/// Every setting in the configuration file also has a flag and an environment variable, such as
+/// --peer-listen and QUICRAFT_PEER_LISTEN. Flags override variables, which override the file.
+/// Unknown QUICRAFT_* variables produce a warning.
+///
+/// Exit codes: 0 after a graceful shutdown; 2 for an invalid command line, configuration,
+/// certificate or port; 4 if the data directory is in use; 74 if the disk failed; 75 if a
+/// memory-mapped file was truncated; 76 if the node must not be restarted with this data directory;
+/// 77 if the data or the cluster requires a newer version; 1 for any other error.
+///
+/// A node does not exit on corrupt data: it repairs it from its peers, or rejoins as a new member.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct NodeArgs {
+    #[command(flatten)]
+    keys: NodeFlags,
+    /// Initialize the data directory of a new cluster's initial member, then exit
+    #[arg(long)]
+    init: bool,
+    /// Join a running cluster through the node at this address, unless already a member
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "init")]
+    join: Option<String>,
+    /// Join token from `quicraft token node`, exchanged for a certificate on the first start
+    #[arg(long, value_name = "TOKEN", requires = "join")]
+    token: Option<String>,
+    /// Bootstrap a new cluster with this node, creating its certificates and node.toml
+    ///
+    /// Prints the join command for the next node. Running the same command again restarts the node.
+    /// In a service unit, use plain `quicraft node`: if the disk is not mounted, --new would
+    /// bootstrap a second, empty cluster.
+    #[arg(long, conflicts_with_all = ["init", "join", "rejoin", "init_or_join"])]
+    new: bool,
+    /// Address at which other machines reach this node; used on the first start with --new or
+    /// --token
+    #[arg(long, value_name = "HOST")]
+    host: Option<String>,
+    /// Rejoin after data loss, as a new member that replaces the member with this name
+    #[arg(long, conflicts_with = "init")]
+    rejoin: bool,
+    /// For orchestrators: if the node has no data, join the cluster, or bootstrap it if it has no
+    /// leader
+    ///
+    /// Warning: use this only if the node cannot start without its volume, because nodes that all
+    /// find no data bootstrap a new, empty cluster. The configuration must list the other members:
+    /// a node with ID 1 that lists only itself bootstraps a separate cluster.
+    #[arg(long, conflicts_with_all = ["init", "join", "rejoin"])]
+    init_or_join: bool,
+    /// Check the configuration, certificates, data directory and ports without changing anything,
+    /// then exit
+    #[arg(long)]
+    check: bool,
+    /// Print the effective configuration as TOML, with the source of each value, then exit
+    #[arg(long, conflicts_with = "check")]
+    print_config: bool,
+    /// Write a diagnostics bundle for a node that does not start, then exit
+    ///
+    /// This is the offline counterpart of `quicraft debug`. The bundle contains no private keys or
+    /// client data.
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["check", "print_config"])]
+    report: Option<PathBuf>,
+    /// Shut down gracefully when standard input closes, so that the node exits with its supervisor
+    #[arg(long, hide = true)]
+    stop_on_stdin_eof: bool,
+}
+
+/// Runs `quicraft node` and returns the exit code.
+#[must_use]
+pub(crate) fn run(args: NodeArgs) -> ExitCode {
+    let ended = serve(args);
+    let code = ended.as_ref().err().map_or(0, Failure::code);
+    stop::exit_after_timeout(move || process::exit(code.into()));
+    let is_logged = ended.as_ref().is_err_and(|error| diagnostics::log_exit(error));
+    diagnostics::finish();
+    if let Err(error) = ended
+        && !is_logged
+    {
+        stderr::error(&error);
+    }
+    ExitCode::from(code)
+}
+
+/// Attempts to bind the ports after an in-process restart. They stay in use until the previous
+/// run's last task exits, which may be installing a large snapshot.
+const PORT_TRIES: u32 = 1200;
+const PORT_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum number of in-process restarts for repair. Beyond that, the disk is presumed faulty.
+const RESTARTS_MAX: usize = 10;
+
+/// File descriptors that a node needs: for sockets, the runtime, WAL, snapshots and certificates.
+const FILES_MIN: usize = 32;
+
+fn serve(args: NodeArgs) -> Result {
+    // `quicraft cluster` starts nodes through /proc/self/exe, so the process name would be "exe".
+    // Ignore the error: systems without this file show the right name anyway.
+    let _ = std::fs::write("/proc/self/comm", "quicraft");
+    environment::check_files(FILES_MIN).map_err(Failure::usage)?;
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(runtime_failure)?;
+    // Install the handler early, so that SIGHUP never kills the process. Once the node is running,
+    // SIGHUP reloads its certificates.
+    let _hangups = {
+        let _context = runtime.enter();
+        signal(SignalKind::hangup()).map_err(runtime_failure)?
+    };
+    let is_start = !(args.check || args.print_config || args.report.is_some());
+    let host = args.host.as_deref();
+    let is_first = match (&args.join, &args.token) {
+        _ if !is_start => false,
+        (Some(via), Some(token)) => {
+            runtime.block_on(first_start::enroll(&args.keys, host, via, token))?
+        }
+        _ => args.new && first_start::bootstrap(&args.keys, host)?,
+    };
+    let config = args.keys.clone().load()?;
+    if args.print_config {
+        return print(&config.to_toml());
+    }
+    let needs_data = !(args.init || args.rejoin || args.join.is_some() || args.init_or_join);
+    if args.check {
+        return check(&config, needs_data);
+    }
+    if let Some(file) = args.report {
+        return report(&config, needs_data, file);
+    }
+    if args.init {
+        runtime.block_on(join::check_bootstrap(&config.settings))?;
+        return Ok(server::init(&config.settings)?);
+    }
+    abort_on_panic();
+    diagnostics::start(about(&config), config.log_format, config.log_level);
+    install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
+    let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(runtime_failure)?;
+    config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
+    config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
+    let ended = run_with_restarts(&runtime, (&config, is_first), &args, shutdown);
+    // Do not wait for blocking tasks: a DNS lookup may still be in progress.
+    runtime.shutdown_background();
+    ended
+}
+
+fn runtime_failure(error: io::Error) -> Failure {
+    Failure::new(1, format!("cannot start the runtime: {error}"))
+}
+
+/// Exit code 1 for an address that may be assigned later, because systemd does not restart on 2.
+fn bind_failure(error: io::Error) -> Failure {
+    Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
+}
+
+fn about(config: &Config) -> diagnostics::NodeInfo {
+    let (name, data) = (config.settings.name.clone(), config.settings.data.clone());
+    diagnostics::NodeInfo { name, data, config: config.to_toml() + "\n" }
+}
+
+/// Bootstraps or joins as the flags request, then checks that this member is not already running
+/// elsewhere.
+fn prepare_data<'a>(
+    settings: &'a Settings,
+    args: &'a NodeArgs,
+    overview: &'a Overview,
+) -> LocalBoxed<'a, Result> {
+    Box::pin(async move {
+        if args.init_or_join {
+            overview.activity().enter(Phase::Joining);
+            join::init_or_join(settings).await?;
+        } else if args.join.is_some() || args.rejoin {
+            overview.activity().enter(Phase::Joining);
+            join::join(settings, args.join.clone(), args.rejoin).await?;
+        }
+        join::check_not_running(settings).await
+    })
+}
+
+/// Joins the cluster if requested, then runs the node, restarting it after each repair.
+fn run_with_restarts(
+    runtime: &Runtime,
+    (config, is_first): (&Config, bool),
+    args: &NodeArgs,
+    shutdown: impl Future<Output = ()>,
+) -> Result {
+    runtime.block_on(async {
+        let mut shutdown = std::pin::pin!(shutdown);
+        // Bind the ports before joining, so that health probes get a response meanwhile.
+        let overview = Arc::new(Overview::new(start::current(args.stop_on_stdin_eof)));
+        let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
+            warn!(target: LOG_TARGET, "cannot send status notifications to systemd: {error}");
+            None
+        });
+        let frontends =
+            api::Frontends::bind(&config.settings, Arc::clone(&overview)).map_err(bind_failure)?;
+        tokio::select! {
+            prepared = prepare_data(&config.settings, args, &overview) => prepared?,
+            () = &mut shutdown => return Ok(()),
+        }
+        if is_first {
+            task::spawn(first_start::print_join_command(Arc::clone(&overview)));
+        }
+        if args.init_or_join {
+            task::spawn(join::watch_bootstrap(config.settings.clone(), Arc::clone(&overview)));
+        }
+        let rejoin = join::rejoin_callback(&config.settings);
+        let (mut restarts, mut port_tries) = (0, PORT_TRIES);
+        while restarts < RESTARTS_MAX {
+            let mut open = None;
+            let open_frontends = |service, endpoint, keyring| {
+                open = Some(frontends.open(service, endpoint, keyring))
+            };
+            let node = (&config.settings, &*overview);
+            let ended = server::run(node, open_frontends, &mut shutdown, &rejoin).await;
+            drop(open);
+            // Do not restart during a shutdown. The next start will repair the data.
+            let is_stopping = overview.activity().phase() == Phase::Stopping;
+            let may_join = args.init_or_join && restarts == 0 && !is_stopping;
+            match ended {
+                Ok(Ended::Stopped) => return Ok(()),
+                Ok(Ended::Restart | Ended::WithSnapshot) if is_stopping => return Ok(()),
+                Ok(Ended::WithSnapshot) => (restarts, port_tries) = (restarts.max(1), PORT_TRIES),
+                Ok(Ended::Restart) => (restarts, port_tries) = (restarts + 1, PORT_TRIES),
+                Err(error) if error.is_port_in_use() && restarts > 0 && port_tries > 0 => {
+                    port_tries -= 1;
+                    tokio::select! {
+                        () = tokio::time::sleep(PORT_PAUSE) => {}
+                        () = &mut shutdown => return Ok(()),
+                    }
+                }
+                Err(error) if may_join && can_rejoin(&error) => {
+                    overview.activity().enter(Phase::Joining);
+                    tokio::select! {
+                        joined = join::join_late(&config.settings, error) => joined?,
+                        () = &mut shutdown => return Ok(()),
+                    }
+                    restarts += 1;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(Failure::new(
+            1,
+            format!(
+                "the data was corrupted {RESTARTS_MAX} times in a row while the node was running: \
+                 check the disk"
+            ),
+        ))
+    })
+}
+
+/// Whether `--init-or-join` can recover from this error by joining again: the other nodes rejected
+/// this one, or an interrupted start left an empty WAL.
+fn can_rejoin(error: &server::Error) -> bool {
+    matches!(
+        error,
+        server::Error::Superseded { .. }
+            | server::Error::Removed { .. }
+            | server::Error::Data(crate::node::Error::Empty(_))
+    )
+}
+
+/// Implements `--check`: prints the result of each startup check. `needs_data` says whether the
+/// data directory must already exist.
+fn check(config: &Config, needs_data: bool) -> Result {
+    config.warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
+    let mut is_ok = true;
+    for found in server::check(&config.settings, needs_data) {
+        match found {
+            Ok(good) => print(&format!("ok: {good}"))?,
+            Err(error) => {
+                is_ok = false;
+                stderr::error(&error);
+            }
+        }
+    }
+    if is_ok {
+        Ok(())
+    } else {
+        Err(Failure::usage("the node cannot start until these errors are fixed"))
+    }
+}
+
+/// Implements `--report`: writes a diagnostics bundle that includes the startup check results.
+fn report(config: &Config, needs_data: bool, file: PathBuf) -> Result {
+    let about = about(config);
+    let archive = Archive::open(about.name.clone(), Some(file), false)?;
+    let warnings = config.warnings.iter().map(|warning| format!("warning: {warning}\n"));
+    let checks = server::check(&config.settings, needs_data).into_iter().map(|found| match found {
+        Ok(good) => format!("ok: {good}\n"),
+        Err(error) => format!("error: {error}\n"),
+    });
+    let log = format!("{}\n", log::verdict(&config.settings.data));
+    let mut files = vec![(
+        "check.txt".to_owned(),
+        warnings.chain(checks).chain([log]).collect::<String>().into(),
+    )];
+    let report = about.report().into_iter();
+    files.extend(report.map(|it| (it.name.to_owned(), it.content.into())));
+    archive.write(&files, &Output::stdout(Format::Text))
+}
+
+fn print(text: &str) -> Result {
+    match print_line(text) {
+        // A closed pipe is not an error.
+        Err(Failure::OutputClosed) => Ok(()),
+        printed => printed,
+    }
+}
+
+/// Makes a panic in any thread or task abort the process. Otherwise the node could keep running
+/// without its WAL writer, peer links or listeners, and would never be restarted.
+fn abort_on_panic() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        stop::exit_after_timeout(|| {
+            process::abort();
+        });
+        let is_logged = diagnostics::log_panic(panic);
+        diagnostics::finish();
+        if !is_logged {
+            report(panic);
+        }
+        process::abort();
+    }));
+}

@@ -1,0 +1,114 @@
+//! Shuts a node down on SIGTERM, on SIGINT, or when its supervisor exits.
+//!
+//! Signals are handled on a dedicated thread, because the node's thread can be busy for a long time
+//! replaying or repairing the WAL, or writing the final snapshot.
+//!
+//! The first signal starts a graceful shutdown. If the node is still starting, the process exits
+//! immediately, which is as safe as a crash because nothing has been acknowledged. A second signal
+//! after [`SIGNAL_DEBOUNCE`] also exits immediately. A blocked standard error delays an exit by at
+//! most [`EXIT_TIMEOUT`].
+
+use std::future::pending;
+use std::io::{self, Read};
+use std::time::Duration;
+use std::{process, thread};
+
+use tokio::runtime::Builder;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::info;
+
+use crate::cli::console::{SIGNAL_DEBOUNCE, eprint_line};
+use crate::diagnostics;
+
+/// The released log target, which differs from the module path.
+const LOG_TARGET: &str = "quicraft::cli::machine::stop";
+
+/// Returns a future that completes when the node should shut down: on a signal or, if
+/// `on_stdin_end` is set, when standard input closes.
+pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()>> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let signals = {
+        let _context = runtime.enter();
+        [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]
+    };
+    let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
+    let listen = move || runtime.block_on(listen(signals, on_stdin_end, stop));
+    thread::Builder::new().name("signals".to_owned()).spawn(listen)?;
+    Ok(async move {
+        match stopped.await {
+            Ok(ack) => drop(ack.send(())),
+            Err(_) => pending().await,
+        }
+    })
+}
+
+/// Forwards the first shutdown request through `stop` and waits for the node to acknowledge it.
+/// Exits the process on the second request.
+async fn listen(
+    [mut terminate, mut interrupt]: [Signal; 2],
+    on_stdin_end: bool,
+    stop: oneshot::Sender<oneshot::Sender<()>>,
+) {
+    let mut next = async || {
+        tokio::select! {
+            _ = terminate.recv() => "SIGTERM",
+            _ = interrupt.recv() => "SIGINT",
+        }
+    };
+    let why = tokio::select! {
+        why = next() => why,
+        () = stdin_closed(), if on_stdin_end => "its supervisor exited",
+    };
+    // Log before notifying the node, so that this line precedes the node's final one.
+    info!(target: LOG_TARGET, "stopping after {why}");
+    let (ack, acked) = oneshot::channel();
+    // Ignore the error: the node may be exiting on its own.
+    let _ = stop.send(ack);
+    if timeout(ACK_TIMEOUT, acked).await.is_err() {
+        info!(target: LOG_TARGET, "stopped before startup had completed");
+        exit_after_timeout(|| process::exit(0));
+        diagnostics::finish();
+        process::exit(0);
+    }
+    let rest = async {
+        loop {
+            next().await;
+        }
+    };
+    let _ = timeout(SIGNAL_DEBOUNCE, rest).await;
+    next().await;
+    exit_after_timeout(|| process::exit(1));
+    diagnostics::finish();
+    eprint_line("error: a second signal aborted the graceful shutdown");
+    process::exit(1);
+}
+
+/// Calls `end` to terminate the process if it is still running after [`EXIT_TIMEOUT`]. Writing the
+/// final log lines can block forever if nothing reads standard error.
+pub(crate) fn exit_after_timeout(end: impl FnOnce() + Send + 'static) {
+    // If the thread cannot be spawned, the process exits once standard error is read again.
+    let _ = thread::Builder::new().spawn(move || {
+        thread::sleep(EXIT_TIMEOUT);
+        end();
+    });
+}
+
+/// Completes when standard input reaches end-of-file. The reading thread is detached and blocks
+/// until then.
+async fn stdin_closed() {
+    let (ended, end) = oneshot::channel::<()>();
+    thread::spawn(move || {
+        let mut buffer = [0; 256];
+        while matches!(io::stdin().read(&mut buffer), Ok(1..)) {}
+        drop(ended);
+    });
+    let _ = end.await;
+}
+
+/// How long to wait for the node to acknowledge a shutdown request. A running node does so within
+/// one event-loop iteration, so a node that does not is still starting.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an exiting process may spend writing its final log lines.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,350 @@
+//! `quicraft export` and `quicraft import`: keys and values as JSON lines.
+//!
+//! Each line is `{"key": …, "value": …}`, where a field is a string, or `{"b64": "…"}` if it is not
+//! valid UTF-8. `import` also accepts the output of `scan -o json`. Keys with a lease are skipped
+//! by default (`leased`). To preserve revisions, sessions and history, use `quicraft snapshot`.
+//!
+//! An export reads a single revision. If an import contains a key twice, the later line wins. An
+//! import stops at the first line that fails and reports it; all earlier lines have been written.
+
+mod hints;
+
+use std::collections::HashSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use clap::Args;
+use serde_json::{Value as Json, json};
+use tokio::task::JoinSet;
+
+use crate::cli::console::{
+    Failure, Leased, Output, Result, Target, bytes_of, json_bytes, keys, source, write_rows,
+};
+use crate::client::{Client, Error, ScanRequest};
+use crate::config::REVISION;
+use crate::proto::limits::key_is_valid;
+
+/// Arguments of `quicraft export`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ExportArgs {
+    /// Output file, or - for standard output
+    #[arg(value_name = "FILE|-", default_value = "-")]
+    file: PathBuf,
+    /// Replace FILE if it exists, once the export is complete
+    #[arg(long)]
+    overwrite: bool,
+    /// Export only keys that start with PREFIX
+    #[arg(long, value_name = "PREFIX", default_value = "")]
+    prefix: OsString,
+    /// Export at this revision instead of the latest
+    #[arg(long, value_name = "REVISION", value_parser = REVISION)]
+    rev: Option<u64>,
+    #[command(flatten)]
+    leased: Leased,
+}
+
+impl ExportArgs {
+    /// Checks that the output file can be written, before connecting to the cluster.
+    pub(crate) fn check(&self) -> Result {
+        Target::open(&self.file, self.overwrite).map(drop)
+    }
+}
+
+/// Arguments of `quicraft import`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// Input file, or - for standard input
+    #[arg(value_name = "FILE|-")]
+    file: PathBuf,
+    /// Validate the input without writing anything
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    leased: Leased,
+}
+
+impl ImportArgs {
+    /// Checks that the input file exists, before connecting to the cluster.
+    pub(crate) fn check(&self) -> Result {
+        if source::is_stdin(&self.file) {
+            return Ok(());
+        }
+        // Do not open the file yet: opening and closing a pipe would lose its writer's data.
+        let metadata = fs::metadata(&self.file);
+        metadata.map(drop).map_err(Failure::io("read", &self.file))
+    }
+
+    fn lines(&self, stdin: bool) -> Result<source::Lines> {
+        let lines = match (source::is_stdin(&self.file), stdin) {
+            (true, true) => source::Lines::start(io::stdin()),
+            (true, false) => {
+                return Err(Failure::usage(
+                    "'-' is standard input, which is already used for commands: specify a file",
+                ));
+            }
+            (false, _) => source::open(&self.file).and_then(source::Lines::start),
+        };
+        lines.map_err(Failure::io("read", &self.file))
+    }
+}
+
+/// Runs `quicraft export`. On failure no new file is created; lines already written to a pipe or
+/// device are valid.
+pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -> Result {
+    let target = Target::open(&args.file, args.overwrite)?;
+    let request = ScanRequest { revision: args.rev, ..ScanRequest::prefix(args.prefix.into_vec()) };
+    let mut stream = client.scan(request).await?;
+    let mut leased = args.leased;
+    let written = write_rows(&mut stream, target.writer()?, |line, row| {
+        if leased.skips(row.lease.is_some()) {
+            return;
+        }
+        let mut json = json!({"key": json_bytes(&row.key), "value": json_bytes(&row.value)});
+        if row.lease.is_some() {
+            json["lease"] = row.lease.to_string().into();
+        }
+        line.extend_from_slice(output.json(&json).as_bytes());
+        line.push(b'\n');
+    });
+    written.await.map_err(|failure| target.failure(failure))?;
+    leased.report();
+    let end = stream.finish().await?;
+    let (left_out, rows) = (leased.left_out, end.rows - leased.left_out);
+    let is_stdout = target.is_stdout();
+    target.publish()?;
+    if is_stdout {
+        return Ok(());
+    }
+    let json = || json!({"keys": rows, "revision": end.revision, "left_out": left_out});
+    let printed = output.line(|| format!("{} at revision {}", keys(rows), end.revision), json);
+    printed.map_err(Failure::after_change)
+}
+
+/// Runs `quicraft import`. A failure reports the first line that was not written and how many were.
+pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -> Result {
+    let mut lines = args.lines(!output.in_shell)?;
+    let (mut leased, mut checked) = (args.leased, 0_u64);
+    let mut writes = Writes::new(client);
+    let mut number = 0;
+    let bad = loop {
+        number += 1;
+        let line = match lines.next().await {
+            Ok(Some(line)) => line,
+            Ok(None) => break None,
+            Err(error) => break Some(format!("cannot read the line: {error}")),
+        };
+        let line = match line.strip_prefix(BYTE_ORDER_MARK) {
+            Some(line) if number == 1 => line,
+            _ => &line,
+        };
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        match parse(line) {
+            Ok(line) if leased.skips(line.has_lease) => {}
+            Ok(_) if args.dry_run => checked += 1,
+            Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
+            Err(reason) => {
+                break Some(match hints::conversion_hint(line) {
+                    Some(hint) => format!("{reason}; {hint}"),
+                    None => reason,
+                });
+            }
+        }
+        if writes.failed.is_some() {
+            break None;
+        }
+    };
+    writes.drain(0).await;
+    leased.report();
+    let done = writes.done;
+    // A failed write takes precedence, because it comes from a line before the invalid one.
+    let (line, before, cause) = match (writes.failed, bad) {
+        (Some((first, error)), _) => (first.line, first.before, Failure::Client(error)),
+        (None, Some(reason)) => (number, done, Failure::usage(reason)),
+        (None, None) if args.dry_run => {
+            let json = || json!({"keys": 0, "checked": checked, "left_out": leased.left_out});
+            return output.line(|| format!("{} can be written", keys(checked)), json);
+        }
+        (None, None) => {
+            let json = || json!({"keys": done, "left_out": leased.left_out});
+            return output.line(|| format!("{} written", keys(done)), json);
+        }
+    };
+    let location = format!("{} line {line}", args.file.display());
+    Err(stopped(location, cause, before, done - before))
+}
+
+/// Builds the failure of an import, given the number of lines written before and after `location`.
+fn stopped(location: String, cause: Failure, before: u64, after: u64) -> Failure {
+    let written = match (before, after) {
+        (0, 0) => "no other lines were imported".to_owned(),
+        (before, 0) => format!("all earlier lines were imported ({before})"),
+        (before, after) => {
+            format!("all earlier lines were imported ({before}), and {after} of the later lines")
+        }
+    };
+    let failure = Failure::At { location, cause: Box::new(cause), rest: written };
+    if before + after == 0 { failure } else { Failure::Partial(failure.to_string()) }
+}
+
+/// The in-flight writes of an import. No two of them are for the same key.
+struct Writes<'a> {
+    client: &'a Client,
+    running: JoinSet<(PendingWrite, Result<u64, Error>)>,
+    /// Total size of the keys and values in flight.
+    bytes: usize,
+    keys: HashSet<Vec<u8>>,
+    started: u64,
+    done: u64,
+    /// The earliest failed write. Once none is in flight, all writes before it have succeeded.
+    failed: Option<(PendingWrite, Error)>,
+}
+
+/// An in-flight write: its line number, the number of writes started before it, and its size.
+#[derive(Clone, Copy)]
+struct PendingWrite {
+    line: u64,
+    before: u64,
+    bytes: usize,
+}
+
+impl Writes<'_> {
+    fn new(client: &Client) -> Writes<'_> {
+        let (running, keys) = (JoinSet::new(), HashSet::new());
+        Writes { client, running, bytes: 0, keys, started: 0, done: 0, failed: None }
+    }
+
+    /// Starts the write for one line, after any earlier write to the same key has completed.
+    async fn put(&mut self, line: u64, key: Vec<u8>, value: Vec<u8>) {
+        if self.keys.contains(&key) || self.keys.len() >= KEYS_MAX {
+            self.drain(0).await;
+        }
+        self.drain(WRITES_MAX - 1).await;
+        let bytes = key.len() + value.len();
+        // A value larger than the byte limit is sent when nothing else is in flight.
+        while self.bytes + bytes > BYTES_MAX && !self.running.is_empty() {
+            self.drain(self.running.len() - 1).await;
+        }
+        if self.failed.is_some() {
+            return;
+        }
+        self.keys.insert(key.clone());
+        let pending = PendingWrite { line, before: self.started, bytes };
+        self.started += 1;
+        self.bytes += bytes;
+        let client = self.client.clone();
+        self.running.spawn(async move { (pending, client.put(key, value).await) });
+    }
+
+    /// Collects completed writes, waiting until at most `count` are in flight.
+    async fn drain(&mut self, count: usize) {
+        loop {
+            let joined = match self.running.len() > count {
+                true => self.running.join_next().await,
+                false => self.running.try_join_next(),
+            };
+            let (pending, written) = match joined {
+                Some(Ok(written)) => written,
+                Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
+                None => break,
+            };
+            self.bytes -= pending.bytes;
+            match written {
+                Ok(_) => self.done += 1,
+                Err(error) => {
+                    if self.failed.as_ref().is_none_or(|(first, _)| pending.before < first.before) {
+                        self.failed = Some((pending, error));
+                    }
+                }
+            }
+        }
+        if self.running.is_empty() {
+            self.keys.clear();
+        }
+    }
+}
+
+/// A parsed line of an import.
+#[derive(Debug, PartialEq, Eq)]
+struct Line {
+    key: Vec<u8>,
+    value: Vec<u8>,
+    has_lease: bool,
+}
+
+fn parse(line: &[u8]) -> Result<Line, String> {
+    if let Err(error) = std::str::from_utf8(line) {
+        return Err(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1));
+    }
+    let json: Json = serde_json::from_slice(line)
+        .map_err(|error| format!("invalid JSON at byte {} of the line", error.column()))?;
+    let (key, value) = (bytes(&json, "key")?, bytes(&json, "value")?);
+    if !key_is_valid(&key) {
+        return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
+    }
+    let has_lease = json.get("lease").is_some_and(|lease| !lease.is_null());
+    Ok(Line { key, value, has_lease })
+}
+
+fn bytes(json: &Json, name: &str) -> Result<Vec<u8>, String> {
+    let field = json.get(name).ok_or_else(|| format!("missing field {name:?}"))?;
+    bytes_of(field).map_err(|why| format!("{name:?} is {why}"))
+}
+
+/// The UTF-8 byte order mark, which some programs write at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Maximum number of keys tracked to keep writes to the same key in order.
+const KEYS_MAX: usize = 64 * WRITES_MAX;
+/// Maximum number of in-flight writes during an import.
+const WRITES_MAX: usize = 256;
+/// Maximum total size of in-flight writes. Without it, many concurrent large values would all
+/// exceed the operation timeout.
+const BYTES_MAX: usize = 4 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn import_accepts_exported_lines_and_rejects_invalid_ones() {
+        for (key, value) in [(&b"a"[..], &b"1"[..]), (b"\xff\0", b""), ("ü\n".as_bytes(), b"\xfe")]
+        {
+            let line = json!({"key": json_bytes(key), "value": json_bytes(value)}).to_string();
+            let has = || Ok(Line { key: key.to_vec(), value: value.to_vec(), has_lease: false });
+            assert_eq!(parse(line.as_bytes()), has());
+            assert_eq!(parse((line + "\r").as_bytes()), has());
+        }
+        let long = format!("{{\"key\": \"{}\", \"value\": \"\"}}", "k".repeat(4097));
+        for (line, reason) in [
+            (&b"{\"key\""[..], "invalid JSON at byte 6 of the line"),
+            (b"[]", "missing field \"key\""),
+            (b"{\"key\": \"a\"}", "missing field \"value\""),
+            (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither a string nor"),
+            (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is not valid base64"),
+            (b"{\"key\": \"\xff\"}", "invalid UTF-8 at byte 10 of the line"),
+            (long.as_bytes(), "a key has 1 to 4096 bytes, this one has 4097"),
+        ] {
+            let error = parse(line).unwrap_err();
+            assert!(error.starts_with(reason), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_failed_import_reports_what_was_written() {
+        let stop = |cause, before, after| {
+            let failure = stopped("f line 9".into(), cause, before, after);
+            (failure.code(), failure.to_string())
+        };
+        let late = || Failure::Client(Error::Timeout { may_have_happened: true, last: None });
+        let bad = || Failure::usage("bad");
+        assert_eq!(stop(bad(), 0, 0), (2, "f line 9: bad; no other lines were imported".into()));
+        assert_eq!(stop(late(), 0, 0).0, 5);
+        let text = "f line 9: bad; all earlier lines were imported (8)";
+        assert_eq!(stop(bad(), 8, 0), (7, text.into()));
+        assert_eq!(stop(late(), 8, 3).0, 7);
+        assert!(stop(late(), 8, 3).1.ends_with("(8), and 3 of the later lines"));
+    }
+}

@@ -1,0 +1,191 @@
+//! Stores a shard's arena as shared files, so that a snapshot writes only the changed lines.
+//!
+//! An arena is divided into chunks. A chunk's *base* is a file with its full contents at some
+//! earlier time, and its *patch* is a file with the 64-byte lines that have changed since then.
+//! [`write()`] creates the files for a frozen shard, and [`restore`] loads an arena from them.
+//!
+//! A chunk has at most one patch, of at most 1/8 of the chunk's size; beyond that, a new base is
+//! written. Loading therefore reads little more than the size of the arena.
+//!
+//! A patch has one entry per line, in ascending order:
+//!
+//! | offset | size | meaning |
+//! |---|---|---|
+//! | 0 | 4 | line number within the chunk, little-endian |
+//! | 4 | 64 | contents of the line, zero-padded past the end of the arena |
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::file::{self, FileId, FileSource};
+use super::writer::Writer;
+use crate::store::Error;
+use crate::store::keys::arena::UNIT_BYTES;
+use crate::store::keys::baseline::{Baseline, LINE_BYTES, LINE_UNITS};
+use crate::store::keys::frozen::FrozenShard;
+
+/// The chunk layout of a snapshot's arenas: the contents of the `PIEC` section.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ChunkLayout {
+    /// The size of every chunk except the last one of each arena.
+    pub(crate) chunk_bytes: u32,
+    pub(crate) arenas: Vec<ChunkedArena>,
+}
+
+/// The chunk layout of one shard's arena.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ChunkedArena {
+    /// The inclusive lower bound of the shard's key range.
+    #[serde(with = "serde_bytes")]
+    pub(crate) from: Vec<u8>,
+    pub(crate) bytes: u64,
+    /// For each chunk, whether its base is followed by a patch in the file list.
+    has_patch: Vec<bool>,
+}
+
+/// The sources for a chunk's base file and optional patch file.
+pub(crate) type ChunkSource<'a> = (&'a FileSource, Option<&'a FileSource>);
+
+/// The base files that a snapshot of this shard will reuse if they are intact.
+pub(crate) fn bases(shard: &FrozenShard, chunk_bytes: u32) -> Vec<FileId> {
+    let baseline = shard.baseline();
+    let chunks = chunk_ranges(shard, chunk_bytes).enumerate();
+    chunks.filter_map(|(number, units)| Some(patch_of(&baseline, number, &units)?.0)).collect()
+}
+
+/// Writes the shard's missing base and patch files, and appends all its files to `files`.
+pub(crate) fn write(
+    shard: &FrozenShard,
+    chunk_bytes: u32,
+    (writer, files): (&mut Writer, &mut Vec<FileId>),
+    on_progress: &mut dyn FnMut(),
+) -> Result<ChunkedArena, Error> {
+    let (mut baseline, mut bytes, mut has_patch) = (shard.baseline(), Vec::new(), Vec::new());
+    for (number, units) in chunk_ranges(shard, chunk_bytes).enumerate() {
+        on_progress();
+        bytes.clear();
+        match patch_of(&baseline, number, &units) {
+            Some((base, lines)) if writer.reuse(&base)? => {
+                files.push(base);
+                read_patch(shard, &units, &lines, &mut bytes);
+                has_patch.push(!bytes.is_empty());
+                if !bytes.is_empty() {
+                    files.push(add(writer, &bytes)?);
+                }
+            }
+            Some(_) | None => {
+                shard.copy(units.clone(), &mut bytes);
+                let base = add(writer, &bytes)?;
+                files.push(base);
+                has_patch.push(false);
+                baseline.changed.remove(units.start / LINE_UNITS..units.end.div_ceil(LINE_UNITS));
+                match baseline.bases.get_mut(number) {
+                    Some(old) => *old = (base.bytes, base.hash),
+                    None => baseline.bases.push((base.bytes, base.hash)),
+                }
+            }
+        }
+    }
+    shard.end_reading();
+    Ok(ChunkedArena { from: shard.from.to_vec(), bytes: shard.bytes(), has_patch })
+}
+
+/// The range of arena units that each chunk covers.
+fn chunk_ranges(shard: &FrozenShard, chunk_bytes: u32) -> impl Iterator<Item = Range<u32>> {
+    let (all, step) = (shard.units(), chunk_bytes / UNIT_BYTES as u32);
+    (0..all).step_by(step as usize).map(move |first| first..all.min(first.saturating_add(step)))
+}
+
+/// A chunk's base and the lines that differ from it. Returns `None` if the chunk has no base, or
+/// has too many changed lines for a patch.
+fn patch_of(baseline: &Baseline, number: usize, units: &Range<u32>) -> Option<(FileId, Vec<u32>)> {
+    let base = baseline.bases.get(number).map(|&(bytes, hash)| FileId { bytes, hash })?;
+    let (base_end, end) = (units.start + base.bytes / UNIT_BYTES as u32, units.end);
+    let end_line = end.div_ceil(LINE_UNITS);
+    let first_new = if base_end < end { base_end / LINE_UNITS } else { end_line };
+    let mut lines = baseline.changed.within(units.start / LINE_UNITS..first_new);
+    lines.extend(first_new..end_line);
+    (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_SHARE).then_some((base, lines))
+}
+
+/// Appends the patch entries for the given lines of a chunk to `patch`.
+fn read_patch(shard: &FrozenShard, units: &Range<u32>, lines: &[u32], patch: &mut Vec<u8>) {
+    for &line in lines {
+        let (first, end) = (line * LINE_UNITS, patch.len() + ENTRY_BYTES);
+        patch.extend((line - units.start / LINE_UNITS).to_le_bytes());
+        shard.copy(first..units.end.min(first.saturating_add(LINE_UNITS)), patch);
+        patch.resize(end, 0);
+    }
+}
+
+fn add(writer: &mut Writer, bytes: &[u8]) -> Result<FileId, Error> {
+    let file_id = FileId { bytes: bytes.len() as u32, hash: blake3::hash(bytes).into() };
+    writer.add(file_id, bytes).map(|()| file_id)
+}
+
+impl ChunkedArena {
+    /// Takes this arena's files from the front of `files`. `None` if they do not match the layout.
+    pub(crate) fn take<'a>(
+        &self,
+        chunk_bytes: u32,
+        files: &mut &'a [FileSource],
+    ) -> Option<Vec<ChunkSource<'a>>> {
+        let is_chunked = chunk_bytes > 0 && (chunk_bytes as usize).is_multiple_of(LINE_BYTES);
+        let (mut left, mut chunks) = (self.bytes, Vec::new());
+        for &has_patch in &self.has_patch {
+            let base = files.split_off_first()?;
+            let patch = if has_patch { Some(files.split_off_first()?) } else { None };
+            let (bytes, base_bytes) = (left.min(chunk_bytes.into()), base.file_id.bytes.into());
+            // Never allocate more memory for the arena than its files contain.
+            let most = base_bytes + patch.map_or(0, |patch| u64::from(patch.file_id.bytes));
+            let is_aligned = [bytes, base_bytes].iter().all(|it| it % UNIT_BYTES as u64 == 0);
+            if bytes == 0 || !is_aligned || !(base_bytes..=most).contains(&bytes) {
+                return None;
+            }
+            left -= bytes;
+            chunks.push((base, patch));
+        }
+        (is_chunked && left == 0 && !chunks.is_empty()).then_some(chunks)
+    }
+}
+
+/// Loads an arena's memory from its chunks, in parallel on all CPUs.
+pub(crate) fn restore(
+    chunks: &[ChunkSource<'_>],
+    chunk_bytes: u32,
+    memory: &mut [u8],
+) -> Result<Baseline, Error> {
+    let bytes = memory.len() as u64;
+    let work = chunks.iter().zip(memory.chunks_mut(chunk_bytes as usize));
+    let patched = file::in_parallel(work.collect(), bytes, |((base, patch), chunk)| {
+        base.fill(&mut chunk[..base.file_id.bytes as usize])?;
+        let Some(patch) = patch else { return Ok(Vec::new()) };
+        apply(&patch.bytes()?, chunk).ok_or_else(|| patch.corrupt("invalid patch file"))
+    })?;
+    let mut baseline = Baseline::default();
+    for (number, ((base, _), lines)) in (0..).zip(chunks.iter().zip(patched)) {
+        baseline.bases.push((base.file_id.bytes, base.file_id.hash));
+        let first = number * (chunk_bytes / LINE_BYTES as u32);
+        lines.into_iter().for_each(|line| baseline.changed.insert(first + line));
+    }
+    Ok(baseline)
+}
+
+/// Applies a patch to its chunk, and returns the numbers of the patched lines.
+fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<Vec<u32>> {
+    let (entries, []) = patch.as_chunks::<ENTRY_BYTES>() else { return None };
+    let apply = |entry: &[u8; ENTRY_BYTES]| {
+        let (number, bytes) = entry.split_first_chunk()?;
+        let number = u32::from_le_bytes(*number);
+        let line = chunk.chunks_mut(LINE_BYTES).nth(number as usize)?;
+        line.copy_from_slice(&bytes[..line.len()]);
+        Some(number)
+    };
+    entries.iter().map(apply).collect()
+}
+
+/// The size of a patch entry: a line number and the line's contents.
+const ENTRY_BYTES: usize = 4 + LINE_BYTES;
+/// A patch may be at most 1/8 of the size of its chunk.
+const PATCH_SHARE: usize = 8;

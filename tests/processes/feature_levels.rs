@@ -1,0 +1,107 @@
+//! Feature levels that a node does not support, whether it finds them in its own WAL or learns of
+//! them from a peer.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::harness::{Cluster, until};
+use quicraft::disk::OsDisk;
+use quicraft::pki::Credentials;
+use quicraft::proto::closing::Closing;
+use quicraft::proto::command::{Command, Level, Principal};
+use quicraft::proto::encode;
+use quicraft::proto::frame::{FrameKind, encode_frame};
+use quicraft::proto::handshake::{TailWith, VERSIONS};
+use quicraft::proto::level::Levels;
+use quicraft::proto::peer::PeerHello;
+use quicraft::quic::{PortKind, accept, client_endpoint, dial, server_endpoint};
+use quicraft::raft::{EntryKind, HardState, NodeId};
+use quicraft::wal::{self, BatchBuilder, LogIo};
+
+/// Exit code of a node that must be upgraded.
+const UPGRADE_REQUIRED: Option<i32> = Some(77);
+
+/// Appends a committed `RaiseLevel` entry to a WAL, as a newer version would.
+fn raise_level(dir: &Path, to: Level) {
+    let identity = wal::identity(&OsDisk, dir).unwrap();
+    let options = wal::Options { segment_bytes: 4 << 20, ..wal::Options::new(LogIo::Write) };
+    let opened = wal::open(Arc::new(OsDisk), dir, identity, options).unwrap();
+    let wal::OpenOutcome::Intact(opened) = opened else { panic!("the WAL is corrupt") };
+    let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
+    let index = log.last_index().next();
+    let mut body = Principal::CLUSTER.to_bytes().to_vec();
+    encode(&Command::RaiseLevel { to }, &mut body);
+    let mut batch = BatchBuilder::new(index);
+    batch.push(hard.term, EntryKind::Command, &body);
+    log.append(batch.finish());
+    log.save_hard_state(HardState { commit_index: index, ..hard });
+    writer.write_and_sync(log.take_pending()).unwrap();
+}
+
+#[tokio::test]
+async fn a_node_exits_if_its_wal_needs_a_newer_version() {
+    let mut cluster = Cluster::start(1).await;
+    let status = cluster.cli(&["status", "-o", "json"]);
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).unwrap();
+    let levels = u64::from(Level::FIRST.0)..=u64::from(Levels::OWN.highest.0);
+    assert!(levels.contains(&status["nodes"][0]["level"].as_u64().unwrap()), "{status}");
+    cluster.term(0).await;
+    let needed = Level(Levels::OWN.highest.0 + 1);
+    raise_level(&cluster.path("data/n1/wal"), needed);
+    for _ in 0..2 {
+        cluster.spawn(0);
+        assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
+    }
+    let (log, highest) = (cluster.log(0), Levels::OWN.highest);
+    let line = format!("has feature level {needed}, this quicraft supports up to {highest}");
+    assert!(log.contains(&line), "{log}");
+}
+
+#[tokio::test]
+async fn a_member_below_the_cluster_feature_level_is_rejected() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.converge().await;
+    let data = wal::identity(&OsDisk, &cluster.path("data/n2/wal")).unwrap().data;
+    let credentials = Credentials::load(&cluster.path("certs"), "n2").unwrap();
+    let address = cluster.peer_endpoint(0).parse().unwrap();
+    let endpoint = client_endpoint().unwrap();
+    let connection = dial(&endpoint, address, "n1", &credentials, PortKind::Peer).await.unwrap();
+    let hello = PeerHello {
+        versions: VERSIONS,
+        from: NodeId(2),
+        data,
+        to: NodeId(1),
+        to_data: None,
+        bootstrap: None,
+        peer_address: cluster.peer_endpoint(1),
+        client_address: cluster.endpoint(1),
+        level: Level(0),
+        tail: TailWith::default(),
+    };
+    let mut bytes = Vec::new();
+    encode_frame(&mut bytes, FrameKind::PeerHello, 0, |body| encode(&hello, body));
+    connection.open_uni().await.unwrap().write_all(&bytes).await.unwrap();
+    let closed = tokio::time::timeout(Duration::from_secs(10), connection.closed()).await;
+    let line = "it supports feature levels up to 0, and the cluster has level ";
+    assert!(closed.unwrap().to_string().contains(line));
+    // Log lines are written asynchronously.
+    until(line, async || cluster.log(0).contains(line).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
+    let mut cluster = Cluster::prepare(2, "");
+    let credentials = Credentials::load(&cluster.path("certs"), "n2").unwrap();
+    let address = cluster.peer_endpoint(1).parse().unwrap();
+    let endpoint =
+        server_endpoint(PortKind::Peer, address, &credentials, None, &Arc::default()).unwrap();
+    cluster.spawn(0);
+    let (connection, _) = accept(endpoint.accept().await.unwrap()).await.unwrap();
+    connection.accept_uni().await.unwrap();
+    let reason = "it supports feature levels up to 1, and the cluster has level 2";
+    connection.close(Closing::TooOld.into(), reason.as_bytes());
+    assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
+    let log = cluster.log(0);
+    assert!(log.contains(&format!("n2 refuses this node: {reason}")), "{log}");
+}

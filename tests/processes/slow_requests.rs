@@ -1,0 +1,175 @@
+//! The slow-request log, and how it attributes a delay to the network, a disk or the client.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use quicraft::proto::client::Manage;
+use quicraft::quic::FrameReader;
+use tokio::time::{sleep, timeout};
+
+use crate::harness::floods::{HostileClient, gets, scan};
+use crate::harness::suspend::SuspendedThread;
+use crate::harness::web::{free_address, get};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+
+/// Kills one follower and returns the other, which the leader then needs for every quorum.
+async fn sole_follower(cluster: &mut Cluster) -> usize {
+    cluster.converge().await;
+    let leader = cluster.leader().await;
+    let mut followers = (0..3).filter(|&node| node != leader);
+    let (needed, killed) = (followers.next().unwrap(), followers.next().unwrap());
+    cluster.kill9(killed);
+    needed
+}
+
+/// Writes until some node logs a line that contains all of `words`, and returns that line.
+async fn write_until(cluster: &Cluster, words: &[&str]) -> String {
+    let client = cluster.client().await;
+    until(words[0], async || {
+        client.put("customer/7", "a secret").await.unwrap();
+        // Search the logs of all nodes, because the leader may change on a busy machine.
+        let logs = (0..3).map(|i| cluster.log(i)).collect::<String>();
+        let mut lines = logs.lines().filter(|line| words.iter().all(|word| line.contains(word)));
+        lines.next().map(str::to_owned)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn network_latency_is_reported_as_the_cause() {
+    let delay = Duration::from_millis(150);
+    let timeouts = "heartbeat = \"200ms\"\nelection_timeout = \"2s\"\n";
+    let cluster = Cluster::start_behind_relay(3, timeouts, delay).await;
+    // Some slow requests may be attributed to the CPU, so wait for one attributed to the network.
+    let words = [" WARN slow put took_ms=", " cause=network at=n"];
+    let line = write_until(&cluster, &words).await;
+    assert!(line.contains(" key=customer/7 client=client "), "{line}");
+    assert!(!(0..3).any(|i| cluster.log(i).contains("a secret")));
+    write_until(&cluster, &["is slow: round trips take up to"]).await;
+}
+
+#[tokio::test]
+async fn a_lossy_network_is_not_blamed_on_a_disk() {
+    let extra = "slow_request = \"60ms\"\nelection_timeout = \"3s\"\n";
+    let mut cluster = Cluster::start_behind_relay(3, extra, Duration::ZERO).await;
+    let follower = sole_follower(&mut cluster).await;
+    cluster.relay.as_ref().unwrap().set_loss(30);
+    let at = format!(" cause=network at=n{} ", follower + 1);
+    write_until(&cluster, &[" WARN slow put took_ms=", &at]).await;
+    let lossy = format!("the network to n{} is slow: up to ", follower + 1);
+    write_until(&cluster, &[&lossy, " % of the packets are lost"]).await;
+}
+
+#[tokio::test]
+#[ignore = "privileged: needs ptrace"]
+async fn the_leader_reports_a_slow_follower_disk() {
+    let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"\n").await;
+    let follower = sole_follower(&mut cluster).await;
+    let (client, name) = (cluster.client().await, format!("n{}", follower + 1));
+    let (slow, persistent) =
+        (format!(" cause=disk at={name} "), format!("the disk of {name} is slow: syncs take"));
+    let leader = cluster.leader().await;
+    until("both log lines", async || {
+        // Suspend the thread that writes and fsyncs the WAL.
+        let suspended = SuspendedThread::new(cluster.pid(follower), "sync");
+        let writer = client.clone();
+        let put = tokio::spawn(async move { writer.put("key", "value").await });
+        sleep(Duration::from_millis(250)).await;
+        drop(suspended);
+        put.await.unwrap().unwrap();
+        let log = cluster.log(leader);
+        (log.contains(&slow) && log.contains(&persistent)).then_some(())
+    })
+    .await;
+    // Only the leader receives the disk latencies of other nodes.
+    client.manage(&Manage::Transfer { to: follower as u64 + 1 }).await.unwrap();
+    let closing = format!("the disk of {name} is no longer watched from here: this node does not");
+    until(&closing, async || cluster.log(leader).contains(&closing).then_some(())).await;
+}
+
+/// Starts a node with large values. Returns the cluster and its etcd and HTTP addresses.
+async fn node_with_large_values() -> (Cluster, SocketAddr, SocketAddr) {
+    let (etcd, http) = (free_address(), free_address());
+    let extra = format!("etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nhttp_listen = \"{http}\"\n");
+    let cluster = Cluster::start_with(1, &extra).await;
+    let client = cluster.client().await;
+    for key in 0..24 {
+        client.put(format!("long{key}"), vec![7; 512 << 10]).await.unwrap();
+    }
+    (cluster, etcd, http)
+}
+
+/// Waits for a slow-request log line that blames `client`. The line may be delayed by a second.
+async fn wait_for_line(cluster: &Cluster, what: &str, client: &str) {
+    let client = format!(" cause=client client={client} ");
+    let has_line = |log: String| log.lines().any(|it| it.contains(what) && it.contains(&client));
+    until(what, async || has_line(cluster.log(0)).then_some(())).await;
+}
+
+const SLOW_SEND: &str = " WARN slow sending of a request took_ms=";
+const SLOW_READ: &str = " WARN slow taking of an answer took_ms=";
+/// A client delay far above `slow_request`, because a busy machine also delays the node.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[tokio::test]
+async fn a_slow_client_is_reported_as_the_cause() {
+    let (cluster, _, http) = node_with_large_values().await;
+    let connection = HostileClient::new(&cluster, "sloth", 0).connect().await.unwrap();
+    let (mut send, receive) = connection.open_bi().await.unwrap();
+    let request = gets(b"key", 1);
+    send.write_all(&request[..9]).await.unwrap();
+    sleep(PAUSE).await;
+    send.write_all(&request[9..]).await.unwrap();
+    let mut frames = Vec::new();
+    FrameReader::new(receive, 1 << 20).read_batch(&mut frames).await.unwrap();
+    wait_for_line(&cluster, SLOW_SEND, "sloth").await;
+    assert!(!cluster.log(0).contains(SLOW_READ));
+
+    let (mut send, receive) = connection.open_bi().await.unwrap();
+    send.write_all(&scan()).await.unwrap();
+    send.finish().unwrap();
+    // The node fills the client's flow-control window and then blocks.
+    sleep(PAUSE).await;
+    let mut reader = FrameReader::new(receive, 8 << 20);
+    while timeout(WAIT_TIMEOUT, reader.read_batch(&mut frames)).await.unwrap().unwrap() {
+        frames.clear();
+    }
+    wait_for_line(&cluster, SLOW_READ, "sloth").await;
+    let page = get(http, "/metrics").unwrap().body;
+    let counted = page.lines().find_map(|line| {
+        line.strip_prefix("quicraft_slow_requests_total{cause=\"client\"} ")?.parse().ok()
+    });
+    assert!(counted.is_some_and(|count: u64| count >= 2), "{counted:?}");
+}
+
+#[tokio::test]
+async fn a_slow_etcd_client_is_reported_as_the_cause() {
+    let (cluster, etcd, _) = node_with_large_values().await;
+    let post = |path: &str, body: &str| {
+        let (bytes, trailer) = (body.len(), "connection: close\r\n\r\n");
+        format!(
+            "POST /v3/kv/{path} HTTP/1.1\r\nhost: a\r\ncontent-length: {bytes}\r\n{trailer}{body}"
+        )
+    };
+    // The range covers all keys from `l`: 12 MiB, or 16 MiB in base64.
+    for (request, pauses_after) in [
+        (post("put", r#"{"key":"YQ==","value":"Yg=="}"#), 20),
+        (post("range", r#"{"key":"bA==","range_end":"AA=="}"#), 0),
+    ] {
+        let mut stream = TcpStream::connect(etcd).unwrap();
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        let (head, tail) = request.split_at(request.len() - pauses_after);
+        stream.write_all(head.as_bytes()).unwrap();
+        sleep(PAUSE).await;
+        stream.write_all(tail.as_bytes()).unwrap();
+        // Wait for the first byte of the response.
+        stream.peek(&mut [0]).unwrap();
+        sleep(PAUSE).await;
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).unwrap();
+        assert!(reply.starts_with(b"HTTP/1.1 200 "), "{:?}", &reply[..reply.len().min(200)]);
+    }
+    wait_for_line(&cluster, SLOW_SEND, "anybody").await;
+    wait_for_line(&cluster, SLOW_READ, "anybody").await;
+}

@@ -1,0 +1,111 @@
+//! A node's systemd notifications (`sd_notify`), received on a socket that the test owns.
+
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quicraft::client::LogLevel;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::harness::suspend::SuspendedThread;
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+
+/// A node running under a simulated service manager. It is killed on drop.
+struct Service {
+    socket: UnixDatagram,
+    node: Child,
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        let _ = self.node.kill();
+        let _ = self.node.wait();
+    }
+}
+
+impl Service {
+    /// Starts the first node with the given watchdog timeout.
+    fn start(cluster: &Cluster, watchdog: Duration) -> Service {
+        let path = cluster.path("notify");
+        let socket = UnixDatagram::bind(&path).unwrap();
+        let mut command = cluster.node_command(0);
+        command.env("NOTIFY_SOCKET", path).env("WATCHDOG_USEC", watchdog.as_micros().to_string());
+        Service { socket, node: command.stderr(Stdio::piped()).spawn().unwrap() }
+    }
+
+    /// Returns the next notification, or `None` on timeout.
+    fn next(&self, timeout: Duration) -> Option<String> {
+        let mut message = [0; 4096];
+        self.socket.set_read_timeout(Some(timeout)).unwrap();
+        let length = self.socket.recv(&mut message).ok()?;
+        Some(String::from_utf8(message[..length].to_vec()).unwrap())
+    }
+
+    /// Waits for a notification with a line that starts with `line`. Returns all those received.
+    fn wait_for(&self, line: &str) -> Vec<String> {
+        let (deadline, mut received) = (Instant::now() + WAIT_TIMEOUT, Vec::new());
+        while Instant::now() < deadline {
+            received.extend(self.next(WAIT_TIMEOUT));
+            if received.last().is_some_and(|message| message.lines().any(|it| it.starts_with(line)))
+            {
+                return received;
+            }
+        }
+        panic!("{line} was not received: {received:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_node_is_ready_after_recovery_even_without_quorum() {
+    let cluster = Cluster::prepare(3, "");
+    let mut service = Service::start(&cluster, Duration::from_secs(8));
+    let ready = service.wait_for("READY=1").pop().unwrap();
+    assert!(ready.contains("\nSTATUS=has no leader, term "), "{ready}");
+    service.wait_for("WATCHDOG=1");
+    kill_process(Pid::from_child(&service.node), Signal::TERM).unwrap();
+    service.wait_for("STOPPING=1");
+    assert_eq!(service.node.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn a_slow_start_extends_the_startup_timeout() {
+    let cluster = Cluster::prepare(1, "");
+    // Opening a FIFO without a writer blocks forever, which simulates a long WAL replay.
+    let lock = cluster.path("data/n1/wal/LOCK");
+    fs::remove_file(&lock).unwrap();
+    assert!(Command::new("mkfifo").arg(&lock).status().unwrap().success());
+    let service = Service::start(&cluster, Duration::from_secs(8));
+    let mut received = service.wait_for("EXTEND_TIMEOUT_USEC=");
+    received.extend(service.wait_for("EXTEND_TIMEOUT_USEC="));
+    assert!(received[0].contains("STATUS=reads its data") && !received.concat().contains("READY"));
+}
+
+#[tokio::test]
+#[ignore = "privileged: needs ptrace"]
+async fn watchdog_pings_stop_while_the_event_loop_hangs() {
+    let watchdog = Duration::from_secs(2);
+    let cluster = Cluster::prepare(1, "");
+    let service = Service::start(&cluster, watchdog);
+    service.wait_for("STATUS=leader of 1, term");
+    (0..3).for_each(|_| drop(service.wait_for("WATCHDOG=1")));
+    let suspended = SuspendedThread::new(service.node.id(), "quicraft");
+    until("watchdog pings stop", async || service.next(watchdog).is_none().then_some(())).await;
+    drop(suspended);
+    service.wait_for("WATCHDOG=1");
+}
+
+#[tokio::test]
+async fn a_node_keeps_running_if_its_stderr_is_not_read() {
+    let cluster = Cluster::prepare(1, "");
+    let service = Service::start(&cluster, Duration::from_secs(2));
+    service.wait_for("STATUS=leader of 1, term");
+    let client = cluster.client().await;
+    client.set_log_level(1, None, LogLevel::Trace, 2 * WAIT_TIMEOUT).await.unwrap();
+    // Each put logs several lines, which overflows both the stderr pipe and the log queue.
+    for _ in 0..5000 {
+        client.put("key", "value").await.unwrap();
+    }
+    while service.next(Duration::from_millis(1)).is_some() {}
+    service.wait_for("WATCHDOG=1");
+}

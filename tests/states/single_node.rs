@@ -1,0 +1,64 @@
+//! Health findings for a single node: failing snapshots and a full store.
+
+use std::fs;
+
+use quicraft::client::{Client, Error};
+
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, State};
+use crate::harness::until;
+
+const ONE: &[&str] = &["healthy: n1 takes writes. While it is down, nothing does"];
+
+#[tokio::test]
+async fn one_node_fills_up() {
+    let extra = "store_max = \"1MiB\"\nsnapshot_after = \"64KiB\"\n";
+    let mut deployment = Deployment::start(1, extra).await;
+    let one = State { name: "one node", findings: ONE, ..HEALTHY };
+    deployment.expect_state(one).await;
+    let client = deployment.cluster.client().await;
+
+    // Make snapshots fail by replacing their directory with a file.
+    let snapshots = deployment.node_dir(0).join("data/snapshots");
+    let aside = snapshots.with_extension("aside");
+    trigger_snapshot(&client).await;
+    until("a snapshot", async || fs::read_dir(&snapshots).ok()?.next().map(|_| ())).await;
+    fs::rename(&snapshots, &aside).unwrap();
+    fs::write(&snapshots, "").unwrap();
+    trigger_snapshot(&client).await;
+    let fails = ["snapshot_fails: n1's snapshots fail…: its log grows until its disk is full"];
+    deployment.expect_state(State { name: "snapshots fail", findings: &fails, ..HEALTHY }).await;
+    fs::remove_file(&snapshots).unwrap();
+    fs::rename(&aside, &snapshots).unwrap();
+    trigger_snapshot(&client).await;
+    deployment.expect_state(State { name: "snapshots succeed again", ..one }).await;
+
+    for bytes in [64 << 10, 1 << 10, 0] {
+        let value = vec![b'v'; bytes];
+        for key in 0.. {
+            match client.put(format!("{bytes}/{key}"), &value[..]).await {
+                Ok(_) => {}
+                Err(Error::NoSpace) => break,
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
+    let full =
+        ["store_full: n1's store is full: only deletes and reads go on. Delete keys, or raise …"];
+    deployment
+        .expect_state(State {
+            name: "the store is full",
+            put: "refused",
+            findings: &full,
+            overrides: &[],
+        })
+        .await;
+    deployment.finish();
+}
+
+/// Writes enough to the Raft log to trigger a snapshot.
+async fn trigger_snapshot(client: &Client) {
+    for _ in 0..200 {
+        client.put("same", vec![b'v'; 1000]).await.unwrap();
+    }
+}

@@ -1,0 +1,104 @@
+//! Queries each source of health information: the CLI, status page, `/readyz`, metrics and logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::process::Output;
+
+use serde::Deserialize;
+use serde_json::Value as Json;
+
+use crate::deployment::Deployment;
+use crate::harness::web::{get, send_head};
+
+/// A health finding, as it appears in JSON output.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub(crate) struct Finding {
+    pub(crate) name: String,
+    pub(crate) severity: String,
+    pub(crate) text: String,
+    pub(crate) command: Option<String>,
+    pub(crate) place: Option<String>,
+    #[serde(default)]
+    pub(crate) reasons: Vec<String>,
+}
+
+/// The health report of one source. Some sources omit some of the information.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    /// The predicted outcome of a write, if the source reports one.
+    pub(crate) writes: Option<String>,
+    pub(crate) findings: Vec<Finding>,
+}
+
+impl Report {
+    fn from_json(json: &Json) -> Report {
+        let findings = serde_json::from_value(json["findings"].clone()).unwrap_or_default();
+        Report { writes: json["writes"].as_str().map(str::to_owned), findings }
+    }
+
+    /// Formats each finding as `name: text`, in order.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        self.findings.iter().map(|it| format!("{}: {}", it.name, it.text)).collect()
+    }
+}
+
+/// Runs `quicraft status -o json` against the given endpoints.
+pub(crate) fn status(deployment: &Deployment, endpoints: &str) -> (Report, Json) {
+    let line = format!("quicraft status -o json --endpoints {endpoints}");
+    let json = parse(&deployment.exec(&deployment.cluster.path(""), &line));
+    (Report::from_json(&json), json)
+}
+
+/// Fetches the report behind a node's status page, with a new UI token in case the node restarted.
+pub(crate) fn status_page(deployment: &Deployment, i: usize) -> Report {
+    let line = format!("quicraft ui -o json --endpoints {}", deployment.cluster.endpoint(i));
+    let login = parse(&deployment.exec(&deployment.cluster.path(""), &line));
+    let (address, token) = (deployment.http[i], login["token"].as_str().unwrap_or_default());
+    let request = format!(
+        "GET /api/v1/status HTTP/1.0\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n"
+    );
+    let response = send_head(address, &request).map(|response| response.body).unwrap_or_default();
+    Report::from_json(&serde_json::from_str(&response).unwrap_or_default())
+}
+
+/// Runs `quicraft health` against node `i`.
+pub(crate) fn health(deployment: &Deployment, i: usize) -> Report {
+    let line = format!("quicraft health -o json --endpoints {}", deployment.cluster.endpoint(i));
+    Report::from_json(&parse(&deployment.exec(&deployment.cluster.path(""), &line)))
+}
+
+/// Whether `/readyz` succeeds. The learner check is excluded, because a learner is never ready.
+pub(crate) fn is_ready(address: SocketAddr) -> bool {
+    get(address, "/readyz?exclude=non_learner").is_some_and(|response| response.code == 200)
+}
+
+/// Returns the names of the findings that are active in a node's metrics.
+pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
+    let text = get(address, "/metrics").map(|response| response.body).unwrap_or_default();
+    let name = |line: &str| {
+        let rest = line.strip_prefix("quicraft_finding{name=\"")?;
+        Some(rest.strip_suffix("\"} 1")?.to_owned())
+    };
+    text.lines().filter_map(name).collect()
+}
+
+/// Returns the names of the findings that a process has logged as raised but not as resolved.
+/// Findings about different members may share a name.
+pub(crate) fn logs(text: &str) -> BTreeSet<String> {
+    let mut open = BTreeMap::new();
+    for line in text.lines() {
+        let Some((_, rest)) = line.split_once("finding=") else { continue };
+        let name = rest.split([' ', '"']).next().unwrap_or_default();
+        *open.entry(name).or_insert(0) += if line.contains(" WARN ") { 1 } else { -1 };
+    }
+    open.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name.to_owned()).collect()
+}
+
+/// Whether any finding has the severity `bad` or `warning`.
+pub(crate) fn is_broken(findings: &[Finding]) -> bool {
+    findings.iter().any(|finding| ["bad", "warning"].contains(&&*finding.severity))
+}
+
+fn parse(output: &Output) -> Json {
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}

@@ -1,0 +1,36 @@
+//! Checks that a suggested restart command matches the way in which the cluster was started.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixDatagram;
+
+use crate::deployment::Deployment;
+use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+
+#[tokio::test]
+async fn a_systemd_service_is_restarted_with_systemctl() {
+    let mut deployment = Deployment::prepare(3, 0, "");
+    let socket = deployment.cluster.path("notify");
+    let _systemd = UnixDatagram::bind(&socket).unwrap();
+    deployment.env = vec![("NOTIFY_SOCKET".to_owned(), socket.display().to_string())];
+    (0..3).for_each(|i| deployment.start_node(i));
+    deployment.make_n1_leader().await;
+    deployment.cluster.kill9(2);
+    let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_TOLERANCE];
+    let findings = deployment
+        .expect_state(State { name: "a service is down", findings: &down, ..HEALTHY })
+        .await;
+    // Install stubs for `sudo` and `systemctl`.
+    for (name, line) in [
+        ("sudo", "exec \"$@\""),
+        ("systemctl", "[ \"$*\" = \"start quicraft\" ] && exec quicraft node"),
+    ] {
+        let path = deployment.bin_dir().join(name);
+        fs::write(&path, format!("#!/bin/sh\n{line}\n")).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    deployment.start_as_suggested(&findings);
+    deployment.make_n1_leader().await;
+    deployment.expect_state(State { name: "the service is back", ..HEALTHY }).await;
+    deployment.finish();
+}
